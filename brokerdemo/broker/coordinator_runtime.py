@@ -170,7 +170,7 @@ class StateLog(Generic[State]):
             await outcome(partial(self.append, batch))
             for batch in self._latest_in_batches(log.settings.max_message_bytes // 2)
         ]
-        if not any(errors):
+        if errors and not any(errors) and not self.closed:
             try:
                 log.delete_before(begin)
             except KafkaError as error:

@@ -86,7 +86,7 @@ def get_children(
     return _long_list(node, node.pzxid, node.child_count)
 
 
-@lru_cache(maxsize=4)
+@lru_cache(maxsize=8)
 def _long_list(node: Node, pzxid: int, child_count: int) -> bytes:
     """The encoded names of many children. A new or deleted child changes the pzxid or the number of children.
 

@@ -16,7 +16,7 @@ from brokerdemo.broker.request_handlers.fetch import fetch
 from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers
-from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, ReplicaState
+from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchResponse, FetchTopic, ReplicaState
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.kafka.server_connection import Request
@@ -163,6 +163,22 @@ async def test_a_follower_that_left_and_came_back_counts_though_it_asks_nothing_
     assert follower.learns(reply).keys() == {0, 1}
     follower.news({1: 1})
     assert apis.replica_manager.replicas["t", 0].partition.is_level(2)
+
+
+async def test_an_old_consumer_gets_no_bytes_of_a_batch_that_cannot_be_converted(apis: Any, tmp_path: Path) -> None:
+    append(apis, 0)
+    Follower(apis).news({0: 1})
+    segment = tmp_path / "t-0" / f"{0:020}.log"
+    damaged = bytearray(segment.read_bytes())
+    damaged[22] |= 1  # the batch claims to be compressed with gzip
+    segment.write_bytes(damaged)
+    asked = FetchTopic(topic="t", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=9999)])
+    request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[asked])
+    answers: list[FetchResponse] = []
+    pending = SimpleNamespace(answer=answers.append, frame=None)
+    fetch(apis, Request(FETCH, 2, 1, "consumer", request), cast("PendingResponse", pending))
+    (data,) = answers[0].responses[0].partitions
+    assert (data.error_code, data.records) == (ErrorCode.CORRUPT_MESSAGE, b"")
 
 
 async def test_a_new_connection_ends_the_session_of_the_last_one(apis: Any) -> None:

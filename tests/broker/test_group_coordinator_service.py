@@ -126,6 +126,20 @@ async def test_the_log_stays_short_and_keeps_every_groups_offset(broker: Broker)
     assert found == {f"group-{number % 10}": number for number in range(990, 1000)}
 
 
+async def test_a_coordinator_that_has_resigned_deletes_no_segment(broker: Broker) -> None:
+    """Its log holds tombstones only, so there is no record whose commit would prove that it still leads."""
+    broker.reads(1, 0)
+    shard = await broker.shard()
+    assert isinstance(shard, GroupMetadataManager)
+    log = broker.replicas.replicas[OFFSETS_TOPIC, 0].log
+    while log.size_bytes < 3 * SEGMENT_BYTES:  # the compaction is due, and its task has not run yet
+        broker.commit(shard, 1)
+    broker.groups.remove(shard, shard.keys_of_group("g"), lambda _error: None)
+    broker.reads(-1, 1)
+    await trio.testing.wait_all_tasks_blocked()
+    assert log.log_start_offset == 0
+
+
 async def test_offsets_go_that_their_topic_left_behind(
     broker: Broker, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

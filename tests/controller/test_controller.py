@@ -52,6 +52,24 @@ def test_a_topic_that_asks_is_placed_by_the_controller() -> None:
     assert all(state.leader_epoch == 0 and len(state.isr) == 3 for state in tree.states("t").values())
 
 
+def test_a_death_is_answered_in_one_multi() -> None:
+    tree, controller, version = cluster(3, HOME)
+    tree.stop(1)
+    (plan,) = settle(tree, controller, version)
+    (multi,) = plan.multis
+    assert multi.operations[0] == Check(znodes.MASTER_EPOCH, version)
+    assert {p: (s.leader, s.isr) for p, s in tree.states("t").items()} == {0: (2, (2, 3)), 1: (2, (2, 3))}
+
+
+def test_the_same_view_gives_the_same_plan() -> None:
+    def plans() -> object:
+        tree, controller, version = cluster(5, Topic("id", {}, TopicRequest(12, 3)))
+        tree.stop(3)
+        return settle(tree, controller, version, 0, ControllerSettings(reassign_delay_ms=0))
+
+    assert plans() == plans()
+
+
 def test_leadership_returns_after_the_isr_not_with_it() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)

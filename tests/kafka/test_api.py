@@ -30,7 +30,13 @@ from brokerdemo.kafka.api.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from brokerdemo.kafka.api.join_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
+from brokerdemo.kafka.api.join_group import (
+    LEAVE_GROUP,
+    LeaveGroupRequest,
+    MemberIdentity,
+    assigned_partitions,
+    subscribed_topics,
+)
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.offset_fetch import (
     OFFSET_FETCH,
@@ -349,3 +355,10 @@ def test_responses() -> None:
     topics = [OffsetFetchResponseTopic(name="t", partitions=[partition])]
     response = OffsetFetchResponse.of([OffsetFetchResponseGroup(group_id="g", topics=topics)])
     assert read(OFFSET_FETCH, "response", 0, write(OFFSET_FETCH, "response", 0, response)).topics == topics
+
+
+def test_topics_and_partitions_of_a_member_are_known_whatever_follows_them() -> None:
+    """kafka-go leaves out the fields of the version that it names."""
+    one_topic = b"\0\0\0\1" + b"\0\6orders"
+    assert subscribed_topics(b"\0\1" + one_topic + b"\xff\xff\xff\xff") == ["orders"]
+    assert assigned_partitions(b"\0\1" + one_topic + b"\0\0\0\1" + b"\0\0\0\7") == [("orders", 7)]

@@ -34,6 +34,14 @@ def test_preallocated_zeros_end_the_log(tmp_path: Path) -> None:
     assert other.repairs == []
 
 
+def test_a_txn_may_be_as_large_as_a_request(tmp_path: Path) -> None:
+    big = payload(1, os.urandom(1 << 20))
+    log = TxnLog.open(tmp_path)
+    log.append([big, payload(2)])
+    log.close()
+    assert [found for _, found in TxnLog.open(tmp_path).read()] == [big, payload(2)]
+
+
 def test_grows_by_whole_steps_also_for_a_batch_larger_than_one(tmp_path: Path) -> None:
     log = TxnLog.open(tmp_path, prealloc_bytes=1 << 16)
     log.append([payload(1, b"x" * 200_000)])

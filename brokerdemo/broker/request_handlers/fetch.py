@@ -206,9 +206,8 @@ class _Fetch:
             if self._follower >= 0 and replica.partition.is_level(self._follower):
                 self._told.append(replica.key)
             return
-        data.records = found
-        if self._magic is not None:
-            data.records = from_batches(found.read_bytes(), self._magic, asked.fetch_offset)
+        magic = self._magic
+        data.records = found if magic is None else from_batches(found.read_bytes(), magic, asked.fetch_offset)
         if self._read_committed:
             data.aborted_transactions = [
                 AbortedTransaction(producer_id=aborted.producer_id, first_offset=aborted.first_offset)

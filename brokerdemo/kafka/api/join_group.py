@@ -125,6 +125,22 @@ class ConsumerAssignment:
     user_data: bytes | None = None
 
 
+@message
+class _SubscribedTopics:
+    """How every subscription begins. kafka-go calls its own version 1, and sends the fields of version 0 only."""
+
+    version: Int16
+    topics: list[str]
+
+
+@message
+class _AssignedTopics:
+    """How every assignment begins."""
+
+    version: Int16
+    topics: list[ConsumerAssignmentTopic]
+
+
 def read_subscription(metadata: bytes) -> ConsumerSubscription:
     """All that a consumer says of itself. `ProtocolError` if it is not a consumer."""
     version = int.from_bytes(metadata[:2], signed=True)
@@ -136,7 +152,7 @@ def read_subscription(metadata: bytes) -> ConsumerSubscription:
 def subscribed_topics(metadata: bytes) -> list[str]:
     """The topics named in a member's metadata; none if it is not a consumer's."""
     try:
-        return read_subscription(metadata).topics
+        return list(reader(_SubscribedTopics, 0, flexible=False)(memoryview(metadata), 0).topics)
     except ProtocolError:
         return []
 
@@ -152,7 +168,7 @@ def owned_partitions(metadata: bytes) -> list[tuple[str, int]]:
 def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
     """(topic, partition) of each partition that a member reads; none if it is not a consumer."""
     try:
-        return _pairs(reader(ConsumerAssignment, 0, flexible=False)(memoryview(assignment), 0).topics)
+        return _pairs(reader(_AssignedTopics, 0, flexible=False)(memoryview(assignment), 0).topics)
     except ProtocolError:
         return []
 
