@@ -25,6 +25,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 
+from brokerdemo.znode_value import VALUE_VERSION as VALUE_VERSION
 from brokerdemo.znode_value import Reader, to_json
 from brokerdemo.znode_value import ZnodeValueError as ZnodeValueError
 

@@ -29,12 +29,3 @@ def parse_ms(text: str | float, *, bare: str = "") -> int:
     if total_ms > _MS_MAX:
         raise ValueError(f"{written[:20]!r} is longer than anybody waits")
     return round(total_ms)
-
-
-def format_ms(ms: float) -> str:
-    """The shortest exact spelling `parse_ms` reads back: 1500 -> `1500ms`, 2000 -> `2s`, 60000 -> `1m`."""
-    whole = round(ms)
-    for unit, unit_ms in (("h", 3_600_000), ("m", 60_000), ("s", 1_000)):
-        if whole and whole % unit_ms == 0:
-            return f"{whole // unit_ms}{unit}"
-    return f"{whole}ms"

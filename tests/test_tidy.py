@@ -6,6 +6,7 @@ ARCHITECTURE.md.
 
 import ast
 import functools
+import importlib
 import re
 import sys
 from collections.abc import Iterator
@@ -26,6 +27,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "coordination.durations": set(),
     "coordination.errors": set(),
     "coordination.faults": set(),
+    "coordination.moved_modules": set(),
     "coordination.paths": {"coordination.errors"},
     "coordination.properties": set(),
     "coordination.secret": set(),
@@ -65,15 +67,22 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination.secret",
         "coordination.wire",
     },
-    "coordination.recipes": {"coordination.client", "coordination.errors", "coordination.paths"},
+    "coordination.recipes": {
+        "coordination.client",
+        "coordination.errors",
+        "coordination.moved_modules",
+        "coordination.paths",
+    },
     "coordination.discovery": {
         "coordination.client",
         "coordination.errors",
+        "coordination.moved_modules",
         "coordination.paths",
         "coordination.recipes",
     },
     "coordination.testing": {
         "coordination.client",
+        "coordination.moved_modules",
         "coordination.secret",
         "coordination.wire",
     },
@@ -96,11 +105,12 @@ MAY_IMPORT: dict[str, set[str]] = {
     "brokerdemo": {"brokerdemo.version"},
     "brokerdemo.__main__": {"brokerdemo.broker", "brokerdemo.cli", "brokerdemo.cluster", "coordination.__main__"},
     "brokerdemo.version": set(),
+    "brokerdemo.durations": {"coordination.durations"},
     "brokerdemo.znode_value": set(),
     "brokerdemo.znodes": {"brokerdemo.znode_value"},
     "brokerdemo.internal_topics": set(),
     "brokerdemo.controller": {"brokerdemo.internal_topics", "brokerdemo.znodes"},
-    "brokerdemo.kafka": set(),
+    "brokerdemo.kafka": {"coordination.moved_modules"},
     "brokerdemo.replication": {"brokerdemo.kafka", "brokerdemo.znodes"},
     "brokerdemo.coordinator_records": {"brokerdemo.kafka"},
     "brokerdemo.group_coordinator": {
@@ -129,7 +139,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination.storage",  # how a newer format is rejected
     },
     "brokerdemo.broker": {
-        "coordination.durations",
+        "brokerdemo.durations",
         "brokerdemo.migrations",
         "brokerdemo.znodes",
         "brokerdemo.client",  # brokers ask each other
@@ -157,7 +167,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "brokerdemo.cluster": {
         "brokerdemo",
         "brokerdemo.client",  # finds the coordinators of groups
-        "coordination.durations",
+        "brokerdemo.durations",
         "brokerdemo.znodes",
         "brokerdemo.controller",
         "brokerdemo.observe",
@@ -181,7 +191,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "brokerdemo.scenario": {
         "brokerdemo",
-        "coordination.durations",
+        "brokerdemo.durations",
         "brokerdemo.observe",
         "brokerdemo.cluster",
         "brokerdemo.dashboard",
@@ -200,7 +210,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.external",
         "brokerdemo.scenario",
         "brokerdemo.scenario.synchronous_cluster",
-        "coordination.durations",
+        "brokerdemo.durations",
         "coordination.testing",  # the `zookeeper` fixture is its server
     },
     "brokerdemo.scenario.synchronous_cluster": {
@@ -208,10 +218,10 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.cluster",
         "brokerdemo.external",
         "brokerdemo.scenario",
-        "coordination.durations",
+        "brokerdemo.durations",
     },
     "brokerdemo.certify": {
-        "coordination.durations",
+        "brokerdemo.durations",
         "brokerdemo.kafka",
         "brokerdemo.cluster",
         "brokerdemo.scenario",
@@ -232,7 +242,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.external",
         "brokerdemo.client",
         "brokerdemo.controller",  # `reassign plan` places replicas as the controller does
-        "coordination.durations",
+        "brokerdemo.durations",
         "brokerdemo.observe",
         "brokerdemo.cluster",
         "brokerdemo.kafka",  # `produce` and `consume` read and write records
@@ -362,6 +372,16 @@ def test_sans_io_packages_do_no_io() -> None:
         if target.split(".")[0] in WORLD
     ]
     assert wrong == []
+
+
+def test_a_handler_is_in_the_file_named_like_that_of_its_messages() -> None:
+    handlers = importlib.import_module("brokerdemo.broker.listener").HANDLERS
+    files = {
+        api.name: {api.request.__module__.rpartition(".")[2], handler.__module__.rpartition(".")[2]}
+        for api, handler in handlers.items()
+    }
+    assert files["Produce"] == {"produce"}
+    assert {name: both for name, both in files.items() if len(both) > 1} == {}
 
 
 def test_every_module_has_a_docstring() -> None:

@@ -25,18 +25,18 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker import listener
 from brokerdemo.broker.controller_loop import Candidate
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.membership import UNKNOWN, Fence, IdTakenError, register, watch_clock, watch_registration
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.metadata_watch import MetadataWatch
 from brokerdemo.broker.options import BrokerOptions
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.request_handlers import listener
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
-from brokerdemo.broker.request_handlers.request_log import RequestLog
-from brokerdemo.broker.request_handlers.secure_connection import Security
+from brokerdemo.broker.request_log import RequestLog
+from brokerdemo.broker.secure_connection import Security
 from brokerdemo.broker.setting_types import Settings
 from brokerdemo.broker.settings import BROKER_RACK, LOG_LEVEL, SESSION_TIMEOUT_MS, start_values
 from brokerdemo.broker.settings_watch import ConfigWatch, LiveSettings

@@ -10,7 +10,7 @@ The constructor checks every bound, and its error says what to change. The recor
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from coordination.durations import parse_ms
+from brokerdemo.durations import parse_ms
 
 # Files of `security_dir`.
 CERTIFICATE, USERS = "broker.pem", "users"

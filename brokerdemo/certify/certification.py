@@ -29,9 +29,9 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.durations import format_ms
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.runner import fresh_cluster
-from coordination.durations import format_ms
 
 SCHEMA = "brokerdemo.certification/1"
 BEHIND_S = 0.3

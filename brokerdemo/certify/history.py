@@ -1,6 +1,6 @@
 """What a program did on the cluster, from the request logs of the brokers, and what is wrong with it.
 
-`add` takes the lines of the logs (`broker/request_handlers/request_log.py`). `begin` starts a fault, `unfinished` says
+`add` takes the lines of the logs (`broker/request_log.py`). `begin` starts a fault, `unfinished` says
 what the program has not taken up again since, and `findings` compares its history with the logs of the partitions. The
 brokers see requests and not the program: `writes` and `reads` say what counts as lost, given up, skipped or done twice.
 

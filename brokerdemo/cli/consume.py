@@ -19,9 +19,9 @@ from brokerdemo.cli.screen import ReaderGone
 from brokerdemo.client.consumer import Begin, Consumer, Place
 from brokerdemo.client.event_loops import fetch_all
 from brokerdemo.client.group_member import GroupMember
+from brokerdemo.durations import parse_ms
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.observe.visible_text import visible_lines
-from coordination.durations import parse_ms
 
 
 def add(app: typer.Typer) -> None:

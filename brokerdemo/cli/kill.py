@@ -12,8 +12,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, PrintedError
 from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.durations import format_ms
 from brokerdemo.observe.fault_kinds import process_name
-from coordination.durations import format_ms
 
 JSON = Mapping[str, Any]
 

@@ -14,7 +14,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
-from coordination.durations import parse_ms
+from brokerdemo.durations import parse_ms
 
 client = ControlClient.find
 """The supervisor of the cluster that `state_dir.select` finds."""

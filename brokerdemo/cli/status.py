@@ -11,6 +11,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
 from brokerdemo.cli.topics import cells_of, degraded
 from brokerdemo.cluster.errors import Code
+from brokerdemo.durations import clock
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import lasting_fault
 
@@ -138,7 +139,7 @@ def _lines(found: JSON, *, wide: bool) -> list[str]:
     partitions = _partitions(found["topics"])
     under, offline = degraded(partitions.values())
     lines = [
-        f"{paint(found['cluster'], 'strong')}   up {_clock(found['uptime_ms'])}   {who}   {counts}",
+        f"{paint(found['cluster'], 'strong')}   up {clock(found['uptime_ms'])}   {who}   {counts}",
         f"partitions {len(partitions)}   "
         + paint(f"under-replicated {under}", "warn" if under else "dim")
         + "   "
@@ -160,12 +161,6 @@ def _lines(found: JSON, *, wide: bool) -> list[str]:
     if problems := [text for text in _problems(found) if "under-replicated" not in text]:
         lines += ["", *(paint(f"! {text}", "warn") for text in problems)]
     return lines + _moves(found)
-
-
-def _clock(ms: float) -> str:
-    """An age for humans, `00:02:11`; days are counted in hours."""
-    seconds = int(ms // 1000)
-    return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
 
 
 def _role(member: JSON) -> str:
@@ -213,7 +208,7 @@ def _broker_lines(brokers: list[JSON], controller: int | None, *, wide: bool) ->
         row = [
             b["id"], b["state"], "controller" if b["id"] == controller else "-", b["leads"], b["follows"],
             b["pid"] or "-", f"{b['host']}:{b['port']}" if b["port"] else "-",
-            _clock(b["uptime_ms"]) if "uptime_ms" in b else "-",
+            clock(b["uptime_ms"]) if "uptime_ms" in b else "-",
         ]  # fmt: skip
         if wide:
             row += [b["epoch"] or "-", b["rack"] or "-", f"{b['rss_mib']:.0f} MiB" if b.get("rss_mib") else "-"]

@@ -19,7 +19,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOption, UpOptions, up_options
-from coordination.durations import parse_ms
+from brokerdemo.durations import parse_ms
 
 LAPTOP_BROKERS_MAX = 50
 OPTIONS = {option.name: option for option in up_options().values()}

@@ -15,7 +15,25 @@ import trio
 from brokerdemo.client.connection import Address, Connection, ConnectionEnded, Connections
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import Api
-from brokerdemo.kafka.api.find_coordinator import FIND_COORDINATOR, GROUP, TRANSACTION, FindCoordinatorRequest
+from brokerdemo.kafka.api.group_membership import (
+    FIND_COORDINATOR,
+    GROUP,
+    LEAVE_GROUP,
+    TRANSACTION,
+    FindCoordinatorRequest,
+    LeaveGroupRequest,
+    MemberIdentity,
+    assigned_partitions,
+)
+from brokerdemo.kafka.api.group_offsets import (
+    OFFSET_COMMIT,
+    OFFSET_FETCH,
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+)
 from brokerdemo.kafka.api.groups import (
     CONSUMER_GROUP_DESCRIBE,
     DELETE_GROUPS,
@@ -28,10 +46,8 @@ from brokerdemo.kafka.api.groups import (
     ListedGroup,
     ListGroupsRequest,
 )
-from brokerdemo.kafka.api.join_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity, assigned_partitions
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from brokerdemo.kafka.api.metadata import MetadataResponse, MetadataResponsePartition
-from brokerdemo.kafka.api.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
 from brokerdemo.kafka.api.reassignments import (
     ALTER_PARTITION_REASSIGNMENTS,
     ELECT_LEADERS,
@@ -47,12 +63,6 @@ from brokerdemo.kafka.api.reassignments import (
 )
 from brokerdemo.kafka.api.topics import CREATE_PARTITIONS, CreatePartitionsRequest, CreatePartitionsTopic
 from brokerdemo.kafka.api.transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
-from brokerdemo.kafka.api.txn_offset_commit import (
-    OFFSET_COMMIT,
-    OffsetCommitRequest,
-    OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic,
-)
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 T = TypeVar("T")

@@ -10,9 +10,9 @@ from brokerdemo.client.consumer import AskOffsets, Consumer, Fetch
 from brokerdemo.client.partitions import AskMetadata
 from brokerdemo.client.producer import AskProducerId, Producer, Report, Send
 from brokerdemo.kafka.api.fetch import FETCH
-from brokerdemo.kafka.api.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.schema import NO_UUID

@@ -14,33 +14,35 @@ from brokerdemo.client.connection import Connection, ConnectionEnded, Connection
 from brokerdemo.client.consumer import Begin, Consumer, Place, Position
 from brokerdemo.client.event_loops import Deliver, fetch_all
 from brokerdemo.client.partitions import topic_in
-from brokerdemo.kafka.api.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from brokerdemo.kafka.api.heartbeat import HEARTBEAT, HeartbeatRequest
-from brokerdemo.kafka.api.join_group import (
+from brokerdemo.kafka.api.group_membership import (
+    FIND_COORDINATOR,
+    HEARTBEAT,
     JOIN_GROUP,
     LEAVE_GROUP,
+    SYNC_GROUP,
+    FindCoordinatorRequest,
+    HeartbeatRequest,
     JoinGroupRequest,
     JoinGroupRequestProtocol,
     JoinGroupResponse,
     LeaveGroupRequest,
     MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupRequestAssignment,
     assigned_partitions,
     encode_assignment,
     encode_subscription,
     subscribed_topics,
 )
-from brokerdemo.kafka.api.offset_fetch import (
-    OFFSET_FETCH,
-    OffsetFetchRequest,
-    OffsetFetchRequestGroup,
-    OffsetFetchRequestTopic,
-)
-from brokerdemo.kafka.api.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
-from brokerdemo.kafka.api.txn_offset_commit import (
+from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
+    OFFSET_FETCH,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 

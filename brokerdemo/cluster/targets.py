@@ -74,8 +74,6 @@ class Candidates:
 
     brokers: tuple[int, ...]
     live: frozenset[int]
-    dead: frozenset[int] = frozenset()
-    """A role never names one of these, even if they still have it: the next holder is meant."""
     controller: int | None = None
     leaders: Mapping[tuple[str, int], int] = field(default_factory=dict)
     followers: Mapping[tuple[str, int], tuple[int, ...]] = field(default_factory=dict)
@@ -85,6 +83,8 @@ class Candidates:
     """The one that leads an ensemble, if that was asked."""
     coordinators: Mapping[str, int] = field(default_factory=dict)
     """The brokers that coordinate the groups and transactional ids of `coordinated`."""
+    dead: frozenset[int] = frozenset()
+    """A role never names one of these, even if they still have it: the next holder is meant."""
 
     def valid(self) -> list[str]:
         """Every target that names a process now, for error messages and shell completion."""
@@ -177,7 +177,12 @@ def find(text: str | int | Iterable[str | int], view: Candidates, rng: Chooser) 
         parts = parse(text)
     except ClusterError as error:
         raise UnknownTargetError(error.what, view.valid()) from error
-    excluded = [target for part in parts if part.excluded for target in _find(part, view, rng, ())]
+    return resolve(parts, view, rng)
+
+
+def resolve(parts: Sequence[Part], view: Candidates, rng: Chooser) -> list[Target]:
+    """The processes that these parts name, each once and in their order."""
+    excluded = [target for part in parts if part.excluded for target in _resolve_part(part, view, rng, ())]
     others = replace(view, brokers=tuple(broker for broker in view.brokers if broker not in excluded))
     found: list[Target] = []
     for part in parts:
@@ -185,7 +190,7 @@ def find(text: str | int | Iterable[str | int], view: Candidates, rng: Chooser) 
             continue
         # Where there is a choice, it is made among the others.
         choice = part.kind in ("random", "follower") or (part.kind == "leader" and not part.topic)
-        named = _find(part, others if choice else view, rng, found)
+        named = _resolve_part(part, others if choice else view, rng, found)
         left = [target for target in named if target not in excluded]
         if not left:
             raise UnknownTargetError(f"{', '.join(map(str, named))} is excluded, and nothing is left", view.valid())
@@ -197,7 +202,7 @@ def brokers_among(targets: Iterable[Target]) -> list[int]:
     return [target for target in targets if not isinstance(target, str)]
 
 
-def _find(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Target]) -> Sequence[Target]:
+def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Target]) -> Sequence[Target]:
     match part.kind:
         case "ids":
             for broker in part.ids:
@@ -275,3 +280,14 @@ def _here(broker: int, view: Candidates) -> int:
     if broker in view.dead:
         raise VacantRoleError(f"broker {broker} is dead, and has no successor yet", view.valid())
     return broker
+
+
+# --- names that releases have offered
+
+View = Candidates
+COORDINATOR, INTERNAL_PREFIX = "coordinator", "__"
+
+
+def asks_for_coordination_leader(text: str | int | Iterable[str | int]) -> bool:
+    """Whether one of the targets depends on which coordination server leads."""
+    return any(part.kind.startswith("coordination-") for part in parse(text))

@@ -8,8 +8,8 @@ from typing import Any
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.durations import parse_ms
 from brokerdemo.observe.events import NO_FENCE
-from coordination.durations import parse_ms
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181

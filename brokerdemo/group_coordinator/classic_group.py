@@ -29,10 +29,16 @@ from brokerdemo.group_coordinator.group import (
     rejected_join,
 )
 from brokerdemo.group_coordinator.records import Changes, GroupKey, GroupValue, Key
+from brokerdemo.kafka.api.group_membership import (
+    HeartbeatRequest,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupResponse,
+    subscribed_topics,
+)
 from brokerdemo.kafka.api.groups import DescribedGroup
-from brokerdemo.kafka.api.heartbeat import HeartbeatRequest
-from brokerdemo.kafka.api.join_group import JoinGroupRequest, JoinGroupResponse, MemberIdentity, subscribed_topics
-from brokerdemo.kafka.api.sync_group import SyncGroupRequest, SyncGroupResponse
 from brokerdemo.kafka.errors import ErrorCode
 
 SKIP_ASSIGNMENT_SINCE = 9  # the first version of JoinGroup in which the leader may be told to assign nothing

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from brokerdemo.group_coordinator.group import NEVER_MS, Join, Reply
 from brokerdemo.group_coordinator.records import MemberValue
+from brokerdemo.kafka.api.group_membership import JoinGroupResponseMember, assigned_partitions, owned_partitions
 from brokerdemo.kafka.api.groups import DescribedGroupMember
-from brokerdemo.kafka.api.join_group import JoinGroupResponseMember, assigned_partitions, owned_partitions
 
 
 @dataclass(slots=True)

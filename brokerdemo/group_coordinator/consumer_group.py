@@ -21,6 +21,14 @@ from brokerdemo.group_coordinator.consumer_member import (
 )
 from brokerdemo.group_coordinator.consumer_state import ConsumerState
 from brokerdemo.group_coordinator.group import NEVER_MS, Reply
+from brokerdemo.kafka.api.group_membership import (
+    JOIN,
+    LEAVE,
+    LEAVE_FOR_A_WHILE,
+    Assignment,
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+)
 from brokerdemo.kafka.api.groups import (
     CLASSIC,
     CONSUMER,
@@ -28,14 +36,6 @@ from brokerdemo.kafka.api.groups import (
     DescribedConsumer,
     DescribedConsumerGroup,
     TopicPartitions,
-)
-from brokerdemo.kafka.api.heartbeat import (
-    JOIN,
-    LEAVE,
-    LEAVE_FOR_A_WHILE,
-    Assignment,
-    ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 

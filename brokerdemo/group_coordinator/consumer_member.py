@@ -16,7 +16,7 @@ from brokerdemo.group_coordinator.records import (
     ConsumerGroupCurrentMemberAssignmentValue,
     ConsumerGroupMemberMetadataValue,
 )
-from brokerdemo.kafka.api.heartbeat import JOIN, TopicPartitions
+from brokerdemo.kafka.api.group_membership import JOIN, TopicPartitions
 
 TopicPartition = tuple[bytes, int]
 """Topic id and number."""

@@ -12,9 +12,13 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 from brokerdemo.group_coordinator.records import Changes, Key
-from brokerdemo.kafka.api.heartbeat import HeartbeatRequest
-from brokerdemo.kafka.api.join_group import JoinGroupRequest, JoinGroupResponse, MemberIdentity
-from brokerdemo.kafka.api.sync_group import SyncGroupRequest
+from brokerdemo.kafka.api.group_membership import (
+    HeartbeatRequest,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    MemberIdentity,
+    SyncGroupRequest,
+)
 from brokerdemo.kafka.errors import ErrorCode
 
 NEVER_MS = 1 << 62

@@ -25,17 +25,18 @@ from brokerdemo.group_coordinator.group import (
     rejected_join,
 )
 from brokerdemo.group_coordinator.records import ClassicMemberMetadata, ClassicProtocol, GroupKey
-from brokerdemo.kafka.api.heartbeat import HeartbeatRequest
-from brokerdemo.kafka.api.join_group import (
+from brokerdemo.kafka.api.group_membership import (
     ConsumerSubscription,
+    HeartbeatRequest,
     JoinGroupResponse,
     MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupResponse,
     assigned_partitions,
     encode_assignment,
     owned_partitions,
     read_subscription,
 )
-from brokerdemo.kafka.api.sync_group import SyncGroupRequest, SyncGroupResponse
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from brokerdemo.coordinator_records import RecordFormat, RecordType
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.kafka.api.heartbeat import TopicPartitions
+from brokerdemo.kafka.api.group_membership import TopicPartitions
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, since, tagged_null
 

@@ -18,6 +18,10 @@ from typing import Any, Final, TypeAlias
 Event: TypeAlias = dict[str, Any]
 """An event as a flat JSON object."""
 
+EVERY: Final = ("event", "t_ns", "source")
+"""Fields of every event; the supervisor adds `seq`."""
+LOST_BY: Final = ("certificate", "session_timeout", "goodbye", "bounced", "unknown")
+
 
 @dataclass(frozen=True, slots=True)
 class Kind:
@@ -224,6 +228,25 @@ CATALOGUE: Final[dict[str, Kind]] = {
 ELECTION_EVENTS: Final = frozenset(name for name, kind in CATALOGUE.items() if kind.by == "coordination server")
 
 
+def problems(event: Mapping[str, Any]) -> list[str]:
+    """The errors of an event, in words; empty if it matches the catalogue.
+
+    An event the catalogue does not know is a problem here: this is for tests and debugging, where the vocabulary is
+    closed; readers in production ignore what they do not know (3).
+    """
+    name = event.get("event")
+    found = [f"no field {field!r}" for field in EVERY if field not in event]
+    if not isinstance(event.get("t_ns", 0), int):
+        found.append("t_ns is not a whole number of nanoseconds")
+    kind = CATALOGUE.get(name) if isinstance(name, str) else None
+    if kind is None:
+        return [*found, f"unknown event {name!r}"]
+    found += [f"{name}: no field {field!r}" for field in kind.fields if field not in event]
+    if name == "broker_lost" and event.get("by") not in LOST_BY:
+        found.append(f"broker_lost: by {event.get('by')!r} is none of {', '.join(LOST_BY)}")
+    return found
+
+
 def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:
     """Whether every field of `pattern` has that value in `event`; a list in the pattern means any of its items."""
     for field, wanted in pattern.items():
@@ -233,6 +256,15 @@ def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:
         if value != wanted and not (isinstance(wanted, list) and value in wanted):
             return False
     return True
+
+
+def text(event: Mapping[str, Any]) -> str:
+    """The event's own fields as `key=value`, in their order."""
+    return " ".join(
+        f"{field}={(','.join(map(str, value)) or '-') if isinstance(value, list | tuple) else value}"
+        for field, value in event.items()
+        if field not in ("seq", *EVERY)
+    )
 
 
 def partition_name(topic: str, partition: int) -> str:

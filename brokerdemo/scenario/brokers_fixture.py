@@ -28,17 +28,18 @@ from brokerdemo.scenario.pytest_plugin import KEPT, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.scenario.cluster import WITHIN
     from brokerdemo.scenario.synchronous_cluster import Brokers, ExternalBrokers
 
-__all__ = ["Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
+__all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
 
 
 def __getattr__(name: str) -> Any:
-    if name != "Brokers":
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from brokerdemo.scenario.synchronous_cluster import Brokers
+    from brokerdemo.scenario import synchronous_cluster
 
-    return Brokers
+    return getattr(synchronous_cluster, name)
 
 
 @pytest.fixture
@@ -147,9 +148,9 @@ class Clusters:
         """Start a cluster, and what ends it. These are the arguments of the marker."""
         from brokerdemo.cluster.processes import launcher
         from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+        from brokerdemo.durations import parse_ms
         from brokerdemo.scenario.runner import fresh_cluster
         from brokerdemo.scenario.synchronous_cluster import Brokers
-        from coordination.durations import parse_ms
 
         # The worker's name keeps xdist's processes apart in logs; the pid alone would do for safety.
         worker = os.environ.get("PYTEST_XDIST_WORKER", "main")

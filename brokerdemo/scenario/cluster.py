@@ -22,12 +22,12 @@ from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import parse_load
+from brokerdemo.durations import parse_ms
 from brokerdemo.external.commands import only_here
 from brokerdemo.observe.events import matches
 from brokerdemo.scenario.checker import problems_of, shown
 from brokerdemo.scenario.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault, FaultBlock, Recovery, Restarted, View
 from brokerdemo.scenario.waiting import Asked, Condition, Event, NotInTime, NotRecovered, Waiter, wants_view
-from coordination.durations import parse_ms
 
 Record = Callable[[str, float, str], None]
 WITHIN = "10s"

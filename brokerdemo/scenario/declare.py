@@ -9,17 +9,17 @@ import inspect
 import re
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, Final
 
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
+from brokerdemo.durations import parse_ms
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.observe.metrics import BUILT_IN, Kind
 from brokerdemo.scenario.thresholds import Threshold, parse_all
-from coordination.durations import parse_ms
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.cluster import Cluster
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 Story = Callable[["Cluster"], Awaitable[None]]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Scenario:
     """An async function (`story`), the cluster that it needs and the thresholds that judge its runs."""
 
@@ -45,8 +45,8 @@ class Scenario:
     seed: int
     timeout_ms: int
     file: Path
-    settings: Mapping[str, str]
-    away: int
+    settings: Mapping[str, str] = field(default_factory=dict)
+    away: int = 1
 
     @property
     def doc(self) -> str:

@@ -24,6 +24,7 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes.security_files import read_client_settings
 from brokerdemo.cluster.up_options import parse_load
+from brokerdemo.durations import parse_ms
 from brokerdemo.external import administration
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.scenario import failure_report
@@ -32,7 +33,6 @@ from brokerdemo.scenario.failure_report import LogPositions
 from brokerdemo.scenario.isolation import Baseline
 from brokerdemo.scenario.view import ConfigChange
 from brokerdemo.scenario.waiting import ASK_AGAIN_S, Condition, Event, NotInTime, wants_view
-from coordination.durations import parse_ms
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

@@ -13,9 +13,9 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.durations import format_ms
 from brokerdemo.observe import event_line, waterfall
 from brokerdemo.scenario.view import View
-from coordination.durations import format_ms
 
 Event = Mapping[str, Any]
 Asked = Callable[[], bool]

@@ -15,6 +15,7 @@ from coordination.discovery.discovery import (
     StickyStrategy,
 )
 from coordination.discovery.instance import ServiceInstance, ServiceType
+from coordination.moved_modules import keep_importable
 
 __all__ = [
     "DownInstancePolicy",
@@ -28,3 +29,5 @@ __all__ = [
     "ServiceType",
     "StickyStrategy",
 ]
+
+keep_importable(__name__, {"coordination.discovery.discovery": "provider"})

@@ -5,6 +5,7 @@ program, and blocks that end with the session. docs/recipes.md has an example of
 """
 
 from coordination.client.exactly_once import RetryPolicy
+from coordination.moved_modules import keep_importable
 from coordination.recipes.barrier import Barrier, DoubleBarrier
 from coordination.recipes.cache import Change, ChildrenCache, ConfigWatcher, Kind, NodeCache, TreeCache, Znode
 from coordination.recipes.counter import Counter
@@ -46,3 +47,13 @@ __all__ = [
     "TreeCache",
     "Znode",
 ]
+
+keep_importable(
+    __name__,
+    {
+        "coordination.client.exactly_once": "retry",
+        "coordination.recipes.lock": "shared_locks",
+        "coordination.recipes.party": "partitioner",
+        "coordination.recipes.queue": "locking_queue",
+    },
+)

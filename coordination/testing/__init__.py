@@ -18,3 +18,7 @@ The package is public, as trio.testing is. Its functions block, so that they fit
     with apache.ensemble(3) as zoo:
         zoo.connect, zoo.members[0].kill()
 """
+
+from coordination.moved_modules import keep_importable
+
+keep_importable(__name__, {"coordination.testing.ephemeral_owner": "victim"})

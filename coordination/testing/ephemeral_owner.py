@@ -40,6 +40,9 @@ def start(connect: str, path: str, *, session_timeout_ms: int, then_timeout_ms: 
             owner.stop()
 
 
+Victim, hold = EphemeralOwner, start  # their names in 41f4bd1
+
+
 def main(arguments: list[str]) -> None:
     """The client process: connect, create the znode, report the session, and wait."""
     import trio

@@ -25,10 +25,9 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
 from brokerdemo.broker.options import BrokerOptions
 from brokerdemo.observe import event_line
-from brokerdemo.observe.events import matches
+from brokerdemo.observe.events import matches, problems
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Topic
 from coordination.testing import apache, server
-from tests.observe.test_events import assert_in_catalogue
 
 SESSION_TIMEOUT_MS = 1500
 PATIENCE_S = 40.0
@@ -44,7 +43,7 @@ class Events:
         self._news = trio.Event()
 
     def hear(self, said: Said) -> None:
-        assert_in_catalogue(said)
+        assert problems(said) == []
         self.heard.append(said)
         self._news.set()
 

@@ -22,11 +22,11 @@ from brokerdemo import znodes
 from brokerdemo.broker import timers
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
+from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.listener import HANDLERS
 from brokerdemo.broker.metadata_cache import CurrentTopics, LiveBroker, MetadataCache
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
-from brokerdemo.broker.request_handlers.listener import HANDLERS
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.transaction_coordinator_service import TransactionCoordinatorService, TransactionVerifier
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, partition_of

@@ -10,8 +10,8 @@ from typing import Any, cast
 import pytest
 import trio
 
-from brokerdemo.broker.request_handlers.connection import Connection
-from brokerdemo.broker.request_handlers.listener import HANDLERS, SERVED
+from brokerdemo.broker.connection import Connection
+from brokerdemo.broker.listener import HANDLERS, SERVED
 from brokerdemo.kafka.api import API_VERSIONS, Api
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.schema import RecordsOrSlice

@@ -16,34 +16,41 @@ import trio
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import Api
-from brokerdemo.kafka.api.add_offsets_to_txn import (
-    ADD_OFFSETS_TO_TXN,
-    ADD_PARTITIONS_TO_TXN,
-    AddOffsetsToTxnRequest,
-    AddPartitionsToTxnRequest,
-    AddPartitionsToTxnTopic,
+from brokerdemo.kafka.api.group_membership import (
+    HEARTBEAT,
+    JOIN_GROUP,
+    SYNC_GROUP,
+    HeartbeatRequest,
+    JoinGroupRequest,
+    JoinGroupRequestProtocol,
+    SyncGroupRequest,
+    SyncGroupRequestAssignment,
 )
-from brokerdemo.kafka.api.end_txn import END_TXN, EndTxnRequest
-from brokerdemo.kafka.api.heartbeat import HEARTBEAT, HeartbeatRequest
-from brokerdemo.kafka.api.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from brokerdemo.kafka.api.join_group import JOIN_GROUP, JoinGroupRequest, JoinGroupRequestProtocol
-from brokerdemo.kafka.api.offset_fetch import (
-    OFFSET_FETCH,
-    OffsetFetchRequest,
-    OffsetFetchRequestGroup,
-    OffsetFetchRequestTopic,
-)
-from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
-from brokerdemo.kafka.api.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
-from brokerdemo.kafka.api.txn_offset_commit import (
+from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
+    OFFSET_FETCH,
     TXN_OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic,
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
+)
+from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.api.transactions import (
+    ADD_OFFSETS_TO_TXN,
+    ADD_PARTITIONS_TO_TXN,
+    END_TXN,
+    INIT_PRODUCER_ID,
+    AddOffsetsToTxnRequest,
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnTopic,
+    EndTxnRequest,
+    InitProducerIdRequest,
 )
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, batches, build, read_marker, records

@@ -19,13 +19,13 @@ from brokerdemo.group_coordinator.consumer_group import ConsumerHeartbeat
 from brokerdemo.group_coordinator.group_metadata_manager import GroupMetadataManager
 from brokerdemo.group_coordinator.records import OffsetKey, OffsetValue
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.kafka.api.heartbeat import (
+from brokerdemo.kafka.api.group_membership import (
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
-from brokerdemo.kafka.api.offset_fetch import (
+from brokerdemo.kafka.api.group_offsets import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestTopic,

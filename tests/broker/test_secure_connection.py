@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from brokerdemo.broker.request_handlers.secure_connection import TlsSocket
+from brokerdemo.broker.secure_connection import TlsSocket
 
 HOST = "localhost"
 PATIENCE_S = 20

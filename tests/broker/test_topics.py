@@ -8,9 +8,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from brokerdemo import znodes
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.request_handlers.configs import topic_exists
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
 from brokerdemo.broker.request_handlers.topics import check_topic
 from brokerdemo.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode, KafkaError

@@ -4,9 +4,14 @@ from typing import Any
 
 from brokerdemo.group_coordinator.classic_group import ClassicGroup, State
 from brokerdemo.group_coordinator.group import Join
-from brokerdemo.kafka.api.heartbeat import HeartbeatRequest
-from brokerdemo.kafka.api.join_group import JoinGroupRequest, JoinGroupRequestProtocol, MemberIdentity
-from brokerdemo.kafka.api.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from brokerdemo.kafka.api.group_membership import (
+    HeartbeatRequest,
+    JoinGroupRequest,
+    JoinGroupRequestProtocol,
+    MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupRequestAssignment,
+)
 from brokerdemo.kafka.errors import ErrorCode
 
 SESSION_MS = 1000

@@ -9,7 +9,7 @@ from brokerdemo.group_coordinator.group import Write
 from brokerdemo.group_coordinator.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.group_coordinator.mixed_group import MixedGroup
 from brokerdemo.group_coordinator.records import records_of
-from brokerdemo.kafka.api.heartbeat import (
+from brokerdemo.kafka.api.group_membership import (
     JOIN,
     LEAVE,
     LEAVE_FOR_A_WHILE,

@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from brokerdemo.group_coordinator.classic_group import ClassicGroup, State
-from brokerdemo.kafka.api.join_group import encode_assignment
+from brokerdemo.kafka.api.group_membership import encode_assignment
 from brokerdemo.kafka.errors import ErrorCode
 
 from .classic_members import REBALANCE_MS, SESSION_MS, Members

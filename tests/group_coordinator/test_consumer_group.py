@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from brokerdemo.group_coordinator.consumer_member import MemberState
-from brokerdemo.kafka.api.heartbeat import ConsumerGroupHeartbeatRequest
+from brokerdemo.kafka.api.group_membership import ConsumerGroupHeartbeatRequest
 from brokerdemo.kafka.errors import ErrorCode
 
 from .consumer_members import GROUP, REBALANCE_MS, SESSION_MS, Consumer, Coordinator, until_stable

@@ -6,17 +6,18 @@ from brokerdemo.group_coordinator.classic_group import ClassicGroup, State
 from brokerdemo.group_coordinator.group import Join
 from brokerdemo.group_coordinator.group_metadata_manager import AnyGroup
 from brokerdemo.group_coordinator.mixed_group import MixedGroup
-from brokerdemo.kafka.api.heartbeat import HeartbeatRequest
-from brokerdemo.kafka.api.join_group import (
+from brokerdemo.kafka.api.group_membership import (
+    HeartbeatRequest,
     JoinGroupRequest,
     JoinGroupRequestProtocol,
     JoinGroupResponse,
     MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupRequestAssignment,
     assigned_partitions,
     encode_assignment,
     encode_subscription,
 )
-from brokerdemo.kafka.api.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from brokerdemo.kafka.errors import ErrorCode
 
 from .consumer_members import GROUP, REBALANCE_MS, SESSION_MS, Consumer, Coordinator, until_stable

@@ -24,21 +24,18 @@ from hypothesis import strategies as st
 import brokerdemo.kafka.api
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, ReplicaState
-from brokerdemo.kafka.api.find_coordinator import (
+from brokerdemo.kafka.api.group_membership import (
     FIND_COORDINATOR,
+    LEAVE_GROUP,
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
-)
-from brokerdemo.kafka.api.join_group import (
-    LEAVE_GROUP,
     LeaveGroupRequest,
     MemberIdentity,
     assigned_partitions,
     subscribed_topics,
 )
-from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
-from brokerdemo.kafka.api.offset_fetch import (
+from brokerdemo.kafka.api.group_offsets import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
@@ -48,6 +45,7 @@ from brokerdemo.kafka.api.offset_fetch import (
     OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 )
+from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid

@@ -12,12 +12,20 @@ from brokerdemo.client.connection import Connections
 from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.client.group_member import GroupMember, ranges
 from brokerdemo.client.partitions import murmur2, partition_of
-from brokerdemo.kafka.api.find_coordinator import FIND_COORDINATOR, Coordinator, FindCoordinatorResponse
-from brokerdemo.kafka.api.heartbeat import HEARTBEAT
-from brokerdemo.kafka.api.join_group import JOIN_GROUP, LEAVE_GROUP, JoinGroupResponse, LeaveGroupResponse
+from brokerdemo.kafka.api.group_membership import (
+    FIND_COORDINATOR,
+    HEARTBEAT,
+    JOIN_GROUP,
+    LEAVE_GROUP,
+    SYNC_GROUP,
+    Coordinator,
+    FindCoordinatorResponse,
+    JoinGroupResponse,
+    LeaveGroupResponse,
+    SyncGroupResponse,
+)
+from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchResponse, OffsetFetchResponseGroup
 from brokerdemo.kafka.api.metadata import MetadataResponse
-from brokerdemo.kafka.api.offset_fetch import OFFSET_FETCH, OffsetFetchResponse, OffsetFetchResponseGroup
-from brokerdemo.kafka.api.sync_group import SYNC_GROUP, SyncGroupResponse
 
 ANSWERS = {
     FIND_COORDINATOR: FindCoordinatorResponse(coordinators=[Coordinator(key="g", node_id=1, host="", port=1)]),

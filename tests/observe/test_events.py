@@ -7,13 +7,20 @@ import pytest
 from brokerdemo.cluster.control_socket.client import VERBS
 from brokerdemo.cluster.processes.zygote import FAULTS
 from brokerdemo.observe import event_line
-from brokerdemo.observe.events import CATALOGUE, matches
+from brokerdemo.observe.events import matches, problems, text
 from brokerdemo.observe.fault_kinds import KINDS, fill, kind_of, lasting_fault
 
+LOST = {"event": "broker_lost", "t_ns": 1, "source": "broker 2", "broker": 3, "by": "certificate"}
 
-def assert_in_catalogue(event: dict[str, Any]) -> None:
-    """For tests of everything that reports events, or holds recorded ones."""
-    assert {"t_ns", "source", *CATALOGUE[event["event"]].fields} <= event.keys(), event
+
+def test_an_event_is_checked_against_the_catalogue() -> None:
+    assert problems({**LOST, "colour": "blue"}) == []
+    assert problems({"event": "nonsense", "source": "x"}) == ["no field 't_ns'", "unknown event 'nonsense'"]
+    assert problems({**LOST, "by": "magic"}) != []
+
+
+def test_the_text_of_an_event_has_its_own_fields() -> None:
+    assert text({"seq": 7, **LOST, "partitions": []}) == "broker=3 by=certificate partitions=-"
 
 
 def test_matches() -> None:

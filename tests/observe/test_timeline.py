@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from brokerdemo.observe import waterfall
+from brokerdemo.observe.events import problems
 from brokerdemo.observe.recovery import faults_in, timeline_of
 from brokerdemo.observe.timeline import FaultTimeline
 from brokerdemo.scenario.view import Recovery
-from tests.observe.test_events import assert_in_catalogue
 
 GOLDEN = Path(__file__).parent / "golden"
 
@@ -195,7 +195,7 @@ def second_act(*later: dict[str, Any]) -> dict[str, Any]:
     events.insert(3, {**due, "source": "broker 2", "t_ns": t0_ns + 14_000_000, "seq": events[2]["seq"]})
     for number, one in enumerate(later, 1):
         event = {"source": "broker 2", **one, "t_ns": t0_ns + int(one["at_s"] * SECOND), "seq": seq + number}
-        assert_in_catalogue(event)
+        assert problems(event) == []
         events.append(event)
     return faults_in(events)["f9"].report()
 
@@ -301,7 +301,7 @@ def test_a_prober_that_ends_is_not_waited_for() -> None:
 def test_recorded_events_are_in_the_catalogue() -> None:
     for path in GOLDEN.glob("*.ndjson"):
         for line in path.read_text().splitlines():
-            assert_in_catalogue(json.loads(line))
+            assert problems(json.loads(line)) == []
 
 
 def test_how_long_consumer_groups_stood_still() -> None:

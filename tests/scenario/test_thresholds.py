@@ -4,6 +4,7 @@ import math
 
 import pytest
 
+from brokerdemo.durations import format_ms, parse_ms
 from brokerdemo.scenario.thresholds import (
     Sample,
     ThresholdError,
@@ -14,7 +15,6 @@ from brokerdemo.scenario.thresholds import (
     parse_threshold,
     summary,
 )
-from coordination.durations import format_ms, parse_ms
 
 TEN = [Sample(float(v), run=v) for v in range(1, 11)]
 

@@ -10,6 +10,7 @@ import enum
 import importlib
 import inspect
 import io
+import pkgutil
 import re
 from collections.abc import Iterator
 from contextlib import redirect_stdout, suppress
@@ -26,9 +27,16 @@ MODULES = (
     "coordination.testing.server",
     "coordination.testing.victim",
     "brokerdemo.cluster.errors",
+    "brokerdemo.cluster.targets",
+    "brokerdemo.durations",
+    "brokerdemo.observe.events",
     "brokerdemo.scenario",
     "brokerdemo.scenario.brokers_fixture",
+    "brokerdemo.scenario.view",
+    "brokerdemo.znodes",
 )
+# Programs import the modules of these by name, or list them.
+PACKAGES = ("coordination.discovery", "coordination.recipes", "brokerdemo.kafka.api")
 
 # Programs are given these, and do not make them.
 GIVEN = {
@@ -54,7 +62,12 @@ def surface() -> set[str]:
             module = importlib.import_module(name)
         except ModuleNotFoundError:
             continue  # in a release that did not have it yet
-        lines |= set(_module(module))
+        lines |= set(_module(module, name))
+    for name in PACKAGES:
+        with suppress(ModuleNotFoundError):
+            for inner in pkgutil.iter_modules(importlib.import_module(name).__path__, f"{name}."):
+                importlib.import_module(inner.name)
+                lines.add(f"module {inner.name}")
     return lines
 
 
@@ -109,11 +122,11 @@ def _options(text: str, path: str) -> Iterator[str]:
 # --- Python
 
 
-def _module(module: Any) -> Iterator[str]:
+def _module(module: Any, path: str) -> Iterator[str]:
     own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
     for name in getattr(module, "__all__", own):
         if not name.startswith("_"):
-            yield from _object(getattr(module, name), f"{module.__name__}.{name}")
+            yield from _object(getattr(module, name), f"{path}.{name}")
 
 
 def _object(value: Any, path: str) -> Iterator[str]:

@@ -1,5 +1,4 @@
-"""The port for Kafka's clients and for the followers of other brokers.
+"""What a broker does with Kafka's requests. Each function registers itself, as with `@handles(PRODUCE)`.
 
-`listener` accepts · `connection` one client: requests in, responses out in their order · `secure_connection` the same
-with TLS and SASL · `kafka_apis` what handlers share · the others answer requests, each with `@handles(PRODUCE)`
+The messages and versions of a request are in the file of the same name in `kafka/api/`, where clients use them too.
 """

@@ -11,9 +11,9 @@ from typing import Any
 import trio
 
 from brokerdemo import znodes
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import UNKNOWN
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.setting_types import BROKER, CLUSTER, TOPIC, Setting, Settings, Values, as_text
 from brokerdemo.broker.settings import REASSIGN_DELAY_MS, SETTINGS
 from brokerdemo.broker.settings_watch import change_config, read_config

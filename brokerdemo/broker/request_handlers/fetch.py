@@ -12,9 +12,9 @@ Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, Del
 
 import trio
 
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.replica import Replica
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import Timer, monotonic_ms
 from brokerdemo.kafka.api.fetch import (
     FETCH,

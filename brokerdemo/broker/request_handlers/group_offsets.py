@@ -3,34 +3,30 @@
 from collections.abc import Awaitable
 from functools import partial
 
+from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.coordinator_runtime import outcome
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.group_coordinator.group_metadata_manager import GroupMetadataManager
 from brokerdemo.group_coordinator.records import Key, OffsetKey, OffsetValue
-from brokerdemo.kafka.api.groups import (
-    OFFSET_DELETE,
-    OffsetDeleteRequest,
-    OffsetDeleteResponse,
-    OffsetDeleteResponsePartition,
-    OffsetDeleteResponseTopic,
-)
-from brokerdemo.kafka.api.offset_fetch import (
-    OFFSET_FETCH,
-    OffsetFetchRequestGroup,
-    OffsetFetchResponse,
-    OffsetFetchResponseGroup,
-    OffsetFetchResponsePartition,
-    OffsetFetchResponseTopic,
-)
-from brokerdemo.kafka.api.txn_offset_commit import (
+from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
+    OFFSET_DELETE,
+    OFFSET_FETCH,
     TXN_OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetDeleteResponsePartition,
+    OffsetDeleteResponseTopic,
+    OffsetFetchRequestGroup,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartition,
+    OffsetFetchResponseTopic,
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
 )

@@ -3,8 +3,8 @@
 Kafka counterpart: KafkaApis.handleListOffsetRequest, Partition.fetchOffsetForTimestamp.
 """
 
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.kafka.api.fetch import READ_COMMITTED
 from brokerdemo.kafka.api.list_offsets import (
     EARLIEST,

@@ -7,9 +7,9 @@ import shutil
 from collections.abc import Awaitable, Iterator
 
 from brokerdemo import znodes
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.metadata_cache import PartitionMetadata, TopicMetadata
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
 from brokerdemo.broker.request_handlers.topics import check_topic, create_topic
 from brokerdemo.broker.settings import AUTO_CREATE_TOPICS
 from brokerdemo.internal_topics import OWN_TOPICS

@@ -8,8 +8,8 @@ from functools import partial
 
 import trio
 
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import Timer, wall_ms
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.metadata import NodeEndpoint

@@ -13,9 +13,9 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import UNKNOWN
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.request_handlers.topics import change_topic, check_replicas
 from brokerdemo.controller import replica_moves
 from brokerdemo.kafka.api.reassignments import (

@@ -14,11 +14,11 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import UNKNOWN
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.request_handlers.configs import check_config, describe_topic, settings_applied, topic_exists
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.setting_types import TOPIC
 from brokerdemo.broker.settings import (
     CLEANUP_POLICY,

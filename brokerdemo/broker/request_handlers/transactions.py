@@ -3,31 +3,32 @@
 from collections.abc import Callable
 from functools import partial
 
-from brokerdemo.broker.request_handlers.connection import PendingResponse, handles
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.kafka.api.add_offsets_to_txn import (
+from brokerdemo.kafka.api.transactions import (
     ADD_OFFSETS_TO_TXN,
     ADD_PARTITIONS_TO_TXN,
+    DESCRIBE_PRODUCERS,
+    DESCRIBE_TRANSACTIONS,
+    END_TXN,
+    INIT_PRODUCER_ID,
+    LIST_TRANSACTIONS,
+    WRITE_TXN_MARKERS,
     AddOffsetsToTxnResponse,
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult,
-)
-from brokerdemo.kafka.api.end_txn import END_TXN, EndTxnResponse
-from brokerdemo.kafka.api.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest, InitProducerIdResponse
-from brokerdemo.kafka.api.transactions import (
-    DESCRIBE_PRODUCERS,
-    DESCRIBE_TRANSACTIONS,
-    LIST_TRANSACTIONS,
-    WRITE_TXN_MARKERS,
     DescribeProducersPartitionResponse,
     DescribeProducersResponse,
     DescribeProducersTopicResponse,
     DescribeTransactionsResponse,
+    EndTxnResponse,
+    InitProducerIdRequest,
+    InitProducerIdResponse,
     ListedTransaction,
     ListTransactionsRequest,
     ListTransactionsResponse,

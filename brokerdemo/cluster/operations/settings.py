@@ -18,7 +18,7 @@ from brokerdemo.broker.settings_watch import BusyZnodeError, change_config, read
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.errors import ClusterError, Code
-from coordination.durations import parse_ms
+from brokerdemo.durations import parse_ms
 
 ANSWER_WITHIN_MS = 10_000
 

@@ -1,7 +1,7 @@
 """Kafka's APIs: the schemas of request and response, and the versions that a broker advertises.
 
-The requests of producers and consumers have files with Kafka's own names for them, and those of administrators a file
-for each thing that is managed. Where versions of Apache Kafka 4 are missing, the text of the request says which.
+What a broker does with a request is in the file of the same name in `broker/request_handlers/`. Where versions of
+Apache Kafka 4 are missing, the docstring of the request says which.
 """
 
 from collections.abc import Callable
@@ -10,6 +10,27 @@ from typing import Generic, TypeVar
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.message_codec import reader, writer
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, tagged
+from coordination.moved_modules import keep_importable
+
+keep_importable(
+    __name__,
+    {
+        __name__: "api_versions",
+        f"{__name__}.configs": "alter_configs config_types describe_configs incremental_alter_configs "
+        "create_acls delete_acls describe_acls",
+        f"{__name__}.group_membership": "consumer_group_heartbeat find_coordinator heartbeat join_group leave_group "
+        "sync_group",
+        f"{__name__}.group_offsets": "offset_commit offset_delete offset_fetch txn_offset_commit",
+        f"{__name__}.groups": "consumer_group_describe delete_groups describe_groups list_groups",
+        f"{__name__}.list_offsets": "offset_for_leader_epoch",
+        f"{__name__}.metadata": "describe_cluster describe_log_dirs describe_quorum leader_hint",
+        f"{__name__}.reassignments": "alter_partition_reassignments elect_leaders list_partition_reassignments",
+        f"{__name__}.topics": "create_partitions create_topics delete_records delete_topics",
+        f"{__name__}.transactions": "add_offsets_to_txn add_partitions_to_txn describe_producers "
+        "describe_transactions end_txn init_producer_id list_transactions write_txn_markers",
+        "brokerdemo.kafka.sasl": "sasl_authenticate sasl_handshake",
+    },
+)
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")

@@ -1,4 +1,4 @@
-"""What administrators see and do of groups."""
+"""Consumer groups for administrators: ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.metadata import NOT_ASKED
@@ -154,44 +154,3 @@ class DeleteGroupsResponse:
 
 
 DELETE_GROUPS = Api(42, DeleteGroupsRequest, DeleteGroupsResponse, versions=(0, 2), flexible_since=2)
-
-
-@message
-class OffsetDeleteRequestPartition:
-    partition_index: Int32
-
-
-@message
-class OffsetDeleteRequestTopic:
-    name: str
-    partitions: list[OffsetDeleteRequestPartition]
-
-
-@message
-class OffsetDeleteRequest:
-    """OffsetDelete (key 47): forget committed offsets of a consumer group."""
-
-    group_id: str
-    topics: list[OffsetDeleteRequestTopic]
-
-
-@message
-class OffsetDeleteResponsePartition:
-    partition_index: Int32
-    error_code: Int16 = 0
-
-
-@message
-class OffsetDeleteResponseTopic:
-    name: str
-    partitions: list[OffsetDeleteResponsePartition]
-
-
-@message
-class OffsetDeleteResponse:
-    error_code: Int16 = 0
-    throttle_time_ms: Int32 = 0
-    topics: list[OffsetDeleteResponseTopic]
-
-
-OFFSET_DELETE = Api(47, OffsetDeleteRequest, OffsetDeleteResponse, versions=(0, 0))

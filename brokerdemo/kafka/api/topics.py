@@ -1,4 +1,4 @@
-"""What administrators do with topics."""
+"""Topics for administrators: CreateTopics, CreatePartitions, DeleteTopics and DeleteRecords."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.schema import NO_UUID, Int8, Int16, Int32, Int64, Uuid, message, since, tagged, until

@@ -1,12 +1,71 @@
-"""Entering and leaving a consumer group, and what consumers tell each other through its coordinator."""
+"""What the members of consumer groups ask: FindCoordinator, JoinGroup, LeaveGroup, SyncGroup, Heartbeat and
+ConsumerGroupHeartbeat; and the subscriptions and assignments in these requests.
+"""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Self
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.message_codec import reader, writer
-from brokerdemo.kafka.schema import Int16, Int32, message, since, until
+from brokerdemo.kafka.schema import Int8, Int16, Int32, Uuid, message, since, until
+
+GROUP, TRANSACTION = 0, 1  # key types
+
+
+@message
+class FindCoordinatorRequest:
+    """FindCoordinator (key 10): which broker coordinates a consumer group or a transactional producer.
+
+    librdkafka sends lz4 batches uncompressed to a broker without this API. Apache Kafka also has versions 5
+    (TRANSACTION_ABORTABLE) and 6 (share groups).
+    """
+
+    key: str = until(3, "")
+    key_type: Int8 = since(1, GROUP)
+    coordinator_keys: list[str] = since(4, [])
+
+    @property
+    def all_keys(self) -> list[str]:
+        """The keys of any version's request."""
+        return self.coordinator_keys or [self.key]
+
+
+@message
+class Coordinator:
+    key: str
+    node_id: Int32
+    host: str
+    port: Int32
+    error_code: Int16 = 0
+    error_message: str | None = None
+
+
+@message
+class FindCoordinatorResponse:
+    throttle_time_ms: Int32 = since(1, 0)
+    error_code: Int16 = until(3, 0)
+    error_message: str | None = since(1, None, until=3)
+    node_id: Int32 = until(3, 0)
+    host: str = until(3, "")
+    port: Int32 = until(3, 0)
+    coordinators: list[Coordinator] = since(4, [])
+
+    @classmethod
+    def of(cls, coordinators: list[Coordinator]) -> Self:
+        """The response for any version; before version 4 it has one coordinator."""
+        first = coordinators[0]
+        return cls(
+            error_code=first.error_code,
+            error_message=first.error_message,
+            node_id=first.node_id,
+            host=first.host,
+            port=first.port,
+            coordinators=coordinators,
+        )
+
+
+FIND_COORDINATOR = Api(10, FindCoordinatorRequest, FindCoordinatorResponse, versions=(0, 4), flexible_since=3)
 
 
 @message
@@ -88,6 +147,109 @@ class LeaveGroupResponse:
 
 
 LEAVE_GROUP = Api(13, LeaveGroupRequest, LeaveGroupResponse, versions=(0, 5), flexible_since=4)
+
+
+@message
+class SyncGroupRequestAssignment:
+    member_id: str
+    assignment: bytes
+
+
+@message
+class SyncGroupRequest:
+    """SyncGroup (key 14): the leader of a consumer group hands over the assignment, and each member gets its part."""
+
+    group_id: str
+    generation_id: Int32
+    member_id: str
+    group_instance_id: str | None = since(3, None)
+    protocol_type: str | None = since(5, None)
+    protocol_name: str | None = since(5, None)
+    assignments: list[SyncGroupRequestAssignment]
+
+
+@message
+class SyncGroupResponse:
+    throttle_time_ms: Int32 = since(1, 0)
+    error_code: Int16 = 0
+    protocol_type: str | None = since(5, None)
+    protocol_name: str | None = since(5, None)
+    assignment: bytes
+
+
+SYNC_GROUP = Api(14, SyncGroupRequest, SyncGroupResponse, versions=(0, 5), flexible_since=4)
+
+
+@message
+class HeartbeatRequest:
+    """Heartbeat (key 12): a member of a consumer group is alive, and learns whether the group rebalances."""
+
+    group_id: str
+    generation_id: Int32
+    member_id: str
+    group_instance_id: str | None = since(3, None)
+
+
+@message
+class HeartbeatResponse:
+    throttle_time_ms: Int32 = since(1, 0)
+    error_code: Int16 = 0
+
+
+HEARTBEAT = Api(12, HeartbeatRequest, HeartbeatResponse, versions=(0, 4), flexible_since=4)
+
+
+# Member epochs with a meaning of their own.
+JOIN = 0
+LEAVE = -1
+LEAVE_FOR_A_WHILE = -2
+"""A static member stops, and will come back."""
+
+
+@message
+class TopicPartitions:
+    topic_id: Uuid
+    partitions: list[Int32]
+
+
+@message
+class ConsumerGroupHeartbeatRequest:
+    """ConsumerGroupHeartbeat (key 68): a member of a KIP-848 group joins, stays, learns its partitions, and leaves.
+
+    What is null, or -1, has not changed since the last heartbeat.
+    """
+
+    group_id: str
+    member_id: str
+    member_epoch: Int32
+    instance_id: str | None = None
+    rack_id: str | None = None
+    rebalance_timeout_ms: Int32 = -1
+    subscribed_topic_names: list[str] | None = None
+    subscribed_topic_regex: str | None = since(1, None)
+    server_assignor: str | None = None
+    topic_partitions: list[TopicPartitions] | None = None
+
+
+@message
+class Assignment:
+    topic_partitions: list[TopicPartitions]
+
+
+@message
+class ConsumerGroupHeartbeatResponse:
+    throttle_time_ms: Int32 = 0
+    error_code: Int16 = 0
+    error_message: str | None = None
+    member_id: str | None = None
+    member_epoch: Int32 = 0
+    heartbeat_interval_ms: Int32 = 0
+    assignment: Assignment | None = None
+
+
+CONSUMER_GROUP_HEARTBEAT = Api(
+    68, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, versions=(0, 1), flexible_since=0
+)
 
 
 # --- what consumers tell each other: ConsumerProtocolSubscription and ConsumerProtocolAssignment in Kafka

@@ -12,11 +12,11 @@ from typing import Any
 
 import trio
 
+from brokerdemo.broker.connection import HANDLERS, Connection, PendingResponse
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.options import CERTIFICATE, USERS
-from brokerdemo.broker.request_handlers.connection import HANDLERS, Connection, PendingResponse
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
 from brokerdemo.kafka.api.fetch import FetchResponse
-from brokerdemo.kafka.api.find_coordinator import FindCoordinatorResponse
+from brokerdemo.kafka.api.group_membership import FindCoordinatorResponse
 from brokerdemo.kafka.api.metadata import DescribeClusterResponse, MetadataResponse
 from brokerdemo.kafka.api.produce import ProduceResponse
 from brokerdemo.kafka.errors import ErrorCode

@@ -18,7 +18,7 @@ from typing import Any, Protocol, TypeVar
 import trio
 
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.request_handlers.request_log import RequestLog
+from brokerdemo.broker.request_log import RequestLog
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerConnection, Violation
@@ -74,7 +74,7 @@ Handler = Callable[[Any, Request, PendingResponse], Awaitable[None] | None]
 """Answers through the `PendingResponse`, now or later. What it returns is awaited beside the connection."""
 H = TypeVar("H", bound=Handler)
 HANDLERS: dict[Api[Any, Any], Handler] = {}
-"""The function below this folder that is marked `@handles(PRODUCE)`, and so on for every API."""
+"""The function in `request_handlers` that is marked `@handles(PRODUCE)`, and so on for every API."""
 
 
 def handles(api: Api[Any, Any]) -> Callable[[H], H]:

@@ -18,14 +18,14 @@ from typing import Any
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, FetchResponse
-from brokerdemo.kafka.api.list_offsets import LATEST, ListOffsetsResponse
-from brokerdemo.kafka.api.produce import PRODUCE, ProduceRequest, ProduceResponse
-from brokerdemo.kafka.api.txn_offset_commit import (
+from brokerdemo.kafka.api.group_offsets import (
     OffsetCommitRequest,
     OffsetCommitResponse,
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
 )
+from brokerdemo.kafka.api.list_offsets import LATEST, ListOffsetsResponse
+from brokerdemo.kafka.api.produce import PRODUCE, ProduceRequest, ProduceResponse
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.record_batch import Record

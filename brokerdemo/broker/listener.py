@@ -8,9 +8,12 @@ import socket
 
 import trio
 
+from brokerdemo.broker.connection import HANDLERS, Connection
+from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.request_handlers import (  # noqa: F401 - each module adds its functions to HANDLERS
     configs,
     fetch,
+    group_membership,
     group_offsets,
     groups,
     list_offsets,
@@ -20,9 +23,7 @@ from brokerdemo.broker.request_handlers import (  # noqa: F401 - each module add
     topics,
     transactions,
 )
-from brokerdemo.broker.request_handlers.connection import HANDLERS, Connection
-from brokerdemo.broker.request_handlers.kafka_apis import KafkaApis
-from brokerdemo.broker.request_handlers.secure_connection import SecureConnection, Security
+from brokerdemo.broker.secure_connection import SecureConnection, Security
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
 from coordination.faults.sockets import accept, network
 

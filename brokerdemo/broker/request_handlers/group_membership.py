@@ -1,0 +1,188 @@
+"""Requests of the members of consumer groups: to find their coordinator, to join, to stay and to leave."""
+
+import uuid
+
+from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.metadata_cache import PartitionMetadata
+from brokerdemo.broker.request_handlers.topics import create_internal_topic
+from brokerdemo.broker.settings import GROUP_INITIAL_REBALANCE_DELAY_MS
+from brokerdemo.broker.timers import monotonic_ms
+from brokerdemo.group_coordinator.consumer_group import ConsumerHeartbeat, check_heartbeat, rejected_heartbeat
+from brokerdemo.group_coordinator.group import Join, rejected_join
+from brokerdemo.group_coordinator.group_metadata_manager import GroupMetadataManager
+from brokerdemo.group_coordinator.mixed_group import MixedGroup
+from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.api.group_membership import (
+    CONSUMER_GROUP_HEARTBEAT,
+    FIND_COORDINATOR,
+    GROUP,
+    HEARTBEAT,
+    JOIN,
+    JOIN_GROUP,
+    LEAVE_GROUP,
+    SYNC_GROUP,
+    TRANSACTION,
+    ConsumerGroupHeartbeatRequest,
+    Coordinator,
+    FindCoordinatorResponse,
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    MemberResponse,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.server_connection import Request
+
+ELECTION_WAIT_S = 0.5
+MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
+
+
+@handles(FIND_COORDINATOR)
+async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Answer at once, unless the topic is new or an election is under way."""
+    if await apis.disconnect_if_fenced(pending):
+        return
+    keys, key_type = request.body.all_keys, request.body.key_type
+
+    def rejected(key: str, error: ErrorCode, message: str) -> Coordinator:
+        return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error, error_message=message)
+
+    if key_type not in (GROUP, TRANSACTION):
+        message = "brokers coordinate consumer groups (0) and transactions (1)"
+        found = [rejected(key, ErrorCode.INVALID_REQUEST, message) for key in keys]
+        pending.answer(FindCoordinatorResponse.of(found))
+        return
+    await create_internal_topic(apis, OFFSETS_TOPIC if key_type == GROUP else TRANSACTIONS_TOPIC)
+
+    def partition_of(key: str) -> PartitionMetadata | None:
+        where = (apis.groups if key_type == GROUP else apis.transactions).partition_of(key)
+        return apis.metadata.partition(*where) if where is not None else None
+
+    def find(key: str) -> Coordinator:
+        partition = partition_of(key)
+        broker = None if partition is None else apis.metadata.brokers.get(partition.leader)
+        if partition is None or broker is None or partition.leader in apis.metadata.unreachable:
+            return rejected(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader at the moment")
+        return Coordinator(key=key, node_id=partition.leader, host=broker.worker.host, port=broker.worker.port)
+
+    def elected() -> bool:
+        return not any(found is not None and apis.metadata.awaits_election(found) for found in map(partition_of, keys))
+
+    await apis.metadata.until(elected, ELECTION_WAIT_S)
+    pending.answer(FindCoordinatorResponse.of([find(key) for key in keys]))
+
+
+@handles(JOIN_GROUP)
+def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Answer when the next generation begins."""
+    body: JoinGroupRequest = request.body
+
+    def join(shard: GroupMetadataManager) -> None:
+        # A member that the group does not know makes no new group.
+        group = shard.known_group(body.group_id) if body.member_id else shard.group(body.group_id)
+        if isinstance(group, MixedGroup) and not group.members:
+            group = shard.classic_group(group, monotonic_ms())
+        client_id = request.client_id or ""
+        asked = Join(
+            body,
+            request.version,
+            client_id,
+            f"/{pending.client_host}",
+            f"{body.group_instance_id or client_id}-{uuid.uuid4()}",
+            pending.answer,
+        )
+        group.join(asked, monotonic_ms(), apis.live.present.get(GROUP_INITIAL_REBALANCE_DELAY_MS))
+        apis.groups.process_outputs(shard, group)
+
+    def reject(error: ErrorCode) -> None:
+        pending.answer(rejected_join(body.member_id, error))
+
+    if body.group_id:
+        apis.groups.when_ready(body.group_id, join, reject)
+    else:
+        reject(ErrorCode.INVALID_GROUP_ID)
+
+
+@handles(SYNC_GROUP)
+def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Answer when the leader's assignment is stored."""
+    body: SyncGroupRequest = request.body
+
+    def sync(shard: GroupMetadataManager) -> None:
+        group = shard.known_group(body.group_id)
+        group.sync(body, pending.answer, monotonic_ms())
+        apis.groups.process_outputs(shard, group)
+
+    apis.groups.when_ready(
+        body.group_id, sync, lambda error: pending.answer(SyncGroupResponse(error_code=error, assignment=b""))
+    )
+
+
+@handles(HEARTBEAT)
+def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Answer whether the member has to join again."""
+    body: HeartbeatRequest = request.body
+
+    def answer(error: ErrorCode) -> None:
+        pending.answer(HeartbeatResponse(error_code=error))
+
+    def beat(shard: GroupMetadataManager) -> None:
+        error = shard.known_group(body.group_id).heartbeat(body, monotonic_ms())
+        if error in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
+            apis.groups.heard(shard, body.group_id)
+        answer(error)
+
+    apis.groups.when_ready(body.group_id, beat, answer)
+
+
+@handles(LEAVE_GROUP)
+def leave_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """The members go at once, and the others share their partitions."""
+    body: LeaveGroupRequest = request.body
+
+    def leave(shard: GroupMetadataManager) -> None:
+        group = shard.known_group(body.group_id)
+        members = [
+            MemberResponse(
+                member_id=identity.member_id,
+                group_instance_id=identity.group_instance_id,
+                error_code=group.leave(identity, monotonic_ms()),
+            )
+            for identity in body.all_members
+        ]
+        before = request.version < MEMBERS_LISTED_SINCE
+        pending.answer(LeaveGroupResponse(error_code=members[0].error_code if before else 0, members=members))
+        apis.groups.process_outputs(shard, group)
+
+    apis.groups.when_ready(body.group_id, leave, lambda error: pending.answer(LeaveGroupResponse(error_code=error)))
+
+
+@handles(CONSUMER_GROUP_HEARTBEAT)
+def consumer_group_heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Answer when everything is stored that the member is told."""
+    body: ConsumerGroupHeartbeatRequest = request.body
+
+    def beat(shard: GroupMetadataManager) -> None:
+        before = shard.groups.get(body.group_id)
+        try:
+            check_heartbeat(body, request.version)
+            group = shard.consumer_group(body.group_id, monotonic_ms(), joins=body.member_epoch == JOIN)
+        except KafkaError as error:
+            pending.answer(rejected_heartbeat(error.code, str(error)))
+            return
+        if not body.member_id:
+            body.member_id = str(uuid.uuid4())  # before version 1, the coordinator chooses it
+        asked = ConsumerHeartbeat(body, request.client_id or "", f"/{pending.client_host}", pending.answer)
+        group.consumer_heartbeat(asked, monotonic_ms())
+        if body.member_id in group.members:
+            apis.groups.heard(shard, body.group_id)
+        if before is not None and before is not group:
+            apis.groups.process_outputs(shard, before)  # its members are told to join again
+        apis.groups.process_outputs(shard, group)
+
+    apis.groups.when_ready(body.group_id, beat, lambda error: pending.answer(rejected_heartbeat(error)))

@@ -1,0 +1,210 @@
+"""How far consumer groups have read: OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
+
+from typing import Self
+
+from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, until
+
+
+@message
+class OffsetCommitRequestPartition:
+    partition_index: Int32
+    committed_offset: Int64
+    committed_leader_epoch: Int32 = since(6, -1)
+    commit_timestamp: Int64 = since(1, -1, until=1)
+    committed_metadata: str | None
+
+
+@message
+class OffsetCommitRequestTopic:
+    name: str
+    partitions: list[OffsetCommitRequestPartition]
+
+
+@message
+class OffsetCommitRequest:
+    """OffsetCommit (key 8): store how far a consumer group has read.
+
+    Version 9, for the members of KIP-848 groups, has the format of version 8. Apache Kafka also has version 10 (topic
+    ids).
+    """
+
+    group_id: str
+    generation_id_or_member_epoch: Int32 = since(1, -1)
+    member_id: str = since(1, "")
+    group_instance_id: str | None = since(7, None)
+    retention_time_ms: Int64 = since(2, -1, until=4)
+    topics: list[OffsetCommitRequestTopic]
+
+
+@message
+class OffsetCommitResponsePartition:
+    partition_index: Int32
+    error_code: Int16 = 0
+
+
+@message
+class OffsetCommitResponseTopic:
+    name: str
+    partitions: list[OffsetCommitResponsePartition]
+
+
+@message
+class OffsetCommitResponse:
+    throttle_time_ms: Int32 = since(3, 0)
+    topics: list[OffsetCommitResponseTopic]
+
+
+OFFSET_COMMIT = Api(8, OffsetCommitRequest, OffsetCommitResponse, versions=(0, 9), flexible_since=8)
+
+
+@message
+class TxnOffsetCommitRequestPartition:
+    partition_index: Int32
+    committed_offset: Int64
+    committed_leader_epoch: Int32 = since(2, -1)
+    committed_metadata: str | None
+
+
+@message
+class TxnOffsetCommitRequestTopic:
+    name: str
+    partitions: list[TxnOffsetCommitRequestPartition]
+
+
+@message
+class TxnOffsetCommitRequest:
+    """TxnOffsetCommit (key 28): commit offsets of a consumer group as part of a transaction.
+
+    Apache Kafka also has versions 4 and 5 (KIP-890).
+    """
+
+    transactional_id: str
+    group_id: str
+    producer_id: Int64
+    producer_epoch: Int16
+    generation_id: Int32 = since(3, -1)
+    member_id: str = since(3, "")
+    group_instance_id: str | None = since(3, None)
+    topics: list[TxnOffsetCommitRequestTopic]
+
+
+@message
+class TxnOffsetCommitResponse:
+    throttle_time_ms: Int32 = 0
+    topics: list[OffsetCommitResponseTopic]
+
+
+TXN_OFFSET_COMMIT = Api(28, TxnOffsetCommitRequest, TxnOffsetCommitResponse, versions=(0, 3), flexible_since=3)
+
+
+@message
+class OffsetFetchRequestTopic:
+    name: str
+    partition_indexes: list[Int32]
+
+
+@message
+class OffsetFetchRequestGroup:
+    group_id: str
+    member_id: str | None = since(9, None)
+    member_epoch: Int32 = since(9, -1)
+    topics: list[OffsetFetchRequestTopic] | None
+
+
+@message
+class OffsetFetchRequest:
+    """OffsetFetch (key 9): how far consumer groups have read.
+
+    Apache Kafka also has version 10 (topic ids).
+    """
+
+    group_id: str = until(7, "")
+    topics: list[OffsetFetchRequestTopic] | None = since(0, [], until=7, nullable=2)
+    groups: list[OffsetFetchRequestGroup] = since(8, [])
+    require_stable: bool = since(7, False)
+
+    @property
+    def all_groups(self) -> list[OffsetFetchRequestGroup]:
+        """The groups of any version's request."""
+        return self.groups or [OffsetFetchRequestGroup(group_id=self.group_id, topics=self.topics)]
+
+
+@message
+class OffsetFetchResponsePartition:
+    partition_index: Int32
+    committed_offset: Int64 = -1
+    committed_leader_epoch: Int32 = since(5, -1)
+    metadata: str | None = ""
+    error_code: Int16 = 0
+
+
+@message
+class OffsetFetchResponseTopic:
+    name: str
+    partitions: list[OffsetFetchResponsePartition]
+
+
+@message
+class OffsetFetchResponseGroup:
+    group_id: str
+    topics: list[OffsetFetchResponseTopic]
+    error_code: Int16 = 0
+
+
+@message
+class OffsetFetchResponse:
+    throttle_time_ms: Int32 = since(3, 0)
+    topics: list[OffsetFetchResponseTopic] = until(7, [])
+    error_code: Int16 = since(2, 0, until=7)
+    groups: list[OffsetFetchResponseGroup] = since(8, [])
+
+    @classmethod
+    def of(cls, groups: list[OffsetFetchResponseGroup]) -> Self:
+        """The response for any version; before version 8 it has one group, and before version 2 no error of it."""
+        first = groups[0]
+        return cls(topics=first.topics, error_code=first.error_code, groups=groups)
+
+
+OFFSET_FETCH = Api(9, OffsetFetchRequest, OffsetFetchResponse, versions=(0, 9), flexible_since=6)
+
+
+@message
+class OffsetDeleteRequestPartition:
+    partition_index: Int32
+
+
+@message
+class OffsetDeleteRequestTopic:
+    name: str
+    partitions: list[OffsetDeleteRequestPartition]
+
+
+@message
+class OffsetDeleteRequest:
+    """OffsetDelete (key 47): forget committed offsets of a consumer group."""
+
+    group_id: str
+    topics: list[OffsetDeleteRequestTopic]
+
+
+@message
+class OffsetDeleteResponsePartition:
+    partition_index: Int32
+    error_code: Int16 = 0
+
+
+@message
+class OffsetDeleteResponseTopic:
+    name: str
+    partitions: list[OffsetDeleteResponsePartition]
+
+
+@message
+class OffsetDeleteResponse:
+    error_code: Int16 = 0
+    throttle_time_ms: Int32 = 0
+    topics: list[OffsetDeleteResponseTopic]
+
+
+OFFSET_DELETE = Api(47, OffsetDeleteRequest, OffsetDeleteResponse, versions=(0, 0))
