@@ -38,7 +38,7 @@ format: $(STAMP)
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
 
-bench: $(STAMP)  ## the main figures of docs/performance.md, ours and the peer in turn
+bench: $(STAMP)  ## every budget in the README, ours and the peer in turn
 	@$(COMPILE)
 	$(BIN)/python -m bench
 

@@ -1,4 +1,5 @@
-"""Benchmarks: the figures of docs/performance.md. Each script's docstring contains its command.
+"""Benchmarks of the figures that the README promises: `python -m bench` runs all of them.
 
-No benchmark passes or fails by a time; `tests/bench` only checks that each one still runs.
+Each script's docstring contains its command. No benchmark passes or fails by a time; `tests/bench` only checks that
+each one still runs.
 """

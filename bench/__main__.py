@@ -1,15 +1,24 @@
-"""Runs the benchmarks with the figures that matter most: `python -m bench [--quick]`. Each one also runs alone."""
+"""Runs every benchmark: `python -m bench [--quick] [--json]`. The scripts themselves have more options."""
 
+import argparse
 import sys
 
 from bench import coordination, failover, recipes, throughput
 
 
-def main() -> int:
-    for benchmark in (failover, throughput, coordination, recipes):
-        print(f"== python -m {benchmark.__name__}", flush=True)
-        benchmark.main(sys.argv[1:])
-    return 0
+def main(argv: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
+    parser.add_argument("--tiny", action="store_true", help="sizes that only show that it runs")
+    parser.add_argument("--json", action="store_true", help="one JSON object per benchmark")
+    options = parser.parse_args(argv)
+    passed_on = [f"--{name}" for name, given in vars(options).items() if given]
+    worst = 0
+    benchmarks = {"failover": failover, "throughput": throughput, "coordination": coordination, "recipes": recipes}
+    for name, benchmark in benchmarks.items():
+        print(f"== {name} (python -m bench.{name})", file=sys.stderr, flush=True)
+        worst = max(worst, benchmark.main(passed_on))
+    return worst
 
 
 if __name__ == "__main__":

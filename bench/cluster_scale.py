@@ -14,6 +14,9 @@
 Topics have three replicas, and all of them acknowledge each record.
 """
 
+import argparse
+import json
+import os
 import select
 import socket
 import statistics
@@ -21,15 +24,16 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench import plot
-from bench.common import Line, cpu_s, options, show
-from bench.failover import OURS, RATE_PER_S, TOPIC, bootstrap, processes_of, running
+from bench.failover import RATE_PER_S, TOPIC, Cluster, processes_of, running
 from bench.kafka_client import FailedSend, Writer
-from brokerdemo.cluster.control_socket.client import ControlClient
+from bench.load import cpu_s, load_average
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
@@ -40,11 +44,32 @@ CONNECTIONS, PARTITIONS, MORE_BROKERS = (1, 10, 100), (1, 10, 100, 1000), (3, 5,
 PARTITIONS_OF_BROKERS = 20  # in the clusters that differ in their brokers
 RECORD = bytes(100)
 ANSWER_TIMEOUT_S = 10.0
+BY_PARTITIONS = "processor time per record, by partitions"
+BY_BROKERS = "processor time per record, by brokers"
 
 
-def leader_of_first(cluster: ControlClient) -> tuple[str, int]:
+@dataclass
+class Line:
+    """One line of the table: a measurement at one size, repeated."""
+
+    name: str
+    size: int
+    unit: str
+    values: list[float]
+
+    def as_json(self) -> dict[str, Any]:
+        median = statistics.median(self.values)
+        return {"name": self.name, "size": self.size, "unit": self.unit, "n": len(self.values), "median": median}
+
+    def __str__(self) -> str:
+        low, median, high = min(self.values), statistics.median(self.values), max(self.values)
+        spread = f"{low:>10,.1f}{high:>10,.1f}{len(self.values):>5}"
+        return f"{self.name:<44}{self.size:>6,}{median:>10,.1f} {self.unit:<4}{spread}"
+
+
+def leader_of_first(cluster: Cluster) -> tuple[str, int]:
     """The address of the broker that leads partition 0."""
-    status = cluster.call("status")
+    status = cluster.status()
     (topic,) = (topic for topic in status["topics"] if topic["name"] == TOPIC)
     (leader,) = (broker for broker in status["brokers"] if broker["id"] == topic["partitions"][0]["leader"])
     return leader["host"], leader["port"]
@@ -109,64 +134,82 @@ def metadata_ms(broker: tuple[str, int]) -> float:
         return (time.perf_counter() - begin) * 1000
 
 
-def brokers_cpu_s(cluster: ControlClient) -> dict[int, float]:
+def brokers_cpu_s(cluster: Cluster) -> dict[int, float]:
     """The processor time of each live broker, by its pid."""
-    return {broker["pid"]: cpu_s(broker["pid"]) for broker in cluster.call("status")["brokers"] if broker["pid"]}
+    pids = [int(broker["pid"]) for broker in cluster.status()["brokers"] if broker["pid"]]
+    return {pid: cpu_s(pid) for pid in pids}
 
 
-def cpu_us_per_record(cluster: ControlClient, topic: str, partitions: int, rounds: int, seconds: float) -> list[float]:
+def cpu_us_per_record(cluster: Cluster, topic: str, partitions: int, rounds: int, seconds: float) -> list[float]:
     """The processor time of all processes of the cluster, while a client writes to the topic."""
-    pids = processes_of(cluster)
+    pids = processes_of(int(cluster.status()["brokers"][0]["pid"]))
     records = max(1, int(RATE_PER_S * seconds))
     found = []
-    with Writer(bootstrap(cluster), topic, range(partitions), RATE_PER_S) as writer:
+    with Writer(cluster.bootstrap(), topic, range(partitions), RATE_PER_S) as writer:
         writer.wait_for_acks(records)
         for _ in range(rounds):
-            used_s = cpu_s(*pids)
+            used_s = sum(map(cpu_s, pids))
             writer.wait_for_acks(records)
-            found.append((cpu_s(*pids) - used_s) / records * 1e6)
+            found.append((sum(map(cpu_s, pids)) - used_s) / records * 1e6)
     return found
 
 
-def measure(rounds: int, seconds: float, panels: dict[str, plot.Curves]) -> Iterator[Line]:
-    """Also fills the curves of the picture."""
-    by_partitions, by_brokers = list[tuple[int, float]](), list[tuple[int, float]]()
-    panels |= {"partitions": {"": by_partitions}, "brokers": {"": by_brokers}}
+def measure(rounds: int, seconds: float) -> Iterator[Line]:
     with running(BROKERS) as cluster:
         leader = leader_of_first(cluster)
         for size in CONNECTIONS:
             rates = [produce_per_s(leader, size, seconds) for _ in range(rounds)]
-            yield Line(f"produce requests/s, {size} connections", {OURS: rates})
-        admin = AdminClient({"bootstrap.servers": bootstrap(cluster), "log_level": 0})
+            yield Line("produce requests, by connections", size, "/s", rates)
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap(), "log_level": 0})
         for size in PARTITIONS:
             topic = f"{TOPIC}-{size}"
             admin.create_topics([NewTopic(topic, size, BROKERS)])[topic].result()
-            used_us = cpu_us_per_record(cluster, topic, size, rounds, seconds)
-            by_partitions.append((size, statistics.median(used_us)))
-            yield Line(f"processor time per record, {size} partitions, us", {OURS: used_us})
-            asked_ms = [metadata_ms(leader) for _ in range(10 * rounds)]
-            yield Line(f"a Metadata request, {size} partitions, ms", {OURS: asked_ms})
+            yield Line(BY_PARTITIONS, size, "us", cpu_us_per_record(cluster, topic, size, rounds, seconds))
+            yield Line(
+                "a Metadata request, by partitions", size, "ms", [metadata_ms(leader) for _ in range(10 * rounds)]
+            )
             admin.delete_topics([topic])[topic].result()
     for size in MORE_BROKERS:
         with running(size, partitions=PARTITIONS_OF_BROKERS) as cluster:
-            yield Line(f"processor time of a start, {size} brokers, s", {OURS: [sum(brokers_cpu_s(cluster).values())]})
-            used_us = cpu_us_per_record(cluster, TOPIC, PARTITIONS_OF_BROKERS, rounds, seconds)
-            by_brokers.append((size, statistics.median(used_us)))
-            yield Line(f"processor time per record, {size} brokers, us", {OURS: used_us})
+            started_s = brokers_cpu_s(cluster)
+            yield Line("processor time of a start, by brokers", size, "s", [sum(started_s.values())])
+            used = cpu_us_per_record(cluster, TOPIC, PARTITIONS_OF_BROKERS, rounds, seconds)
+            yield Line(BY_BROKERS, size, "us", used)
             before_s = brokers_cpu_s(cluster)
-            cluster.call("kill", targets="controller")
+            cluster.run("kill", "controller")
             used_s = sum(after_s - before_s[pid] for pid, after_s in brokers_cpu_s(cluster).items())
-            yield Line(f"... of the death of a controller, {size} brokers, s", {OURS: [used_s]})
+            yield Line("... of the death of a controller, by brokers", size, "s", [used_s])
+
+
+def svg(lines: list[Line]) -> str:
+    panels = {
+        size_of: {"": [(line.size, statistics.median(line.values)) for line in lines if line.name == name]}
+        for size_of, name in (("partitions", BY_PARTITIONS), ("brokers", BY_BROKERS))
+    }
+    return plot.svg("Processor time of the whole cluster per record, us", panels)
 
 
 def main(argv: list[str] | None = None) -> int:
-    parser = options(__doc__)
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--quick", action="store_true", help="one short round of each")
+    parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
     parser.add_argument("--svg", type=Path, help="draw the processor time per record into this file")
-    chosen = parser.parse_args(argv)
-    panels: dict[str, plot.Curves] = {}
-    show(measure(*((3, 1.0) if chosen.size == "full" else (1, 0.5)), panels), OURS)
-    if chosen.svg is not None:
-        chosen.svg.write_text(plot.svg("Processor time of the whole cluster per record, us", panels))
+    options = parser.parse_args(argv)
+    rounds, seconds = (1, 0.5) if options.quick else (3, 1.0)
+    if not options.json:
+        print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers unless told otherwise")
+        print(f"{'':<50}{'median':>10}{'':<5}{'min':>10}{'max':>10}{'n':>5}")
+    lines = []
+    for line in measure(rounds, seconds):
+        lines.append(line)
+        if not options.json:
+            print(line, flush=True)
+    if options.svg is not None:
+        options.svg.write_text(svg(lines))
+    if options.json:
+        found = [line.as_json() for line in lines]
+        result = {"schema": "brokerdemo.bench.cluster_scale/1", "load_average": load_average(), "lines": found}
+        print(json.dumps(result, indent=2))
     return 0
 
 

@@ -1,164 +1,316 @@
-"""Failover as a stock Kafka client meets it, and the start of a cluster.
+"""Failover as a stock Kafka client meets it, and the commands `kill` and `restart` as a user does.
 
     python -m bench.failover                 # 10 runs of each, with and without certificates: about 5 minutes
     python -m bench.failover --quick         # 2 runs of each, with certificates
+    python -m bench.failover --runs 30 --json
 
 A client (confluent-kafka, default settings, idempotent) writes 200 records a second to one partition. Measured is the
 longest time that one of them had to wait, from the moment when it was due to its acknowledgement. Below it stands the
-time after which the cluster had new leaders at work, by its own events. Then everything is read back.
+time after which the cluster had new leaders at work, by its own events. Then everything is read back. p99 of ten
+runs is their maximum.
 """
 
+import argparse
+import json
 import os
+import statistics
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from bench.common import Line, options, pss_mib, rss_mib, show
 from bench.kafka_client import Writer, lost_and_duplicates
-from brokerdemo.cluster.control_socket.client import ControlClient
+from bench.load import load_average, percentile, rss_mib
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.scenario.runner import fresh_cluster
 
+COMMAND_TIMEOUT_S = 90
+SESSION_TIMEOUT_MS = 1500
+PROGRAM = (sys.executable, "-m", "brokerdemo")
 TOPIC = "bench"
 RATE_PER_S = 200
-OURS = "ours"
+
+
+class CommandFailed(Exception):
+    """A `brokerdemo` command failed. The message is its own."""
+
+
+@dataclass
+class Line:
+    """One line of the table."""
+
+    name: str
+    unit: str
+    budget: float | None
+    tail_budget: float | None = None
+    values: list[float] = field(default_factory=list)
+    detected_by: set[str] = field(default_factory=set)
+
+    def as_json(self) -> dict[str, Any]:
+        return {
+            "name": self.name,
+            "unit": self.unit,
+            "n": len(self.values),
+            "median": statistics.median(self.values) if self.values else None,
+            "p99": percentile(self.values, 99) if self.values else None,
+            "min": min(self.values, default=None),
+            "budget": self.budget,
+            "budget_p99": self.tail_budget,
+            "within_budget": self.within(),
+            "detected_by": sorted(self.detected_by),
+        }
+
+    def within(self) -> bool | None:
+        if self.budget is None or not self.values:
+            return None
+        tail_holds = self.tail_budget is None or percentile(self.values, 99) < self.tail_budget
+        return statistics.median(self.values) < self.budget and tail_holds
+
+    def __str__(self) -> str:
+        if not self.values:
+            return f"{self.name:<44} -"
+        budget = "" if self.budget is None else f"< {self.budget:g}"
+        tail = "" if self.tail_budget is None else f"p99 < {self.tail_budget:g}"
+        verdict = {None: "", True: "ok", False: "OVER"}[self.within()]
+        return (
+            f"{self.name:<44}{statistics.median(self.values):>9.0f}{percentile(self.values, 99):>9.0f}"
+            f"{min(self.values):>9.0f}{self.unit:>5}{len(self.values):>5}  {budget:<8}{tail:<12}{verdict}"
+        )
+
+
+class Cluster:
+    """A running cluster, controlled through the command line."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def run(self, *arguments: str) -> dict[str, Any]:
+        """Run a command and return the last JSON object that it prints. CommandFailed: it failed."""
+        command = [*PROGRAM, "--quiet", "--cluster", self.name, *arguments, "--json"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
+        if done.returncode:
+            said = done.stderr.strip() or done.stdout.strip()
+            raise CommandFailed(f"{' '.join(command[2:])} ended with {done.returncode}: {said}")
+        lines = [line for line in done.stdout.splitlines() if line.startswith(("{", "["))]
+        found = json.loads(lines[-1]) if lines else {}
+        return found if isinstance(found, dict) else {"faults": found}
+
+    def status(self) -> dict[str, Any]:
+        return self.run("status")
+
+    def victims(self, kind: str) -> tuple[list[int], int]:
+        """The brokers to hit, and the partition to write to. Leaderships return some seconds after a broker: there may
+        be no such victims yet.
+        """
+        while (found := _victims(self.status(), kind)) is None:
+            time.sleep(0.1)
+        return found
+
+    def bootstrap(self) -> str:
+        return ",".join(f"{b['host']}:{b['port']}" for b in self.status()["brokers"] if b["state"] == "live")
+
+    def start_ms(self) -> tuple[float, float]:
+        """From the start until all partitions had a leader, and until the prober's first acknowledged record."""
+        events: dict[str, dict[str, Any]] = {}
+        while "first_ack" not in events:
+            command = [*PROGRAM, "--quiet", "--cluster", self.name, "events", "--since", "0", "--json"]
+            printed = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True)
+            for line in printed.stdout.splitlines():
+                event = json.loads(line)
+                events.setdefault(event["event"], event)
+        ready = events["cluster_ready"]
+        after_ready_ns: int = events["first_ack"]["t_ns"] - ready["t_ns"]
+        return float(ready["ms"]), float(ready["ms"]) + after_ready_ns / 1e6
 
 
 @contextmanager
 def running(
     brokers: int, *, certificates: bool = True, load_per_s: int = 0, partitions: int | None = None
-) -> Iterator[ControlClient]:
+) -> Iterator[Cluster]:
     """A new cluster with one topic. It ends with the block, and with this process, also if that is killed."""
-    with fresh_cluster(UpOptions(
-        name=f"bench-{os.getpid()}", brokers=brokers, base_port=0, certificates=certificates, load_per_s=load_per_s,
+    options = UpOptions(
+        name=f"bench-{os.getpid()}",
+        brokers=brokers,
+        base_port=0,
         topics=(TopicSpec(name=TOPIC, partitions=partitions or brokers, rf=3),),
-    )) as name:  # fmt: skip
-        yield ControlClient.find(name)
+        certificates=certificates,
+        load_per_s=load_per_s,
+    )
+    with fresh_cluster(options) as name:
+        yield Cluster(name)
 
 
-def bootstrap(cluster: ControlClient) -> str:
-    return ",".join(f"{b['host']}:{b['port']}" for b in cluster.call("status")["brokers"] if b["state"] == "live")
-
-
-def processes_of(cluster: ControlClient) -> list[int]:
-    """The zygote, and all that it has forked (Linux)."""
-    zygote = cluster.call("ping")["zygote_pid"]
-    return [zygote, *map(int, Path(f"/proc/{zygote}/task/{zygote}/children").read_text().split())]
-
-
-def measure_up(brokers: int, runs: int) -> Iterator[Line]:
+def measure_up(brokers: int, runs: int) -> list[Line]:
     """Start and stop a cluster `runs` times."""
-    lines = [
-        ready := Line(f"up -n {brokers}: registered and led, ms"),
-        first_ack := Line("   to the first acknowledged record, ms"),
-        memory := Line("   memory of all processes, with one client, MiB"),
-        shared := Line("   the same, shared pages counted once (PSS), MiB"),
-    ]
+    reported = Line(f"up -n {brokers} -d: registered and led", "ms", 1000)
+    first_ack = Line("   to the first acknowledged record", "ms", 1200)
+    memory = Line("   resident memory of all processes, with one client", "MiB", 450)
+    shared = Line("   the same, shared pages counted once (PSS)", "MiB", None)
     for _ in range(runs):
         with running(brokers, load_per_s=20) as cluster:
-            began, acked = (
-                cluster.call("await", event={"event": name}, since=0)["event"]
-                for name in ("cluster_ready", "first_ack")
-            )
-            ready.values[OURS].append(began["ms"])
-            first_ack.values[OURS].append(began["ms"] + (acked["t_ns"] - began["t_ns"]) / 1e6)
-            pids = processes_of(cluster)
-            memory.values[OURS].append(sum(map(rss_mib, pids)))
-            shared.values[OURS].append(sum(map(pss_mib, pids)))
-    yield from lines
+            for line, took_ms in zip((reported, first_ack), cluster.start_ms(), strict=True):
+                line.values.append(took_ms)
+            pids = processes_of(int(cluster.status()["brokers"][0]["pid"]))
+            memory.values.append(sum(map(rss_mib, pids)))
+            shared.values.append(sum(map(pss_mib, pids)))
+    return [reported, first_ack, memory, shared]
 
 
-FAULTS = {
-    "kill -9 a leader": ("leader", "KILL"),
-    "kill -9 the controller, a leader, too": ("leading controller", "KILL"),
-    "kill -9 controller and another leader": ("both", "KILL"),
-    "the controller alone": ("controller", "KILL"),
-    "graceful stop of a leader": ("leader", "TERM"),
-}
-"""Who is hit, and by which signal."""
+@dataclass(frozen=True)
+class Fault:
+    """A fault to measure: who is hit, how, and what a client may notice of it."""
+
+    name: str
+    victims: str
+    signal: str
+    budget_ms: float
+    tail_budget_ms: float | None = None
 
 
-def measure_faults(brokers: int, runs: int, faults: list[str], *, certificates: bool = True) -> Iterator[Line]:
+FAULTS = (
+    Fault("kill -9 a leader", "leader", "KILL", 100, 500),
+    Fault("kill -9 the controller, a leader, too", "leading controller", "KILL", 150),
+    Fault("kill -9 controller and another leader", "both", "KILL", 150, 500),
+    Fault("the controller alone", "controller", "KILL", 50),
+    Fault("graceful stop of a leader", "leader", "TERM", 150),
+)
+
+
+def measure_faults(brokers: int, runs: int, *, certificates: bool, tiny: bool = False) -> list[Line]:
     """Inject each fault so often while a client writes to one partition; the broker returns before the next one."""
     how = "" if certificates else " (session timeout)"
-    waits = {name: Line(f"{name}{how}, ms") for name in faults}
-    serving = {name: Line("   the cluster is ready after, ms") for name in faults}
-    in_sync, wrong = Line("restart until every ISR is full, ms"), Line("acknowledged records lost or duplicated")
+    waits, serving = {}, {}
+    faults = FAULTS if certificates and not tiny else FAULTS[:1]
+    for fault in faults:
+        budget = fault.budget_ms if certificates else SESSION_TIMEOUT_MS + 300
+        waits[fault] = Line(f"{fault.name}{how}", "ms", budget, fault.tail_budget_ms if certificates else None)
+        serving[fault] = Line("   the cluster is ready after", "ms", None)
+    in_sync = Line("   restart until every ISR is full", "ms", 2000)
+    records = Line("acknowledged records lost or duplicated", "", 1)
     with running(brokers, certificates=certificates) as cluster:
         for _ in range(runs):
-            for name in faults:
-                role, signal = FAULTS[name]
-                targets, partition = victims(cluster, role)
-                with Writer(bootstrap(cluster), TOPIC, [partition], RATE_PER_S) as writer:
+            for fault in faults:
+                targets, partition = cluster.victims(fault.victims)
+                with Writer(cluster.bootstrap(), TOPIC, [partition], RATE_PER_S) as writer:
                     writer.wait_for_acks(RATE_PER_S // 4)
-                    done = cluster.call("kill", targets=targets, signal=signal)["faults"]
+                    printed = cluster.run("kill", *map(str, targets), "-s", fault.signal)
                     writer.wait_for_acks(RATE_PER_S // 2)
-                    waits[name].values[OURS].append(writer.longest_wait_ms(min(one["t_ns"] for one in done)))
-                    serving[name].values[OURS].append(max(one["stages_ms"]["serving"] for one in done))
-                    restarted = cluster.call("restart", targets=targets)["restarted"]
-                    in_sync.values[OURS].append(max(one["in_sync_ms"] for one in restarted))
-                wrong.values[OURS].append(sum(lost_and_duplicates(bootstrap(cluster), TOPIC, writer.acked)))
-    for name in faults:
-        yield from (waits[name], serving[name])
-    yield from (in_sync, wrong)
+                    done = _faults(printed)
+                    began_ns = min(one["t_ns"] for one in done)
+                    waits[fault].values.append(writer.longest_wait_ms(began_ns))
+                    waits[fault].detected_by |= {str(one["detected_by"]) for one in done}
+                    serving[fault].values.append(max(_serving_ms(one) for one in done))
+                    restarted = cluster.run("restart", *map(str, targets))["restarted"]
+                    in_sync.values.append(max(float(one["in_sync_ms"]) for one in restarted))
+                records.values.append(sum(lost_and_duplicates(cluster.bootstrap(), TOPIC, writer.acked)))
+    return [line for fault in faults for line in (waits[fault], serving[fault])] + [in_sync, records]
 
 
-def measure_many_partitions(brokers: int, runs: int, partitions: int) -> Iterator[Line]:
+def measure_many_partitions(brokers: int, runs: int, partitions: int) -> list[Line]:
     """Kill a broker that leads its share of many partitions; the wait of the slowest one."""
-    line = Line(f"kill -9 a leader, {partitions} partitions: the slowest, ms")
+    line = Line(f"kill -9 a leader, {partitions} partitions: the slowest", "ms", 1000)
     with running(brokers, partitions=partitions) as cluster:
         for _ in range(runs):
-            targets, _partition = victims(cluster, "leader")
-            with Writer(bootstrap(cluster), TOPIC, range(partitions), RATE_PER_S) as writer:
+            (target,), _partition = cluster.victims("leader")
+            with Writer(cluster.bootstrap(), TOPIC, range(partitions), RATE_PER_S) as writer:
                 writer.wait_for_acks(3 * partitions)  # the client connects to a broker when it has a record for it
-                (done,) = cluster.call("kill", targets=targets)["faults"]
+                began_ns = _faults(cluster.run("kill", str(target)))[0]["t_ns"]
                 writer.wait_for_acks(2 * partitions)
-                line.values[OURS].append(writer.longest_wait_ms(done["t_ns"]))
-                cluster.call("restart", targets=targets)
-    yield line
+                line.values.append(writer.longest_wait_ms(began_ns))
+                cluster.run("restart", str(target))
+    return [line]
 
 
-def victims(cluster: ControlClient, role: str) -> tuple[list[int], int]:
-    """The brokers to hit, and the partition to write to. Leaderships return some seconds after a broker: there may be
-    no such victims yet."""
-    while (found := _victims(cluster.call("status"), role)) is None:
-        time.sleep(0.1)
+def _faults(printed: dict[str, Any]) -> list[dict[str, Any]]:
+    """What `kill` has printed, for one target or for several."""
+    found: list[dict[str, Any]] = printed.get("faults", [printed])
     return found
 
 
-def _victims(status: dict[str, Any], role: str) -> tuple[list[int], int] | None:
-    controller = status["controller"]["id"]
+def _serving_ms(fault: dict[str, Any]) -> float:
+    if not fault["recovered"]:
+        raise CommandFailed(f"fault {fault['fault']} was not recovered from: {fault.get('notes')}")
+    return float(fault["stages_ms"]["serving"])
+
+
+def _victims(status: dict[str, Any], kind: str) -> tuple[list[int], int] | None:
+    controller = int(status["controller"]["id"])
     (topic,) = (topic for topic in status["topics"] if topic["name"] == TOPIC)
     for partition in topic["partitions"]:
-        number, leader = partition["partition"], partition["leader"]
-        if role in ("leading controller", "leader"):
-            if (leader == controller) == (role == "leading controller"):
+        number, leader = int(partition["partition"]), int(partition["leader"])
+        if kind == "leading controller":
+            if leader == controller:
+                return [controller], number
+        elif kind == "leader":
+            if leader != controller:
                 return [leader], number
         elif controller not in partition["replicas"]:
             # With one of three replicas gone, and not two: two would leave fewer than min.insync.replicas.
-            return [controller] if role == "controller" else [controller, leader], number
+            return [controller] if kind == "controller" else [controller, leader], number
     return None
 
 
-def measure(size: str, runs: int, brokers: int) -> Iterator[Line]:
-    yield from measure_up(brokers, runs)
-    yield from measure_faults(brokers, runs, list(FAULTS)[: 1 if size == "tiny" else None])
-    if size != "tiny":
-        yield from measure_many_partitions(brokers, max(1, runs // 3), 200)
-    if size == "full":
-        yield from measure_faults(brokers, runs, list(FAULTS)[:1], certificates=False)
+def processes_of(broker_pid: int) -> list[int]:
+    """Return the pids of a broker's whole cluster: the process that has forked it, and all that this process has forked
+    (Linux).
+    """
+    status = Path(f"/proc/{broker_pid}/status").read_text()
+    parent = next(int(line.split()[1]) for line in status.splitlines() if line.startswith("PPid:"))
+    children = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
+    return [parent, *map(int, children)]
+
+
+def pss_mib(pid: int) -> float:
+    """Return the memory of a process, with each shared page divided by the number of processes that
+    share it (Linux).
+    """
+    rollup = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
+    return next(int(line.split()[1]) for line in rollup if line.startswith("Pss:")) / 1024
 
 
 def main(argv: list[str] | None = None) -> int:
-    parser = options(__doc__)
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--quick", action="store_true", help="2 runs of each, with certificates only")
+    parser.add_argument("--tiny", action="store_true", help="one run of each, three brokers: only shows that it runs")
+    parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
     parser.add_argument("--runs", type=int, default=10, help="runs of each (10)")
     parser.add_argument("-n", "--brokers", type=int, default=5, help="brokers (5)")
-    chosen = parser.parse_args(argv)
-    runs = {"full": chosen.runs, "quick": 2, "tiny": 1}[chosen.size]
-    show(measure(chosen.size, runs, 3 if chosen.size == "tiny" else chosen.brokers), OURS)
+    options = parser.parse_args(argv)
+    runs = 1 if options.tiny else 2 if options.quick else options.runs
+    brokers = 3 if options.tiny else options.brokers
+    lines: list[Line] = []
+
+    def add(measured: list[Line]) -> None:
+        lines.extend(measured)
+        if not options.json:
+            for line in measured:
+                print(line, flush=True)
+
+    if not options.json:
+        print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {brokers} brokers")
+        print(f"{'':<44}{'median':>9}{'p99':>9}{'min':>9}{'':>5}{'n':>5}  budget")
+    try:
+        add(measure_up(brokers, runs))
+        add(measure_faults(brokers, runs, certificates=True, tiny=options.tiny))
+        if not options.tiny:
+            add(measure_many_partitions(brokers, max(1, runs // 3), 200))
+        if not (options.quick or options.tiny):
+            add(measure_faults(brokers, runs, certificates=False))
+    except CommandFailed as error:
+        print(f"the benchmark could not go on: {error}", file=sys.stderr)
+        return 1
+    if options.json:
+        result = {
+            "schema": "brokerdemo.bench.failover/1",
+            "brokers": brokers,
+            "load_average": load_average(),
+            "lines": [line.as_json() for line in lines],
+        }
+        print(json.dumps(result, indent=2))
     return 0
 
 

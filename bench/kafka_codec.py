@@ -1,20 +1,25 @@
 """How long the busiest messages of Kafka's protocol take to read and write: this project's codec and kio, in turn.
 
-    python -m bench.kafka_codec
+    python -m bench.kafka_codec [--json]
 
 kio is the library that would do it otherwise; its reader is Rust, its writer Python. Both read and write the same
-bytes. The figures are microseconds of processor time; both sides ran in every round.
+bytes. Each figure is a median over the rounds, in microseconds of processor time; both sides ran in every round.
 """
 
+import argparse
 import io
+import json
+import os
+import statistics
 import sys
 import time
 import timeit
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
 from importlib import import_module
 from typing import Any
 
-from bench.common import Line, options, show
+from bench.load import load_average
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.fetch import (
     FETCH,
@@ -42,7 +47,6 @@ from brokerdemo.kafka.api.produce import (
     TopicProduceResponse,
 )
 
-OURS, PEER = "ours", "kio"
 ROUND_S = 0.01
 TOPIC_ID = bytes(range(16))
 
@@ -113,6 +117,15 @@ CASES: list[tuple[str, Api[Any, Any], str, int, Any]] = [
 ]
 
 
+@dataclass
+class Line:
+    message: str
+    operation: str
+    version: int
+    ours_us: float
+    kio_us: float
+
+
 def contestants(
     api: Api[Any, Any], operation: str, version: int, message: Any
 ) -> tuple[Callable[[], Any], Callable[[], Any]]:
@@ -144,21 +157,39 @@ def contestants(
     return lambda: read(version, data), lambda: their_read(data, 0)
 
 
-def measure(rounds: int) -> Iterator[Line]:
+def measure(rounds: int) -> list[Line]:
+    lines = []
     for name, api, operation, version, message in CASES:
-        pair = dict(zip((OURS, PEER), contestants(api, operation, version, message), strict=True))
-        calls = {who: max(1, int(ROUND_S / min(timeit.repeat(run, number=1, repeat=5)))) for who, run in pair.items()}
-        line = Line(f"{operation}: {name}, v{version}")
+        pair = contestants(api, operation, version, message)
+        calls = [max(1, int(ROUND_S / min(timeit.repeat(each, number=1, repeat=5)))) for each in pair]
+        times: list[list[float]] = [[], []]
         for _ in range(rounds):
-            for who, run in pair.items():
-                took_s = timeit.timeit(run, timer=time.process_time, number=calls[who])
-                line.values[who].append(took_s / calls[who] * 1e6)
-        yield line
+            for each, number, found in zip(pair, calls, times, strict=True):
+                found.append(timeit.timeit(each, timer=time.process_time, number=number) / number * 1e6)
+        ours_us, kio_us = (round(statistics.median(found), 2) for found in times)
+        lines.append(Line(name, operation, version, ours_us, kio_us))
+    return lines
 
 
 def main(argv: list[str] | None = None) -> int:
-    rounds = {"full": 25, "quick": 5, "tiny": 1}[options(__doc__).parse_args(argv).size]
-    show(measure(rounds), OURS, PEER)
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--rounds", type=int, default=25, help="rounds of each line (25)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
+    options = parser.parse_args(argv)
+    lines = measure(options.rounds)
+    if options.json:
+        result = {
+            "schema": "brokerdemo.bench.kafka_codec/1",
+            "rounds": options.rounds,
+            "load_average": load_average(),
+            "lines": [asdict(line) for line in lines],
+        }
+        print(json.dumps(result, indent=2))
+        return 0
+    print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {options.rounds} rounds")
+    print(f"{'microseconds of processor time':<46}{'ours':>9}{'kio':>9}")
+    for line in lines:
+        print(f"{line.operation:<16}{line.message:<24}{'v' + str(line.version):<6}{line.ours_us:>9}{line.kio_us:>9}")
     return 0
 
 

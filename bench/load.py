@@ -2,30 +2,31 @@
 
 Requests are encoded beforehand, and replies are counted by their lengths alone: every reply is read once before the
 measurement, and an error is shorter than a success, so that the total length shows one. The generator is one process
-with one epoll.
+with one epoll. `null_server` measures its own limit.
 """
 
+import multiprocessing
+import os
 import select
 import socket
 import struct
 import time
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import accumulate
 
-from coordination.testing import apache
 from coordination.testing.raw_client import RawClient, create
 from coordination.wire.opcodes import EPHEMERAL
-from coordination.wire.records import STAT_BYTES
-from coordination.wire.replies import decode_header
-from coordination.wire.requests import Delete, GetData, SetData, encode
+from coordination.wire.records import STAT_BYTES, ConnectResponse
+from coordination.wire.replies import decode_header, frame, reply
+from coordination.wire.requests import CloseSession, Delete, GetData, SetData, encode
 
 REPLY_HEADER_BYTES = 4 + 16
 NODE_EXISTS = -110
 SESSION_TIMEOUT_MS = 30_000
 ANSWER_TIMEOUT_S = 30.0
-START_TIMEOUT_S = 60.0
 
 
 class Failed(Exception):
@@ -71,12 +72,12 @@ def _path(kind: str) -> str:
 
 def reads(value_bytes: int = 100) -> Workload:
     reply_bytes = REPLY_HEADER_BYTES + 4 + value_bytes + STAT_BYTES
-    return Workload("read", (encode(GetData(1, _path("get"), False)),), (reply_bytes,))
+    return Workload("get", (encode(GetData(1, _path("get"), False)),), (reply_bytes,))
 
 
 def writes(value_bytes: int = 100) -> Workload:
     request = SetData(1, _path("set"), b"s" * value_bytes, -1)
-    return Workload("write", (encode(request),), (REPLY_HEADER_BYTES + STAT_BYTES,))
+    return Workload("set", (encode(request),), (REPLY_HEADER_BYTES + STAT_BYTES,))
 
 
 def mixed(value_bytes: int = 100, reads_per_write: int = 9) -> Workload:
@@ -92,7 +93,7 @@ def churn(value_bytes: int = 100) -> Workload:
     """Create and delete one ephemeral znode. Only for a single client, whose requests keep their order."""
     path = _path("churn")
     return Workload(
-        "create+delete",
+        "churn",
         (encode(create(path, b"c" * value_bytes, EPHEMERAL)), encode(Delete(1, path, -1))),
         (REPLY_HEADER_BYTES + 4 + len(path), REPLY_HEADER_BYTES),
     )
@@ -285,19 +286,71 @@ def _receive_all(poll: select.epoll, clients: dict[int, RawClient], each_bytes: 
                 del missing[fd]
 
 
-def first_create_s(member: apache.Member) -> float:
-    """Start a server, and return the seconds to the reply to a first create.
+@contextmanager
+def null_server(workload: Workload) -> Iterator[int]:
+    """A process that answers each request with prepared bytes, to measure the limit of generator and sockets.
 
-    Failed: the process ended, or no create succeeded within a minute.
+    Yields its port.
+    """
+    listener = socket.create_server(("127.0.0.1", 0))
+    process = multiprocessing.get_context("fork").Process(
+        target=_answer_blindly, args=(listener, workload), daemon=True
+    )
+    process.start()
+    try:
+        yield listener.getsockname()[1]
+    finally:
+        listener.close()
+        process.kill()
+        process.join()
+
+
+def _answer_blindly(listener: socket.socket, workload: Workload) -> None:
+    poll = select.epoll()
+    poll.register(listener, select.EPOLLIN)
+    socks: dict[int, socket.socket] = {}
+    counts: dict[int, int] = {}
+    connected = frame(ConnectResponse(0, SESSION_TIMEOUT_MS, 1, bytes(16)).encode())
+    close_bytes = len(encode(CloseSession(1)))
+    request_bytes = len(workload.requests[0])
+    reply_bytes = workload.reply_bytes[0]
+    view = memoryview(frame(bytes(reply_bytes - 4)) * 4096)
+    while True:
+        for fd, _ in poll.poll():
+            if fd == listener.fileno():
+                sock, _ = listener.accept()
+                poll.register(sock, select.EPOLLIN)
+                socks[sock.fileno()] = sock
+                continue
+            data = socks[fd].recv(1 << 18)
+            if not data:
+                poll.unregister(fd)
+                socks.pop(fd).close()
+                counts.pop(fd, None)
+            elif fd not in counts:
+                counts[fd] = 0
+                socks[fd].sendall(connected)
+            else:
+                whole, counts[fd] = divmod(counts[fd] + len(data), request_bytes)
+                if len(data) == close_bytes:
+                    socks[fd].sendall(reply(1, 0))
+                elif whole:
+                    socks[fd].sendall(view[: whole * reply_bytes])
+
+
+def first_create_s(start: Callable[[], object], alive: Callable[[], bool], port: int, limit_s: float = 60.0) -> float:
+    """Return the seconds from `start`, which launches a server, to the reply to a first create.
+
+    Failed: the process ended, or no create succeeded within `limit_s`.
     """
     begin = time.perf_counter()
-    member.start()
-    while time.perf_counter() - begin < START_TIMEOUT_S:
+    start()
+    while time.perf_counter() - begin < limit_s:
         try:
-            client = connect(member.port, 1.0)
+            client = connect(port, 1.0)
             code = client.call(create("/first")).err
         except (OSError, Failed):
-            if not member.is_running:
+            if not alive():
                 raise Failed("the server ended before it served") from None
             # Wait for a moment before the next attempt. The pause is the precision of the result.
             select.select([], [], [], 0.005)
@@ -306,4 +359,26 @@ def first_create_s(member: apache.Member) -> float:
             took = time.perf_counter() - begin
             client.end_session()
             return took
-    raise Failed(f"no create succeeded within {START_TIMEOUT_S:g} s")
+    raise Failed(f"no create succeeded within {limit_s:g} s")
+
+
+def rss_mib(pid: int) -> float:
+    """Return the resident memory of a process (Linux)."""
+    with open(f"/proc/{pid}/status") as status:
+        return next(int(line.split()[1]) for line in status if line.startswith("VmRSS:")) / 1024
+
+
+def cpu_s(pid: int) -> float:
+    """Return the processor time that all threads of a process have used, user and system (Linux)."""
+    with open(f"/proc/{pid}/stat") as stat:
+        fields = stat.read().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def percentile(values: Sequence[float], percent: float) -> float:
+    ordered = sorted(values)
+    return ordered[min(len(ordered) - 1, int(len(ordered) * percent / 100))]
+
+
+def load_average() -> float:
+    return os.getloadavg()[0]

@@ -1,15 +1,15 @@
 """What a busy member costs the others when the group's coordinator dies in a rebalance, for each protocol.
 
     python -m bench.rebalance                # 5 runs of each: about 6 minutes
-    python -m bench.rebalance --quick        # 2 runs
+    python -m bench.rebalance --runs 1
 
 Two stock consumers (confluent-kafka) read six partitions, to each of which a record is written every 10 ms. A third
 consumer joins while the first one works on a record for 4 s, and 1 s later the group's coordinator is killed. Measured
 is the longest time between two records of the same partition, whichever member gets them: for the partitions of the
-second member, which has nothing to do with all that. `range` and `cooperative` are assignors of the classic protocol,
-`consumer` is the new protocol.
+second member, which has nothing to do with all that.
 """
 
+import argparse
 import statistics
 import sys
 import threading
@@ -20,9 +20,7 @@ from typing import Any
 
 from confluent_kafka import Consumer, Producer
 
-from bench.common import Line, options, show
-from bench.failover import TOPIC, bootstrap, running
-from brokerdemo.cluster.control_socket.client import ControlClient
+from bench.failover import TOPIC, Cluster, running
 
 PARTITIONS = 6
 RECORD_EVERY_S = 0.01
@@ -30,8 +28,8 @@ BUSY_S = 4.0
 KILL_AFTER_S = 1.0
 WATCHED_S = 10.0
 PROTOCOLS: dict[str, dict[str, Any]] = {
-    "range": {"partition.assignment.strategy": "range"},
-    "cooperative": {"partition.assignment.strategy": "cooperative-sticky"},
+    "classic, range": {"partition.assignment.strategy": "range"},
+    "classic, cooperative-sticky": {"partition.assignment.strategy": "cooperative-sticky"},
     "consumer": {"group.protocol": "consumer"},
 }
 
@@ -68,8 +66,8 @@ class Group:
             member.join()
 
 
-def write(address: str, stop: threading.Event) -> None:
-    producer = Producer({"bootstrap.servers": address, "log_level": 0})
+def write(bootstrap: str, stop: threading.Event) -> None:
+    producer = Producer({"bootstrap.servers": bootstrap, "log_level": 0})
     while not stop.wait(RECORD_EVERY_S):
         for partition in range(PARTITIONS):
             producer.produce(TOPIC, b"record", partition=partition)
@@ -77,9 +75,9 @@ def write(address: str, stop: threading.Event) -> None:
     producer.flush(10)
 
 
-def measure(cluster: ControlClient, group_id: str, settings: dict[str, Any]) -> list[float]:
+def measure(cluster: Cluster, group_id: str, settings: dict[str, Any]) -> list[float]:
     """The longest pause of each partition of the second member, in ms."""
-    common = {"bootstrap.servers": bootstrap(cluster), "group.id": group_id, "log_level": 0}
+    common = {"bootstrap.servers": cluster.bootstrap(), "group.id": group_id, "log_level": 0}
     group = Group({**common, "auto.offset.reset": "latest", **settings})
     group.join()
     group.join()
@@ -90,36 +88,39 @@ def measure(cluster: ControlClient, group_id: str, settings: dict[str, Any]) -> 
     group.busy.set()
     group.join()
     time.sleep(KILL_AFTER_S)
-    (killed,) = cluster.call("kill", targets=f"coordinator:{group_id}")["faults"]
+    killed = cluster.run("kill", f"coordinator:{group_id}")["target"]
     time.sleep(WATCHED_S)
     group.leave()
-    cluster.call("restart", targets=[killed["target"]])
+    cluster.run("restart", str(killed))
     pauses = []
     for records in group.arrived.values():
         if [member for at, member in records if at < joined_s][-1] != 1:
             continue
         since = [at for at, _ in records if at >= joined_s]
         pauses.append(1000 * max(after - before for before, after in pairwise(since)))
-    return pauses
+    return sorted(pauses)
 
 
 def main(argv: list[str] | None = None) -> int:
-    runs = {"full": 5, "quick": 2, "tiny": 1}[options(__doc__).parse_args(argv).size]
-    worst, median = Line("longest pause in reading, worst partition, ms"), Line("   the median partition")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--runs", type=int, default=5)
+    options = parser.parse_args(argv)
+    found: dict[str, list[list[float]]] = {name: [] for name in PROTOCOLS}
     with running(3, partitions=PARTITIONS) as cluster:
         stop = threading.Event()
-        writer = threading.Thread(target=write, args=(bootstrap(cluster), stop))
+        writer = threading.Thread(target=write, args=(cluster.bootstrap(), stop))
         writer.start()
         try:
-            for run in range(runs):
+            for run in range(options.runs):
                 for name, settings in PROTOCOLS.items():  # in turn
-                    pauses_ms = measure(cluster, f"{name}-{run}", settings)
-                    worst.values[name].append(max(pauses_ms))
-                    median.values[name].append(statistics.median(pauses_ms))
+                    found[name].append(measure(cluster, f"{name.split(',')[0]}-{len(name)}-{run}", settings))
         finally:
             stop.set()
             writer.join()
-    show([worst, median], *PROTOCOLS)
+    print(f"{'longest pause in reading, ms':<32}{'worst partition':>16}{'median partition':>18}")
+    for name, runs in found.items():
+        worst = statistics.median(pauses[-1] for pauses in runs)
+        print(f"{name:<32}{worst:>16.0f}{statistics.median(statistics.median(p) for p in runs):>18.0f}")
     return 0
 
 

@@ -1,17 +1,21 @@
 """Our recipes and kazoo's own, in turn on the same coordination server.
 
     python -m bench.recipes                  # about two minutes
-    python -m bench.recipes --quick
+    python -m bench.recipes --quick --json
 
-A handover is from one holder's release to the next one's grant, with every client waiting. A release of `SimpleLock`
-wakes all waiters, one of `Lock` a single one. Queues are filled with 100-byte items and emptied by one client. All
-clients share this process, and the machine with the server.
+A handover is from one holder's release to the next one's grant, with every client waiting. `herd` is `SimpleLock`,
+where a release wakes all waiters; `Lock` wakes one. Queues are filled with 100-byte items and emptied by one client.
+Printed are medians over the rounds. All clients share this process, and the machine with the server.
 """
 
+import argparse
+import json
+import os
+import statistics
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from uuid import uuid4
 
@@ -19,11 +23,10 @@ import trio
 from kazoo.client import KazooClient
 
 import coordination
-from bench.common import Line, options, show
+from bench.load import load_average
 from coordination.recipes import Lock, LockingQueue, Queue, SimpleLock
 from coordination.testing.server import serve
 
-OURS, PEER = "ours", "kazoo"
 ITEM = b"x" * 100
 Measure = Callable[[str], float]  # of a server's connect string; per second
 
@@ -119,30 +122,45 @@ def kazoo_queue(name: str, items: int, *, take: bool) -> Measure:
     return measure
 
 
-def measure(rounds: int, clients: int, handovers: int, items: int) -> Iterator[Line]:
-    lines: dict[str, dict[str, Measure]] = {}
+def lines(clients: int, handovers: int, items: int) -> list[tuple[str, str, dict[str, Measure]]]:
+    """Name, unit, and who is compared."""
+    found: list[tuple[str, str, dict[str, Measure]]] = []
     for count in (clients, clients * 5):
-        lines[f"Lock, {count} clients: handovers/s"] = {
-            OURS: our_handovers(Lock, count, handovers), PEER: kazoo_handovers(count, handovers)
-        }  # fmt: skip
-        lines[f"SimpleLock, {count} clients: handovers/s"] = {OURS: our_handovers(SimpleLock, count, handovers)}
+        both = {"ours": our_handovers(Lock, count, handovers), "kazoo": kazoo_handovers(count, handovers)}
+        found.append((f"lock, {count} clients", "handovers/s", both))
+        found.append((f"herd, {count} clients", "handovers/s", {"ours": our_handovers(SimpleLock, count, handovers)}))
     for name, kind in (("Queue", Queue), ("LockingQueue", LockingQueue)):
         for take in (False, True):
-            lines[f"{name}, {'take' if take else 'put'}: items/s"] = {
-                OURS: our_queue(kind, items, take=take), PEER: kazoo_queue(name, items, take=take)
-            }  # fmt: skip
-    with serve() as server:
-        for name, contenders in lines.items():
-            line = Line(name)
-            for _ in range(rounds):
-                for who, per_second in contenders.items():
-                    line.values[who].append(per_second(server.connect))
-            yield line
+            both = {"ours": our_queue(kind, items, take=take), "kazoo": kazoo_queue(name, items, take=take)}
+            found.append((f"{name} {'take' if take else 'put'}", "items/s", both))
+    return found
 
 
 def main(argv: list[str] | None = None) -> int:
-    sizes = {"full": (7, 10, 500, 1000), "quick": (3, 10, 100, 200), "tiny": (1, 2, 3, 5)}
-    show(measure(*sizes[options(__doc__).parse_args(argv).size]), OURS, PEER)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
+    parser.add_argument("--tiny", action="store_true", help="sizes that only show that it runs")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args(argv)
+    rounds = 1 if options.tiny else 3 if options.quick else 7
+    sizes = (2, 3, 5) if options.tiny else (10, 100, 200) if options.quick else (10, 500, 1000)
+    results = []
+    with serve() as server:
+        for name, unit, contenders in lines(*sizes):
+            values: dict[str, list[float]] = {who: [] for who in contenders}
+            for _ in range(rounds):
+                for who, measure in contenders.items():
+                    values[who].append(measure(server.connect))
+            medians = {who: round(statistics.median(rates), 1) for who, rates in values.items()}
+            results.append({"name": name, "unit": unit, "medians": medians, "n": rounds})
+            if not options.json:
+                shown = "   ".join(f"{who} {median:>9,.0f}" for who, median in medians.items())
+                print(f"{name:<24}{unit:<14}{shown}", flush=True)
+    load = {"load_average": load_average(), "cores": os.cpu_count()}
+    if options.json:
+        print(json.dumps({"schema": "brokerdemo.bench.recipes/1", **load, "lines": results}))
+    else:
+        print(f"n = {rounds}, load average {load['load_average']:.2f}, {load['cores']} cores")
     return 0
 
 

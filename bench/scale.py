@@ -1,13 +1,14 @@
 """The cost of an operation in small and large trees, and with few and many sessions; and the memory of both.
 
     python -m bench.scale                      # up to 1,000,000 znodes and 10,000 sessions: some minutes
-    python -m bench.scale --quick              # a tenth of everything
+    python -m bench.scale --quick              # up to 100,000 and 1,000
     python -m bench.scale --svg docs/scale.svg # also draws the curves
 
 Only our server is measured, because the question is the shape of the curves. Reads and writes are spread over the whole
 tree. The server's processor time per operation is printed beside the rate, because other load affects it least.
 """
 
+import argparse
 import json
 import random
 import resource
@@ -16,11 +17,10 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench import load, plot
-from bench.common import Line, cpu_s, options, rss_mib, show
-from brokerdemo.scenario.thresholds import nearest_rank
 from coordination.testing import server as testing
 from coordination.testing.raw_client import RawClient, create
 from coordination.testing.server import Server
@@ -37,9 +37,22 @@ PING_EVERY = 1000  # new sessions
 NEVER = 10**9
 
 
-OURS = "ours"
-Panels = dict[str, dict[str, list[tuple[int, float]]]]
-"""Processor time per operation over the number of znodes and of sessions, for the picture."""
+@dataclass(frozen=True)
+class Point:
+    """One measurement with `size` znodes or sessions: operations per second, and the server's
+    processor time for each.
+    """
+
+    size: int
+    per_second: float
+    cpu_us: float
+
+
+@dataclass
+class Report:
+    load_average: float
+    curves: dict[str, list[Point]] = field(default_factory=dict)
+    figures: dict[str, float] = field(default_factory=dict)
 
 
 def path_of(number: int) -> str:
@@ -78,37 +91,44 @@ def workload(kind: str, znodes: int) -> load.Workload:
     return load.Workload(kind, tuple(frames), (reply,) * len(frames))
 
 
-def measure(server: Server, panel: str, znodes: int, size: int, seconds: float, panels: Panels) -> Iterator[Line]:
-    """Reads and writes three times, of which the picture has the best: a disturbance only makes a round slower."""
-    for kind in ("get", "set"):
-        line = Line(f"{kind}/s, {size:,} {panel}")
-        for _ in range(3):
-            used_s = cpu_s(server.pid)
-            rate = load.run(server.port, workload(kind, znodes), CLIENTS, WINDOW, seconds)
-            # The generator's first round, which reads every reply, was work for the server, too.
-            done = rate.per_second * seconds + CLIENTS * PATHS_IN_CYCLE
-            line.values[OURS].append(rate.per_second)
-            line.cpu_us[OURS].append((cpu_s(server.pid) - used_s) * 1e6 / done)
-        panels[panel].setdefault(kind, []).append((size, min(line.cpu_us[OURS])))
-        yield line
+def measure(server: Server, kind: str, znodes: int, size: int, seconds: float) -> Point:
+    """Measure three times and return the best, because a disturbance only makes a measurement slower."""
+    points = []
+    for _ in range(3):
+        used_s = load.cpu_s(server.pid)
+        rate = load.run(server.port, workload(kind, znodes), CLIENTS, WINDOW, seconds)
+        used_s = load.cpu_s(server.pid) - used_s
+        # The generator's first round, which reads every reply, was work for the server, too.
+        done = rate.per_second * seconds + CLIENTS * PATHS_IN_CYCLE
+        points.append(Point(size, rate.per_second, used_s * 1e6 / done))
+    return min(points, key=lambda point: point.cpu_us)
 
 
-def trees(server: Server, most: int, seconds: float, panels: Panels) -> Iterator[Line]:
-    fresh_mib, held = rss_mib(server.pid), 0
-    for size in [size for size in (1, 100, 10_000, 100_000, 300_000, 1_000_000) if size < most] + [most]:
-        used_s = cpu_s(server.pid)
-        took_s = fill(server.port, held, size)
+def sizes_up_to(most: int) -> list[int]:
+    return [size for size in (1, 100, 10_000, 100_000, 300_000, 1_000_000) if size < most] + [most]
+
+
+def tree_curves(server: Server, most: int, seconds: float, report: Report, say: Callable[[str], None]) -> None:
+    fresh = load.rss_mib(server.pid)
+    held = 0
+    for size in sizes_up_to(most):
+        used_s = load.cpu_s(server.pid)
+        took = fill(server.port, held, size)
+        used_s = load.cpu_s(server.pid) - used_s
         made, held = size - held, size
-        cpu_us = (cpu_s(server.pid) - used_s) * 1e6 / made
         if made >= 1000:
-            panels["znodes"].setdefault("create", []).append((size, cpu_us))
-        yield Line(f"create/s, up to {size:,} znodes", {OURS: [made / took_s]}, {OURS: [cpu_us]})
-        yield from measure(server, "znodes", size, size, seconds, panels)
-    yield figure("bytes per znode", (rss_mib(server.pid) - fresh_mib) * (1 << 20) / most)
+            report.curves.setdefault("create", []).append(Point(size, made / took, used_s * 1e6 / made))
+        for kind in ("get", "set"):
+            point = measure(server, kind, size, size, seconds)
+            report.curves.setdefault(kind, []).append(point)
+            say(f"{kind:<8}{size:>10,} znodes   {point.per_second:>10,.0f}/s {point.cpu_us:>8.1f} us cpu each")
+    report.figures["bytes per znode"] = (load.rss_mib(server.pid) - fresh) * (1 << 20) / most
 
 
-def sessions(server: Server, most: int, znodes: int, seconds: float, panels: Panels) -> Iterator[Line]:
-    fresh_mib = rss_mib(server.pid)
+def session_curves(
+    server: Server, most: int, znodes: int, seconds: float, report: Report, say: Callable[[str], None]
+) -> None:
+    before = load.rss_mib(server.pid)
     idle: list[RawClient] = []
     try:
         for size in [size for size in (1, 100, 1000, 3000) if size < most] + [most]:
@@ -116,16 +136,15 @@ def sessions(server: Server, most: int, znodes: int, seconds: float, panels: Pan
                 idle.append(load.connect(server.port))
                 if len(idle) % PING_EVERY == 0:
                     ping(idle)
-            yield from measure(server, "sessions", znodes, size, seconds, panels)
+            for kind in ("get", "set"):
+                point = measure(server, kind, znodes, size, seconds)
+                report.curves.setdefault(f"{kind} beside sessions", []).append(point)
+                say(f"{kind:<8}{size:>10,} sessions {point.per_second:>10,.0f}/s {point.cpu_us:>8.1f} us cpu each")
             ping(idle)
-        yield figure("MiB for the idle sessions", rss_mib(server.pid) - fresh_mib)
+        report.figures["MiB for the idle sessions"] = load.rss_mib(server.pid) - before
     finally:
         for client in idle:
             client.close()
-
-
-def figure(name: str, value: float) -> Line:
-    return Line(name, {OURS: [value]})
 
 
 def ping(clients: list[RawClient]) -> None:
@@ -159,58 +178,77 @@ def start_s(server: Server) -> float:
     return time.perf_counter() - begin
 
 
-def restarts(directory: Path, seconds: float) -> Iterator[Line]:
-    """A restart from the log, the writing of a snapshot while the server serves, and a restart from the snapshot."""
-    server = server_in(directory, snapshot_every=1000)
-    yield figure("start from the log alone, s", start_s(server))
+def restarts(directory: Path, seconds: float, report: Report) -> None:
+    """Measure a restart from the log, the writing of a snapshot while the server serves, and a restart from the
+    snapshot.
+    """
+    (directory / "often.cfg").write_text("maxClientCnxns=0\nsnapCount=1000\n")
+    server = Server(directory / "data", directory / "often.out", ["--config", str(directory / "often.cfg")])
+    report.figures["s to start from the log alone"] = start_s(server)
     try:
-        during = list(pauses(server, lambda: bool(lines(server, "snapshot_written"))))
+        during = sorted(pauses(server, lambda: bool(lines(server, "snapshot_written"))))
         end = time.perf_counter() + 5 * seconds
-        beside = list(pauses(server, lambda: time.perf_counter() > end))
-        for name, took_ms in (("while a snapshot is written", during), ("without", beside)):
-            yield figure(f"p99 of a get {name}, ms", nearest_rank(took_ms, 99))
-            yield figure(f"the longest {name}, ms", max(took_ms))
+        beside = sorted(pauses(server, lambda: time.perf_counter() > end))
+        for name, took in (("while a snapshot is written", during), ("without", beside)):
+            report.figures[f"ms of a blocking get {name}: p99"] = load.percentile(took, 99)
+            report.figures[f"ms of a blocking get {name}: longest"] = took[-1]
         (written,) = lines(server, "snapshot_written")
-        yield figure("writing the snapshot, s", float(str(written["took_ms"])) / 1000)
+        report.figures["s to write the snapshot"] = float(str(written["took_ms"])) / 1000
     finally:
         server.stop()
-    yield figure("start from the snapshot, s", start_s(server))
-    yield figure("memory after loading, MiB", rss_mib(server.pid))
-    server.stop()
+    report.figures["s to start from the snapshot"] = start_s(server)
+    try:
+        report.figures["MiB after loading"] = load.rss_mib(server.pid)
+    finally:
+        server.stop()
 
 
-def server_in(directory: Path, snapshot_every: int) -> Server:
-    config = directory / f"{snapshot_every}.cfg"
-    config.write_text(f"maxClientCnxns=0\nsnapCount={snapshot_every}\n")
-    return Server(directory / "data", config.with_suffix(".out"), ["--config", str(config)])
-
-
-def run(znodes: int, most_sessions: int, seconds: float, panels: Panels) -> Iterator[Line]:
+def run(znodes: int, sessions: int, seconds: float, say: Callable[[str], None]) -> Report:
+    report = Report(load.load_average())
     testing.READY_TIMEOUT_S = 300.0
     with tempfile.TemporaryDirectory(prefix="bench-scale-") as scratch, ExitStack() as stack:
-        server = server_in(Path(scratch), snapshot_every=NEVER)
+        directory = Path(scratch)
+        (directory / "never.cfg").write_text(f"maxClientCnxns=0\nsnapCount={NEVER}\n")
+        server = Server(directory / "data", directory / "never.out", ["--config", str(directory / "never.cfg")])
         stack.callback(server.stop)
         server.serve()
-        yield from trees(server, znodes, seconds, panels)
-        yield from sessions(server, most_sessions, znodes, seconds, panels)
+        say(f"load average {report.load_average:.2f}")
+        tree_curves(server, znodes, seconds, report, say)
+        session_curves(server, sessions, znodes, seconds, report, say)
         server.stop()
-        yield from restarts(Path(scratch), seconds)
+        restarts(directory, seconds, report)
+    for name, figure in report.figures.items():
+        say(f"{name:<56}{figure:>10,.1f}")
+    return report
+
+
+def svg(report: Report) -> str:
+    """Draw the processor time per operation over the size, with one panel for znodes and one for sessions."""
+    panels: dict[str, dict[str, list[tuple[int, float]]]] = {"znodes": {}, "sessions": {}}
+    for name, points in report.curves.items():
+        operation, _, beside = name.partition(" beside ")
+        panels[beside or "znodes"][operation] = [(point.size, point.cpu_us) for point in points]
+    return plot.svg("Processor time of the server per operation, us", panels)
 
 
 def main(argv: list[str] | None = None) -> int:
-    parser = options(__doc__)
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
+    parser.add_argument("--quick", action="store_true", help="a tenth of everything")
+    parser.add_argument("--znodes", type=int, default=1_000_000)
+    parser.add_argument("--sessions", type=int, default=10_000)
+    parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement")
     parser.add_argument("--svg", type=Path, help="draw the curves into this file")
-    chosen = parser.parse_args(argv)
-    znodes, most, seconds = {"full": (1_000_000, 10_000, 1.0), "quick": (100_000, 1000, 1.0), "tiny": (1, 1, 0.05)}[
-        chosen.size
-    ]
+    options = parser.parse_args(argv)
+    znodes, sessions = options.znodes, options.sessions
+    if options.quick:
+        znodes, sessions = znodes // 10, sessions // 10
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = min(most, hard - 100)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, most + 100), hard))
-    panels: Panels = {"znodes": {}, "sessions": {}}
-    show(run(znodes, most, seconds, panels), OURS)
-    if chosen.svg is not None:
-        chosen.svg.write_text(plot.svg("Processor time of the server per operation, us", panels))
+    if hard < sessions + 100:
+        sessions = hard - 100
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, sessions + 100)), hard))
+    report = run(znodes, sessions, options.seconds, lambda text: print(text, flush=True))
+    if options.svg is not None:
+        options.svg.write_text(svg(report))
     return 0
 
 

@@ -1,6 +1,7 @@
 """One workload on three kinds of storage: how much do they write, read and keep for each byte of a client?
 
     python -m bench.storage                 # a minute; needs `pip install rocksdict` for the LSM store
+    python -m bench.storage --writes 1000 --json
 
 Values of 100 bytes are written to random keys, 20 of them in each durable batch, and then read at random. The stores
 are our transaction log with snapshots (all data in memory), SQLite (a B+tree with a write-ahead log) and RocksDB (an
@@ -8,16 +9,17 @@ LSM tree). Bytes are those of the process's read and write calls, so the kernel'
 of SQLite and RocksDB are smaller than the data. Linux only.
 """
 
+import argparse
+import json
 import random
 import sqlite3
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
-from bench.common import Line, options, show
 from coordination.storage.purge import purge
 from coordination.storage.snapshot import OPEN_ACL_ID
 from coordination.storage.txn_snap_log import TxnSnapLog
@@ -141,8 +143,8 @@ def transferred(kind: str) -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith(kind))
 
 
-def measure(store: Store, directory: Path, writes: int, keys: int) -> tuple[float, ...]:
-    """Run the workload, and return a value for each of `LINES`."""
+def measure(store: Store, directory: Path, writes: int, keys: int) -> dict[str, float]:
+    """Run the workload, and return the amplifications and the rates."""
     rng = random.Random(42)
     names = [f"/key-{number:08}" for number in range(keys)]
     item_bytes = len(names[0]) + VALUE_BYTES
@@ -165,23 +167,26 @@ def measure(store: Store, directory: Path, writes: int, keys: int) -> tuple[floa
     written = transferred("wchar") - written
     # Blocks, because a log is preallocated with holes.
     kept = sum(path.stat().st_blocks * 512 for path in directory.rglob("*") if path.is_file())
-    given, holds = writes * item_bytes, len(held) * item_bytes
-    return written / given, read / given, kept / holds, writes / write_s, writes / read_s
-
-
-LINES = (
-    "bytes written per byte", "bytes read per byte", "bytes kept per byte", "writes per second", "reads per second"
-)  # fmt: skip
+    return {
+        "write_amplification": written / (writes * item_bytes),
+        "read_amplification": read / (writes * item_bytes),
+        "space_amplification": kept / (len(held) * item_bytes),
+        "writes_per_s": writes / write_s,
+        "reads_per_s": writes / read_s,
+    }
 
 
 def main(argv: list[str] | None = None) -> int:
-    writes = {"full": 100_000, "quick": 10_000, "tiny": 200}[options(__doc__).parse_args(argv).size]
-    kinds: dict[str, Callable[[Path], Store]] = {
-        "log": lambda directory: LogAndSnapshots(directory, writes // 4),
-        "SQLite": SQLite,
-        "RocksDB": RocksDB,
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--writes", type=int, default=100_000, help="writes, and as many reads (100000)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
+    options = parser.parse_args(argv)
+    kinds: dict[str, Any] = {
+        "log and snapshots": lambda directory: LogAndSnapshots(directory, options.writes // 4),
+        "SQLite (B+tree)": SQLite,
+        "RocksDB (LSM)": RocksDB,
     }
-    lines = [Line(name) for name in LINES]
+    results: dict[str, dict[str, float]] = {}
     for name, kind in kinds.items():
         with tempfile.TemporaryDirectory() as directory:
             try:
@@ -189,9 +194,18 @@ def main(argv: list[str] | None = None) -> int:
             except ImportError as error:
                 print(f"{name} is left out: {error}. Try: pip install rocksdict", file=sys.stderr)
                 continue
-            for line, value in zip(lines, measure(store, Path(directory), writes, writes // 4), strict=True):
-                line.values[name].append(value)
-    show(lines, *kinds)
+            results[name] = measure(store, Path(directory), options.writes, max(options.writes // 4, 1))
+    if options.json:
+        print(json.dumps({"schema": "brokerdemo.bench.storage/1", "stores": results}, indent=2))
+        return 0
+    print(f"{'':<20}{'written':>9}{'read':>9}{'kept':>9}{'writes/s':>10}{'reads/s':>10}")
+    for name, row in results.items():
+        *ratios, writes_per_s, reads_per_s = row.values()
+        print(
+            f"{name:<20}"
+            + "".join(f"{ratio:>9.1f}" for ratio in ratios)
+            + f"{writes_per_s:>10,.0f}{reads_per_s:>10,.0f}"
+        )
     return 0
 
 

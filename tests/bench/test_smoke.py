@@ -1,47 +1,127 @@
-"""Each benchmark runs and prints its figures. How high they are does not matter here."""
+"""Each benchmark runs and prints its result. The figures do not matter here."""
 
+import json
 from pathlib import Path
-from types import ModuleType
+from typing import Any
 
 import pytest
 
-from bench import coordination, failover, kafka_codec, load, recipes, scale, storage, throughput
-from coordination.testing.server import serve
+from bench import (
+    coordination,
+    failover,
+    kafka_codec,
+    load,
+    recipes,
+    scale,
+    storage,
+    throughput,
+)
 
 # Nobody's figures are wanted here, so however slow the machine is at the moment, it is not a failure.
 pytestmark = pytest.mark.timeout(300)
 
 
-@pytest.mark.parametrize(
-    ("benchmark", "count", "line"),
-    [
-        (coordination, 27, "read 50 x 1, /s"),
-        (failover, 8, "kill -9 a leader, ms"),
-        (kafka_codec, 11, "read request: Fetch, 1 partition, v12"),
-        (recipes, 8, "LockingQueue, take: items/s"),
-        (scale, 15, "bytes per znode"),
-        (storage, 5, "bytes written per byte"),
-        (throughput, 4, "write, 3 replicas, MB/s"),
-    ],
-    ids=lambda value: value.__name__ if isinstance(value, ModuleType) else "",
-)
-def test_a_benchmark_runs(
-    benchmark: ModuleType, count: int, line: str, capsys: pytest.CaptureFixture[str], tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+def printed(capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
+    found = json.loads(capsys.readouterr().out)
+    assert isinstance(found, dict)
+    return found
+
+
+def test_coordination(capsys: pytest.CaptureFixture[str]) -> None:
+    assert coordination.main(["--tiny", "--no-peer", "--json"]) == 0
+    result = printed(capsys)
+    assert result["schema"] == "brokerdemo.bench.coordination/1"
+    assert result["peer_missing_because"] == "not asked for"
+    cells = {cell["name"]: cell for cell in result["cells"]}
+    for name in (
+        "read 50 x 1",
+        "write 10 x 16",
+        "create+delete 1 x 128",
+        "mixed 10 x 16",
+        "latency set p99",
+        "fan-out to 5",
+        "memory fresh",
+    ):
+        assert cells[name]["medians"]["ours"] > 0
+        assert cells[name]["ratio"] is None
+    assert cells["start to first create"]["medians"]["ours"] > 0
+    assert cells["read 1 x 16"]["medians"]["ceiling"] > 0
+
+
+def test_kafka_codec(capsys: pytest.CaptureFixture[str]) -> None:
+    assert kafka_codec.main(["--rounds", "1", "--json"]) == 0
+    result = printed(capsys)
+    assert result["schema"] == "brokerdemo.bench.kafka_codec/1"
+    assert all(line["ours_us"] > 0 and line["kio_us"] > 0 for line in result["lines"])
+
+
+def test_storage(capsys: pytest.CaptureFixture[str]) -> None:
+    assert storage.main(["--writes", "200", "--json"]) == 0
+    stores = printed(capsys)["stores"]
+    assert stores["log and snapshots"]["write_amplification"] > 1
+    assert stores["SQLite (B+tree)"]["space_amplification"] > 1
+
+
+def test_recipes(capsys: pytest.CaptureFixture[str]) -> None:
+    assert recipes.main(["--tiny", "--json"]) == 0
+    result = printed(capsys)
+    assert result["schema"] == "brokerdemo.bench.recipes/1"
+    assert all(rate > 0 for line in result["lines"] for rate in line["medians"].values())
+
+
+def test_failover(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))  # not among the clusters of whoever runs the tests
-    assert benchmark.main(["--tiny", *(["--no-peer"] if benchmark is coordination else [])]) == 0
-    _, _, table = capsys.readouterr().out.partition("medians")
-    rows = [(row[:52].strip(), float(row[52:65].replace(",", ""))) for row in table.splitlines()[1:]]
-    assert len(rows) == count
-    assert dict(rows)[line] > 0
-    assert dict(rows).get("acknowledged records lost or duplicated", 0) == 0
+    assert failover.main(["--tiny", "--json"]) == 0
+    result = printed(capsys)
+    assert result["schema"] == "brokerdemo.bench.failover/1"
+    (kill,) = (line for line in result["lines"] if line["name"] == "kill -9 a leader")
+    assert kill["median"] > 0
+    assert kill["detected_by"] == ["certificate"]
+    (records,) = (line for line in result["lines"] if line["name"].startswith("acknowledged records"))
+    assert (records["n"], records["median"]) == (1, 0)
+
+
+def test_throughput(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
+    assert throughput.main(["--tiny", "--json"]) == 0
+    result = printed(capsys)
+    assert [line["name"].strip() for line in result["lines"]] == [
+        "write, 1 replica", "read it", "write, 3 replicas", "read it",
+    ]  # fmt: skip
+    assert all(line["mb_per_s"]["ours"] > 0 for line in result["lines"])
+
+
+def test_scale(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    picture = tmp_path / "scale.svg"
+    tiny = ["--znodes", "1", "--sessions", "1", "--seconds", "0.05"]
+    assert scale.main([*tiny, "--svg", str(picture)]) == 0
+    said = capsys.readouterr().out
+    for name in ("1 znodes", "1 sessions", "bytes per znode", "s to start from the snapshot"):
+        assert name in said
+    assert picture.read_text().count("<polyline") >= 4
 
 
 def test_the_generator_notices_errors() -> None:
     """The generator only looks at lengths, so an error must have another length."""
-    with serve() as server:
-        load.prepare(server.port)
-        wrong = load.Workload("read", load.reads().requests, (100,))
-        with pytest.raises(load.Failed, match="a reply of 192 bytes instead of 100"):
-            load.run(server.port, wrong, 1, 1, 0.01)
+    wrong = load.Workload("get", load.reads().requests, (100,))
+    with (
+        load.null_server(load.reads()) as port,
+        pytest.raises(load.Failed, match="a reply of 192 bytes instead of 100"),
+    ):
+        load.run(port, wrong, 1, 1, 0.01)
+
+
+def test_replies_are_counted_by_their_lengths() -> None:
+    mixed = load.mixed()
+    pipe = load._PipelinedClient.__new__(load._PipelinedClient)
+    pipe.cycle_length, pipe.got_bytes, pipe.replies = len(mixed.requests), 0, 0
+    pipe.ends = [sum(mixed.reply_bytes[: i + 1]) for i in range(len(mixed.reply_bytes))]
+    pipe.cycle_bytes = pipe.ends[-1]
+    stream = sum(mixed.reply_bytes) * 3
+    assert sum(pipe.received(1) for _ in range(stream)) == 30
+    assert sum(pipe.received(count) for count in (stream - 7, 7)) == 30
+
+
+@pytest.mark.parametrize(("values", "percent", "expected"), [([3, 1, 2], 50, 2), ([1], 99, 1), (range(1000), 99, 990)])
+def test_percentile(values: list[float], percent: float, expected: float) -> None:
+    assert load.percentile(values, percent) == expected
