@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench import load, plot
-from coordination.testing import server as testing
+from coordination.testing import process
 from coordination.testing.raw_client import RawClient, create
 from coordination.testing.server import Server
 from coordination.wire.opcodes import XID_PING
@@ -205,7 +205,7 @@ def restarts(directory: Path, seconds: float, report: Report) -> None:
 
 def run(znodes: int, sessions: int, seconds: float, say: Callable[[str], None]) -> Report:
     report = Report(load.load_average())
-    testing.READY_TIMEOUT_S = 300.0
+    process.READY_TIMEOUT_S = 300.0
     with tempfile.TemporaryDirectory(prefix="bench-scale-") as scratch, ExitStack() as stack:
         directory = Path(scratch)
         (directory / "never.cfg").write_text(f"maxClientCnxns=0\nsnapCount={NEVER}\n")

@@ -71,7 +71,7 @@ def certify(
         raise opt.usage("--feed needs a topic to write to", "brokerdemo certify ... --topic orders --feed 100/s")
     options = certification.CertifyOptions(
         command=command,
-        brokers=opt.whole(brokers, "--brokers", 3) or 3,
+        brokers=opt.whole(brokers, "--brokers", 3),
         topics=topics,
         feed_per_s=feed_per_s,
         faults=names,

@@ -63,7 +63,7 @@ def consume(
 ) -> None:
     """Print the records of a topic. Follows the leaders, and waits for more until Ctrl-C."""
     kafka_client.check_topic(topic)
-    number, most = opt.whole(partition, "--partition"), opt.whole(count, "--count")
+    number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count")
     if group and partition:
         raise opt.usage("--group and --partition exclude each other", f"brokerdemo consume {topic} -g {group}")
     run = _Run(topic, kcat_json if as_json else parse_format(form), most, group)

@@ -42,8 +42,11 @@ def dashboard(
     check_installed()
     from brokerdemo.dashboard import server
 
+    number = opt.whole_if_given(port, "--port")
+    if number is not None and number > 65535:
+        raise opt.usage(f"--port {port!r} is not a port", opt.corrected("--port", port, "18080"))
     place = _place()
-    found = server.take_link(place, opt.whole(port, "--port"))
+    found = server.take_link(place, number)
     if share and found.listener is None:
         do = "end it with Ctrl-C where it runs, then try again"
         raise ClusterError(Code.CONFLICT, "the dashboard runs already, and is not shared", "", do)

@@ -233,7 +233,7 @@ def prove(
     failed = False
     with tempfile.TemporaryDirectory() as folder, cleaning_up_first("\nStopped."):
         for one in [texts.find(name) for name in names]:
-            for proof in judge.prove(one, range(1, (opt.whole(seeds, "--seeds") or 3) + 1), Path(folder, "output")):
+            for proof in judge.prove(one, range(1, opt.whole(seeds, "--seeds", 1) + 1), Path(folder, "output")):
                 failed = failed or not proof.holds
                 mark = screen.look().paint("ok  ", "good") if proof.holds else screen.look().paint("BAD ", "bad")
                 screen.out(f"{mark} {one.name}  {proof.answer}  seed {proof.verdict.seed}: {proof.verdict.sentence}")
@@ -249,7 +249,7 @@ def _chosen(word: str) -> tuple[Exercise, Progress]:
 
 
 def _seed(text: str) -> int:
-    found = opt.whole(text, "--seed")
+    found = opt.whole_if_given(text, "--seed")
     return random.randrange(1, 1000) if found is None else found
 
 

@@ -46,7 +46,7 @@ def logs(
     """Show the logs of brokers, coordination server and supervisor."""
     if level not in _LEVELS:
         raise opt.usage(f"--level {level!r}: there are {', '.join(_LEVELS)}", "brokerdemo logs --level warning")
-    last = opt.whole(tail, "--tail")
+    last = opt.whole_if_given(tail, "--tail")
     try:
         pattern = re.compile(grep) if grep else None
     except re.error as error:

@@ -67,7 +67,7 @@ def produce(
         null,
     )
     within_ms = opt.duration_ms(within, "--within")
-    run = _Run(topic, record_of, opt.whole(partition, "--partition"))
+    run = _Run(topic, record_of, opt.whole_if_given(partition, "--partition"))
     cluster = kafka_client.find(bootstrap, client_config)
     kafka_client.run(lambda: run.main(cluster, inf if within_ms is None else within_ms / 1000))
     run.finish(as_json=as_json)

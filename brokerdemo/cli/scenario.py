@@ -129,9 +129,9 @@ def run(
     from brokerdemo.scenario.thresholds import ThresholdError
 
     wanted = runner.RunOptions(
-        repeat=opt.whole(repeat, "--repeat"),
-        seed=opt.whole(seed, "--seed"),
-        only_run=opt.whole(only_run, "--only-run"),
+        repeat=opt.whole_if_given(repeat, "--repeat"),
+        seed=opt.whole_if_given(seed, "--seed"),
+        only_run=opt.whole_if_given(only_run, "--only-run"),
         thresholds=tuple(threshold or ()),
         out=Path(out) if out else None,
         junit=Path(junit) if junit else None,

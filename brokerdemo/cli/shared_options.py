@@ -4,6 +4,7 @@ Options arrive as text and are converted here, because typer's own conversions i
 longer than most commands.
 """
 
+import re
 import shlex
 import sys
 from collections.abc import Sequence
@@ -62,12 +63,17 @@ def duration_ms(text: str, option: str) -> int | None:
         raise usage(f"{option}: {error}", corrected(option, text, right)) from None
 
 
-def whole(text: str, option: str, least: int = 0) -> int | None:
-    """An option's whole number, None when it was not given; ClusterError 2 when it is none, or is too small."""
-    if text and (not text.isdecimal() or int(text) < least):
+def whole(text: str, option: str, least: int = 0) -> int:
+    """An option's whole number; ClusterError 2 when it is none, or is too small."""
+    if not text.isdecimal() or int(text) < least:
         what = f"{option} {text!r} is not a whole number" + (f" of at least {least}" if least else "")
         raise usage(what, corrected(option, text, str(max(5, least))))
-    return int(text) if text else None
+    return int(text)
+
+
+def whole_if_given(text: str, option: str, least: int = 0) -> int | None:
+    """The same for an option without a default."""
+    return whole(text, option, least) if text else None
 
 
 def corrected(option: str, wrong: str, right: str) -> str:
@@ -77,9 +83,10 @@ def corrected(option: str, wrong: str, right: str) -> str:
     """
     words = sys.argv[1:]
     for place in reversed(range(len(words))):
+        follows_option = words[place - 1] == option or re.fullmatch(r"-\w", words[place - 1])
         if words[place] == f"{option}={wrong}":
             words[place] = f"{option}={right}"
-        elif words[place] == wrong and (words[place - 1] == option or not option.startswith("--")):
+        elif words[place] == wrong and (follows_option or not option.startswith("--")):
             words[place] = right
         else:
             continue

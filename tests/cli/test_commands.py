@@ -62,6 +62,8 @@ def test_a_cluster_of_an_earlier_version_is_told_of(fake: Fake, cli: Cli, home: 
         ("events --since yesterday", 2, "neither a sequence number nor last-fault"),
         ("config set cluster log.level", 2, "'log.level' is not KEY=VALUE"),
         ("topics create t -p 0", 2, "--partitions '0'"),
+        ("topics create t --partitions=", 2, "--partitions '' is not a whole number"),
+        ("dashboard --port 70000", 2, "'70000' is not a port"),
         ("topics describe t --format xml", 2, "there are table, kafka and json"),
         ("reassign apply /dev/null", 2, "the plan is empty"),
         ("scenario run nothing_of_the_sort", 3, "there is no scenario 'nothing_of_the_sort'"),
@@ -322,9 +324,10 @@ def test_both_words_name_a_cluster_everywhere(start_fake: Any, cli: Cli, name: s
         ("disk 2 slow 20 --for 3s", "disk 2 slow 20ms --for 3s"),
         ("pause 3 --for 3", "pause 3 --for 3s"),
         ("kill 2 --within=15", "kill 2 --within=15s"),
+        ("consume demo -c x", "consume demo -c 5"),
     ],
 )
-def test_a_duration_without_a_unit_is_corrected(
+def test_a_wrong_number_is_corrected_in_the_command(
     fake: Fake, cli: Cli, monkeypatch: pytest.MonkeyPatch, line: str, advice: str
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["brokerdemo", *line.split()])

@@ -358,6 +358,11 @@ def test_logs_are_those_of_every_process(run: Run, up: Ran) -> None:
     assert run("logs 17").code == 3
 
 
+def test_no_secret_is_in_events_and_logs(run: Run, up: Ran) -> None:
+    printed = run("events --json").out + run("logs --json").out + run("status --json").out
+    assert "password" not in printed.lower()
+
+
 def test_down_and_then_nothing_is_there(run: Run, shell: Run) -> None:
     name = ["--cluster", "short"]
     assert shell("up -n 1 -d --name short --base-port auto --topic t:1:1").code == 0

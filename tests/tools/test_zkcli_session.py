@@ -206,6 +206,11 @@ def test_pings_keep_an_idle_session() -> None:
         client.close(timeout_s=0)
 
 
+def test_the_first_request_may_wait_for_the_server_as_long_as_later_ones(zk: server.Server) -> None:
+    with Session(parse(zk.connect), session_timeout_ms=30_000).start() as session:
+        assert session._socket.gettimeout() == 20
+
+
 def test_a_server_that_falls_silent_is_left() -> None:
     heard = Heard()
     with listener(speak(False, [], threading.Event())) as where:

@@ -13,6 +13,7 @@ from brokerdemo import znodes
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.event_log import FellBehindError
 from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.processes.prober import CHECK_WITHIN_MS, TOPIC, TOPIC_CONFIG
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
@@ -73,10 +74,11 @@ async def _spread_leaders(context: ClusterContext) -> None:
                     except coordination.NodeExistsError:
                         await log.wait_change()  # until the controller has done the one before
                         continue
-        async for record in log.follow(seen):
-            event = record.event
-            if event["event"] == "broker_registered" or (event["event"] == "isr_changed" and event["topic"] == TOPIC):
-                break
+        with suppress(FellBehindError):  # the znodes are read again in any case
+            async for record in log.follow(seen):
+                name, topic = record.event["event"], record.event.get("topic")
+                if name == "broker_registered" or (name == "isr_changed" and topic == TOPIC):
+                    break
 
 
 async def _partitions_of(context: ClusterContext, topic: str) -> int:

@@ -44,6 +44,7 @@ from coordination.wire.requests import Auth, CloseSession, Ping, Request, SetWat
 _RETRY_S = (0.05, 1.0)
 _CLOSE_TIMEOUT_S = 3.0
 _CONNECT_TIMEOUT_S = 5.0
+_SILENCE_SHARE = 2 / 3  # of the session timeout: a server that is silent for longer is left
 # The timeout of one call, as long as zkCli waits for a sync.
 _CALL_TIMEOUT_S = 30.0
 _RECEIVE_BYTES = 1 << 16
@@ -338,6 +339,7 @@ class Session:
             raise BrokenConnectionError("it serves read-only (no quorum); -r takes that")
         with self._lock:
             self.session_id, self._password = response.session_id, response.password
+            sock.settimeout(response.timeout_ms / 1000 * _SILENCE_SHARE)  # for sending, in place of that of the connect
             self._socket, self._protocol = sock, protocol
             for scheme, credential in self._auths:
                 self._send(Auth(opcodes.XID_AUTH, scheme, credential))
@@ -352,7 +354,7 @@ class Session:
 
     def _receive(self, sock: socket.socket, session_timeout_s: float) -> None:
         """Deliver what the server sends until the session is closed. Raise when the connection ends before that."""
-        ping_s, silence_s = session_timeout_s / 3, session_timeout_s * 2 / 3
+        ping_s, silence_s = session_timeout_s / 3, session_timeout_s * _SILENCE_SHARE
         poller = select.poll()
         poller.register(sock, select.POLLIN)
         heard_s = pinged_s = time.monotonic()
