@@ -248,7 +248,7 @@ def _read(path: Path, where: str) -> bytes:
         raise TlsError(f"{where}: {error.strerror}. Correct the path, or its permissions") from None
 
 
-def _type_of(data: bytes, said: str, where: str) -> str:
+def _type_of(data: bytes, configured: str, where: str) -> str:
     """The type of a store, PEM or PKCS12, from its content. Raises `TlsError` if the settings say something else."""
     if data[:4] == b"\xfe\xed\xfe\xed":
         found = JKS
@@ -256,13 +256,13 @@ def _type_of(data: bytes, said: str, where: str) -> str:
         found = PKCS12
     else:
         found = PEM
-    if found == JKS or said in (JKS, "BCFKS"):
+    if found == JKS or configured in (JKS, "BCFKS"):
         raise TlsError(
-            f"{where}: a Java key store ({said or found}), which this server does not read. Convert it: "
+            f"{where}: a Java key store ({configured or found}), which this server does not read. Convert it: "
             "keytool -importkeystore -srckeystore OLD.jks -destkeystore NEW.p12 -deststoretype PKCS12"
         )
-    if said and said != found:
-        raise TlsError(f"{where}: the type given is {said}, the file looks like {found}. Correct one of them")
+    if configured and configured != found:
+        raise TlsError(f"{where}: the type given is {configured}, the file looks like {found}. Correct one of them")
     return found
 
 

@@ -57,7 +57,7 @@ def main() -> None:
         page = browser.new_page(viewport=PROJECTOR, color_scheme="light", reduced_motion="reduce")
         page.goto(election.as_uri())
         page.keyboard.press("f")
-        page.evaluate("player.seek(player.told.find((step) => step.event === 'coordination_leading').at_s)")
+        page.evaluate("player.seek(player.captioned.find((step) => step.event === 'coordination_leading').at_s)")
         page.keyboard.press("ArrowLeft")  # to the last vote
         page.screenshot(path=DOCS / "election.png")
         browser.close()

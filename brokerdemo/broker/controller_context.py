@@ -22,7 +22,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.membership import UNKNOWN
-from brokerdemo.controller.model import Broker, ClusterView, Create, Delete, Operation, Set, TopicView
+from brokerdemo.controller.model import Broker, ControllerView, Create, Delete, Operation, Set, TopicView
 from brokerdemo.znodes import (
     DeletedTopics,
     ElectionRequest,
@@ -49,9 +49,9 @@ class ControllerContext:
         self._zk = zk
         self._known = known
         self._rejected = rejected
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
         self._topics: dict[str, TopicView] = {}
-        self.view = ClusterView(version, topics=self._topics)
+        self.view = ControllerView(version, topics=self._topics)
         self.topic_mzxids: dict[str, int] = {}
         """The mzxid of each topic when it was last read. A topic that was created again has another one."""
         self.worker_mzxids: dict[str, int] = {}
@@ -183,8 +183,8 @@ class ControllerContext:
         try:
             return decode(value, path), stat
         except ZnodeValueError as error:
-            if str(error) not in self._told:
-                self._told.add(str(error))
+            if str(error) not in self._reported:
+                self._reported.add(str(error))
                 self._rejected(error)
             return None, stat
 

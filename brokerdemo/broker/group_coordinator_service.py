@@ -35,7 +35,7 @@ DEAD_GROUPS_INTERVAL_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class _Cluster:
+class _Context:
     """What groups of the consumer protocol ask of this broker."""
 
     metadata: MetadataCache
@@ -65,7 +65,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         live: LiveSettings,
         topics: CurrentTopics,
     ) -> None:
-        new_shard = partial(GroupMetadataManager, cluster=_Cluster(replicas.metadata, live))
+        new_shard = partial(GroupMetadataManager, context=_Context(replicas.metadata, live))
         super().__init__(OFFSETS_TOPIC, new_shard, replicas, timers, nursery)
         self._live = live
         self.topics = topics
@@ -110,7 +110,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         if (due_ms := group.next_deadline_ms()) < NEVER_MS:
             self._watch_time(shard, group.group_id, due_ms)
 
-    def heard(self, shard: GroupMetadataManager, group_id: str) -> None:
+    def member_served(self, shard: GroupMetadataManager, group_id: str) -> None:
         """A member of the group got what it asked for."""
         if group_id in shard.unheard:
             shard.unheard.discard(group_id)

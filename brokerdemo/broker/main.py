@@ -3,7 +3,7 @@
 Kafka counterpart: KafkaServer.
 
     process        port, event channel, replicas, signals
-      session      made anew when it expires; its id and password go to the supervisor first (death certificate)
+      session      replaced when it expires; its id and password go to the supervisor first (death certificate)
         registration   /workers/<id> at one broker epoch: roles, live settings, candidate for controller
 
 (1) The port is bound before the broker registers, so that no client is sent to a closed port.
@@ -372,7 +372,7 @@ class Broker:
             await self._write_registration(zk)
 
     async def _write_registration(self, zk: "coordination.Client") -> None:
-        """Bring /workers/<id> up to date. A registration that is gone is made anew with the same values."""
+        """Bring /workers/<id> up to date. A registration that is gone is created again with the same values."""
         while True:
             try:
                 stat = await zk.exists(znodes.worker_path(self._id))

@@ -21,7 +21,7 @@ from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.znodes import Master, PartitionState, Topic, Worker, ZnodeValueError
 
 # A broker that is gone counts at once. A moment later, when a failover does not wait for it, this broker looks whether
-# others have registered anew between two looks.
+# others have registered again between two looks.
 READ_AGAIN_S = 0.1
 
 StateRead = Callable[[str, int, PartitionState, int], None]

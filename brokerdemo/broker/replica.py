@@ -124,7 +124,7 @@ class IsrWriter:
         try:
             _, stat = await zk.multi([checked, coordination.Set(path, change.state.encode(), change.version)])
         except (coordination.MultiError, *UNKNOWN):
-            await self._look(zk, replica, path)
+            await self._recheck(zk, replica, path)
             return
         assert isinstance(stat, coordination.Stat)
         self._manager.isr_written(replica, stat.version)
@@ -137,7 +137,7 @@ class IsrWriter:
             leader_epoch=change.state.leader_epoch,
         )
 
-    async def _look(self, zk: "coordination.Client", replica: Replica, path: str) -> None:
+    async def _recheck(self, zk: "coordination.Client", replica: Replica, path: str) -> None:
         """The write was rejected, or it may have been done: the znodes say what is."""
         replica.partition.isr_not_written()
         metadata = self._manager.metadata

@@ -111,8 +111,8 @@ class ReplicaFetcher:
                     connected, session = await self._connect(broker.worker)
             except (OSError, trio.BrokenResourceError, trio.TooSlowError):
                 metadata.set_reachable(self.leader, False)
-                # A broker that registers anew is there at once.
-                if await metadata.until(partial(self._registered_anew, broker), pause_s):
+                # A broker that registers again is there at once.
+                if await metadata.until(partial(self._registered_again, broker), pause_s):
                     pause_s = RETRY_FIRST_S
                 else:
                     pause_s = min(2 * pause_s, RETRY_MAX_S)
@@ -127,7 +127,7 @@ class ReplicaFetcher:
                     "info", "replica_fetch_ended", leader=self.leader, reason=str(group.exceptions[0])
                 )
 
-    def _registered_anew(self, tried: LiveBroker) -> bool:
+    def _registered_again(self, tried: LiveBroker) -> bool:
         return self._manager.metadata.brokers.get(self.leader, tried) != tried
 
     async def _connect(self, worker: Worker) -> tuple[TcpSocket, FetchSessionHandler]:

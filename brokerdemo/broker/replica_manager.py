@@ -87,7 +87,7 @@ class ReplicaManager:
     # --- what the znodes say
 
     def registered(self, broker_epoch: int) -> None:
-        """This broker has registered anew. Others may lead by now what it led under its earlier registration."""
+        """This broker has registered again. Others may lead by now what it led under its earlier registration."""
         self.broker_epoch = broker_epoch
         for replica in self.replicas.values():
             known = replica.partition

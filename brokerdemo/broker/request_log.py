@@ -71,8 +71,8 @@ class RequestLog:
             self._write({"t_ns": asked_ns, **fields, "acks": request.body.acks, "batches": _batches(request.body)})
 
         def log(response: Any) -> None:
-            told = _told(self._metadata, request.body, response)
-            self._write({"t_ns": time.monotonic_ns(), "asked_ns": asked_ns, **fields, **told})
+            answered = _response_fields(self._metadata, request.body, response)
+            self._write({"t_ns": time.monotonic_ns(), "asked_ns": asked_ns, **fields, **answered})
 
         return _LoggedRequest(
             request.api, request.version, request.correlation_id, request.client_id, request.body, log
@@ -83,7 +83,7 @@ class RequestLog:
 
 
 def _batches(body: ProduceRequest) -> list[Fields]:
-    """The batches of a produce request. `ids` tells its records apart: clients may fill their batches anew before they
+    """The batches of a produce request. `ids` tells its records apart: clients may refill their batches before they
     send them again, and a record is the same if its timestamp and its content are."""
     found = []
     for topic in body.topic_data:
@@ -117,7 +117,7 @@ def _id(record: Record) -> int:
     return int.from_bytes(hashlib.blake2b(content, digest_size=6).digest())
 
 
-def _told(metadata: MetadataCache, body: Any, response: Any) -> Fields:
+def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Fields:
     """What the response says about records and offsets; nothing for an API that is not about them."""
     match response:
         case ProduceResponse():

@@ -207,7 +207,7 @@ MESSAGE_TIMESTAMP_AFTER_MAX_MS = SETTINGS.define(
 )  # fmt: skip
 COMPRESSION_TYPE = SETTINGS.define(
     "compression.type", PRODUCER, one_of(PRODUCER, *COMPRESSIONS), (CLUSTER, BROKER, TOPIC),
-    "producer: batches are stored as they come. The others: the leader compresses them anew where they differ.",
+    "producer: batches are stored as they come. The others: the leader recompresses them where they differ.",
 )  # fmt: skip
 COMPRESSION_LEVELS = {
     codec: SETTINGS.define(

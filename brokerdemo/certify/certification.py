@@ -200,8 +200,8 @@ class Outcome:
         }
 
 
-def certify(options: CertifyOptions, directory: Path, tell: Callable[[Outcome], None]) -> list[Outcome]:
-    """Run the program through the faults; `tell` is called after each.
+def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome], None]) -> list[Outcome]:
+    """Run the program through the faults; `notify` is called after each.
 
     `directory` gets the program's output, and the requests and events that the findings rest on.
     ClusterError 2 when the program cannot be started, 11 when it neither writes nor reads.
@@ -211,7 +211,7 @@ def certify(options: CertifyOptions, directory: Path, tell: Callable[[Outcome], 
     )
     directory.mkdir(parents=True, exist_ok=True)
     with fresh_cluster(up) as name:
-        return trio.run(_Certification(options, directory, name).run, tell)
+        return trio.run(_Certification(options, directory, name).run, notify)
 
 
 class _Certification:
@@ -227,7 +227,7 @@ class _Certification:
         self._is_short = False
         """The program ends by itself soon after its start, so the faults do not wait."""
 
-    async def run(self, tell: Callable[[Outcome], None]) -> list[Outcome]:
+    async def run(self, notify: Callable[[Outcome], None]) -> list[Outcome]:
         await self._cluster.steady()
         if self._options.feed_per_s:
             await self._cluster.load(f"{self._options.feed_per_s}/s", topic=self._options.topics[0].name)
@@ -243,7 +243,7 @@ class _Certification:
                     raise
                 if outcome is not None:
                     outcomes.append(outcome)
-                    tell(outcome)
+                    notify(outcome)
         finally:
             with trio.CancelScope(shield=True):
                 await self._program.stop()

@@ -27,7 +27,7 @@ from brokerdemo.kafka.record_batch import BatchHeader, Record
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.storage.segment import Segment
 
-LOOK_S = 0.05
+POLL_S = 0.05
 COPIED_WITHIN_S = 1.0
 """After this time a copy is missing."""
 SETTLED_WITHIN_S = 15.0
@@ -46,7 +46,7 @@ class RequestLogs:
         self._expect = expect
         self._keep = keep
         """The folder that gets what was read."""
-        self._told: dict[str, int] = {}
+        self._reported: dict[str, int] = {}
 
     def skip(self) -> None:
         """Leave out what is there already."""
@@ -55,7 +55,7 @@ class RequestLogs:
 
     async def look(self) -> None:
         """Read what has been added."""
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)
         lines = sorted((line for log in self._logs for line in log.read()), key=lambda line: line["t_ns"])
         for line in lines:
             self.history.add(line)
@@ -97,9 +97,9 @@ class RequestLogs:
                     if not missing:
                         break
                     await self.look()
-            if missing > self._told.get(copies, 0):
-                found[copies] = missing - self._told.get(copies, 0)
-                self._told[copies] = missing
+            if missing > self._reported.get(copies, 0):
+                found[copies] = missing - self._reported.get(copies, 0)
+                self._reported[copies] = missing
         return found
 
     def _compare(self, copies: str, originals: str) -> int:

@@ -172,15 +172,15 @@ class Writes:
         """The batches that no broker has stored, without the records that others of them hold as well. Each record is
         told once. Those in `waiting` may still be sent."""
         stored = {(partition, header.crc) for partition, log in logs.items() for header in log.values()}
-        told: defaultdict[TopicPartition, Counter[int]] = defaultdict(Counter)
+        reported: defaultdict[TopicPartition, Counter[int]] = defaultdict(Counter)
         found = []
         for batch in self._open:
             if batch.partition not in logs or batch.reported or batch in waiting:
                 continue
             batch.reported = True
             missing = Counter[int]() if (batch.partition, batch.crc) in stored else self._not_sent_again(batch)
-            news = missing - told[batch.partition]
-            told[batch.partition] |= missing
+            news = missing - reported[batch.partition]
+            reported[batch.partition] |= missing
             if news:
                 found.append(replace(batch, records=news.total()))
         return found

@@ -103,9 +103,7 @@ class _Run:
         self._left = count
         self._scope = trio.CancelScope()
 
-    async def main(
-        self, cluster: kafka_client.Cluster, begin: Begin, chosen: list[int] | None, *, to_end: bool
-    ) -> None:
+    async def main(self, cluster: kafka_client.Access, begin: Begin, chosen: list[int] | None, *, to_end: bool) -> None:
         async with kafka_client.connected(cluster) as (connections, nursery):
             await nursery.start(kafka_client.on_interrupt, lambda: self._stop(Interrupted()))
             with self._scope:

@@ -28,7 +28,7 @@ _PROTOCOL = re.compile(r"\b[A-Z_]+://")  # Kafka's clients take addresses as bro
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
+class Access:
     """Where the brokers are, and how to log in."""
 
     addresses: list[Address]
@@ -62,7 +62,7 @@ def check_topic(name: str) -> None:
         raise opt.usage(str(error), "brokerdemo topics list") from None
 
 
-def find(bootstrap: str, config: str = "") -> Cluster:
+def find(bootstrap: str, config: str = "") -> Access:
     """The cluster that the options name. ClusterError 2 for a file of settings that cannot be used."""
     settings = client_settings(config) if config else {}
     try:
@@ -70,7 +70,7 @@ def find(bootstrap: str, config: str = "") -> Cluster:
     except (OSError, ValueError) as error:
         raise opt.usage(f"--client-config: {error}", "--client-config client.properties") from None
     secure = login.tls is not None or bool(login.mechanism)
-    return Cluster(_addresses(bootstrap or settings.get("bootstrap.servers", ""), secure=secure), login)
+    return Access(_addresses(bootstrap or settings.get("bootstrap.servers", ""), secure=secure), login)
 
 
 def _addresses(bootstrap: str, *, secure: bool) -> list[Address]:
@@ -90,7 +90,7 @@ def _addresses(bootstrap: str, *, secure: bool) -> list[Address]:
 
 
 @asynccontextmanager
-async def connected(cluster: Cluster) -> AsyncIterator[tuple[Connections, trio.Nursery]]:
+async def connected(cluster: Access) -> AsyncIterator[tuple[Connections, trio.Nursery]]:
     """Connections for the time of a command; what still runs in the nursery then is cancelled.
 
     ClusterError 3 when no broker answers.
@@ -102,7 +102,7 @@ async def connected(cluster: Cluster) -> AsyncIterator[tuple[Connections, trio.N
         nursery.cancel_scope.cancel()
 
 
-async def _reach(connections: Connections, cluster: Cluster) -> None:
+async def _reach(connections: Connections, cluster: Access) -> None:
     why = ""
     for _ in cluster.addresses:
         with trio.move_on_after(ANSWER_WITHIN_S):

@@ -101,7 +101,7 @@ class _Run:
         self._lines_read = 0
         self._wrong_line = ""
 
-    async def main(self, cluster: kafka_client.Cluster, within_s: float) -> None:
+    async def main(self, cluster: kafka_client.Access, within_s: float) -> None:
         async with kafka_client.connected(cluster) as (connections, nursery):
             self._partitions = await kafka_client.partitions_of(self._topic, connections, create=True)
             if self._partition is not None and self._partition >= self._partitions:

@@ -86,9 +86,9 @@ def _parameter(option: UpOption) -> inspect.Parameter:
     elif option.name == "topic":
         kind, default = list[str] | None, None
     names = [option.short, flag] if option.short else [flag]
-    about = typer.Option(*names, metavar=option.metavar or None, help=option.does)
+    info = typer.Option(*names, metavar=option.metavar or None, help=option.does)
     name = option.name.replace("-", "_")
-    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, about])
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, info])
 
 
 # typer makes the options of the parameters that a function seems to have: here those of the table, then `up`'s own.

@@ -79,14 +79,14 @@ class GroupMember:
         """
         try:
             while True:
-                if await self._take_part(deliver, to_end=to_end):
+                if await self._run_generation(deliver, to_end=to_end):
                     return
                 await trio.sleep(RETRY_S)
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + LEAVE_S):
                 await self._leave()
 
-    async def _take_part(self, deliver: Deliver, *, to_end: bool) -> bool:
+    async def _run_generation(self, deliver: Deliver, *, to_end: bool) -> bool:
         """One generation of the group, from the join to the next rebalance. True when everything was read."""
         try:
             with trio.fail_after(ANSWER_WITHIN_S):

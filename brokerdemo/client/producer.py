@@ -97,7 +97,7 @@ class _Partition:
     acked_by: Leader | None = None
     failed: bool = False
     """An attempt has failed since the last acknowledgement."""
-    refused: bool = False
+    rejected: bool = False
 
     @property
     def waiting_since_ns(self) -> int | None:
@@ -186,8 +186,8 @@ class Producer:
         if partition.leader == attempt.leader:
             partition.retry_ns = now_ns + _pause_ns(now_ns - batch.due_ns)
         if error in (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND):
-            if not partition.refused:
-                partition.refused = True
+            if not partition.rejected:
+                partition.rejected = True
                 self._report("writes_refused", partition, attempt.leader, now_ns, error=error.name)
         elif error in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) and batch.count > 1:
             self._split(partition, batch)
@@ -219,7 +219,7 @@ class Producer:
             )
         partition.acked_by = attempt.leader
         partition.batch = partition.attempt = None
-        partition.failed = partition.refused = False
+        partition.failed = partition.rejected = False
 
     def _report(self, event: str, partition: _Partition, leader: Leader, now_ns: int, **fields: Any) -> None:
         where = {"topic": self.topic, "partition": partition.number}

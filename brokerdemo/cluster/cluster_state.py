@@ -17,7 +17,7 @@ from brokerdemo.observe.events import Event, partition_name
 
 Key = tuple[str, int]
 NO_STATE = znodes.PartitionState(znodes.NO_LEADER, 0, (), 0)
-_TOLD = ("broker", "znode", "key", "value", "reason")
+_STATUS_FIELDS = ("broker", "znode", "key", "value", "reason")
 """What `status` says of a rejected setting."""
 _SETTINGS, _REQUESTS = "/config/", "/admin/"
 
@@ -153,7 +153,7 @@ async def read(zk: coordination.Client) -> ClusterState:
     return state
 
 
-class SeenBrokers:
+class StateFromEvents:
     """Controller and leaders according to the events of this host's brokers, for when the znodes cannot be read.
 
     It is complete if all brokers of the cluster run on this host.
@@ -266,4 +266,4 @@ class RejectedSettings:
             for event in keys.values()
             if unreadable is None or znode.startswith(_SETTINGS) or znode == znodes.MASTER_EPOCH or znode in unreadable
         ]
-        return [{key: event.get(key) for key in _TOLD} for event in found]
+        return [{key: event.get(key) for key in _STATUS_FIELDS} for event in found]

@@ -20,7 +20,7 @@ import trio
 
 import brokerdemo
 from brokerdemo.cluster import targets
-from brokerdemo.cluster.cluster_state import ClusterState, RejectedSettings, SeenBrokers
+from brokerdemo.cluster.cluster_state import ClusterState, RejectedSettings, StateFromEvents
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.event_log import EventLog
@@ -64,10 +64,10 @@ class ClusterContext:
         self.nursery = nursery
         self.seed = options.seed if options.seed is not None else random.SystemRandom().randrange(1 << 31)
         self.rng = random.Random(self.seed)
-        self.seen_brokers = SeenBrokers()
+        self.from_events = StateFromEvents()
         self.rejected_settings = RejectedSettings()
         self.safety_off = SafetyOff()
-        self.coordination = CoordinationClient(log, self.seen_brokers)
+        self.coordination = CoordinationClient(log, self.from_events)
         self.coordination_servers: list[CoordinationServer] = []
         """Empty until the embedded servers are started, and with `--connect`."""
         self.ensemble: Ensemble | None = None
@@ -77,12 +77,12 @@ class ClusterContext:
         self.prober = ProberProcess(self.brokers, paths.state_dir / "prober.log")
         self.fault_registry = FaultRegistry()
         self.faults = FaultInjector(
-            self.fault_registry, self.brokers, self.coordination_servers, self.seen_brokers, self.prober, nursery,
+            self.fault_registry, self.brokers, self.coordination_servers, self.from_events, self.prober, nursery,
             session_timeout_ms=options.session_timeout_ms,
         )  # fmt: skip
         self.brokers.begin_exit = self.faults.begin_exit
         log.listeners += [
-            self.seen_brokers.listen,
+            self.from_events.listen,
             self.rejected_settings.listen,
             self.safety_off.listen,
             self.faults.follow_recoveries,

@@ -30,11 +30,11 @@ SOURCE = "znodes"
 class CoordinationClient:
     """One session, held by `run`; the other methods wait until it is there."""
 
-    def __init__(self, log: EventLog, seen_brokers: cluster_state.SeenBrokers) -> None:
+    def __init__(self, log: EventLog, from_events: cluster_state.StateFromEvents) -> None:
         self.last_known = cluster_state.ClusterState()
         self.connect = ""
         self._log = log
-        self._seen_brokers = seen_brokers
+        self._from_events = from_events
         self._zk: coordination.Client | None = None
         self._zk_ready = trio.Event()
         self._zk_error: ClusterError | None = None
@@ -129,8 +129,8 @@ class CoordinationClient:
                 return self.last_known, True
             except* coordination.CoordinationError:
                 pass
-        known = self.last_known if self.last_known.partitions else self._seen_brokers.state()
-        known.controller = self._seen_brokers.controller or known.controller
+        known = self.last_known if self.last_known.partitions else self._from_events.state()
+        known.controller = self._from_events.controller or known.controller
         return known, False
 
 
@@ -252,14 +252,14 @@ class RemoteBrokers:
         await self._children(zk, znodes.partitions_path(topic), partition)
 
     async def _partition(self, zk: coordination.Client, topic: str, number: int) -> None:
-        told: tuple[int, int] | None = None
+        reported: tuple[int, int] | None = None
         fields = {"topic": topic, "partition": number}
         async with zk.watch_data(znodes.state_path(topic, number)) as changes:
             async for found in changes:
                 state = _decoded(znodes.PartitionState.decode, found)
-                if state is None or (state.leader, state.leader_epoch) == told:
+                if state is None or (state.leader, state.leader_epoch) == reported:
                     continue
-                first, told = told is None, (state.leader, state.leader_epoch)
+                first, reported = reported is None, (state.leader, state.leader_epoch)
                 if self._controller_elsewhere and not first:
                     written = [partition_name(topic, number)]
                     self._emit("assignment_written", controller_epoch=state.controller_epoch, partitions=written)

@@ -40,10 +40,10 @@ class ClusterError(Exception):
 
     def to_json(self) -> dict[str, Any]:
         """The error as the control socket carries it."""
-        said: dict[str, Any] = {"code": self.code, "what": self.what, "why": self.why, "do": self.do}
+        payload: dict[str, Any] = {"code": self.code, "what": self.what, "why": self.why, "do": self.do}
         if self.result is not None:
-            said["result"] = self.result
-        return said
+            payload["result"] = self.result
+        return payload
 
     @classmethod
     def from_json(cls, said: Mapping[str, Any]) -> "ClusterError":

@@ -17,7 +17,7 @@ from typing import Any
 
 import trio
 
-from brokerdemo.cluster.cluster_state import ClusterState, SeenBrokers
+from brokerdemo.cluster.cluster_state import ClusterState, StateFromEvents
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.fault_registry import FaultRegistry, describe, healed
 from brokerdemo.cluster.processes.child import Child
@@ -43,7 +43,7 @@ class FaultInjector:
         registry: FaultRegistry,
         brokers: LocalBrokers,
         coordination_servers: Sequence[CoordinationServer],
-        seen_brokers: SeenBrokers,
+        from_events: StateFromEvents,
         prober: ProberProcess,
         nursery: trio.Nursery,
         *,
@@ -53,7 +53,7 @@ class FaultInjector:
         self._log = brokers.log
         self._brokers = brokers
         self._coordination_servers = coordination_servers
-        self._seen_brokers = seen_brokers
+        self._from_events = from_events
         self._prober = prober
         self._nursery = nursery
         self._table = brokers.forks.fault_table
@@ -91,7 +91,7 @@ class FaultInjector:
         if t0_ns is None:
             for target in targets:
                 self._check(target, kind)
-        state = state.with_leaders_of(self._seen_brokers.state())
+        state = state.with_leaders_of(self._from_events.state())
         lasts = {} if for_ms is None else {"for_ms": for_ms}
         events = [
             {**self._describe(target, targets, kind, signum, state), **fields.get(target, {}), **lasts}
@@ -168,7 +168,7 @@ class FaultInjector:
             self._begin_exit(broker, ended_ns, {})
 
     def _begin_exit(self, broker: LocalBroker, t0_ns: int, fields: Mapping[str, Any]) -> None:
-        state, target = self._seen_brokers.state(), broker.broker_id
+        state, target = self._from_events.state(), broker.broker_id
         self.inject([target], "exit", None, state, t0_ns=t0_ns, fields={target: fields})
 
     def _is_explained(self, child: Child) -> bool:

@@ -56,7 +56,7 @@ class Startup:
     def too_slow(self) -> ClusterError:
         """The error for a cluster that is not ready in time."""
         missing = [broker.name for broker in self._context.brokers.by_id.values() if not broker.registered]
-        controller = self._context.seen_brokers.controller
+        controller = self._context.from_events.controller
         return ClusterError(
             Code.TIMED_OUT,
             f"the cluster is not ready within {self._options.ready_within_ms} ms",
@@ -225,8 +225,8 @@ class Startup:
                 if record.event["event"] == "controller_elected":
                     self._marks["elected"] = record.event["t_ns"]
                     break
-            assert self._context.seen_brokers.controller is not None
-            return self._context.seen_brokers.controller
+            assert self._context.from_events.controller is not None
+            return self._context.from_events.controller
         # The controller may be a broker of another host, so its znode is read.
         async with self._context.coordination.client("up") as zk, zk.watch_data(znodes.MASTER) as changes:
             async for found in changes:
@@ -266,14 +266,14 @@ class Startup:
             self._context.nursery.start_soon(self._start_load)
         made: list[dict[str, Any]] = []
         for topic in wanted:
-            partitions, rest, said = topic.partitions, {"rf": topic.rf}, f"rf {topic.rf}"
+            partitions, rest, detail = topic.partitions, {"rf": topic.rf}, f"rf {topic.rf}"
             if topic.name in existed:
                 partitions = sum(name == topic.name for name, _ in self._context.coordination.last_known.partitions)
-                rest, said = {"existed": True}, "was there already"
+                rest, detail = {"existed": True}, "was there already"
             await topics.wait_led(self._context, topic.name, partitions, since)
             self._marks["led"] = time.monotonic_ns()
             made.append({"name": topic.name, "partitions": partitions, **rest})
-            await self._step(f"topic {topic.name}", f"{partitions} partitions, {said}, all led")
+            await self._step(f"topic {topic.name}", f"{partitions} partitions, {detail}, all led")
         return made
 
 

@@ -18,7 +18,7 @@ from brokerdemo import znodes
 from brokerdemo.controller import elections, placement, replica_moves
 from brokerdemo.controller.model import (
     ANY_VERSION,
-    ClusterView,
+    ControllerView,
     Create,
     Delete,
     Fact,
@@ -52,13 +52,13 @@ class Controller:
             (due for due in (self.replica_moves.deadline_ms, self._leader_return_ms) if due is not None), default=None
         )
 
-    def step(self, view: ClusterView, now_ms: int) -> Plan:
+    def step(self, view: ControllerView, now_ms: int) -> Plan:
         """The writes and events that follow from the view. Deterministic."""
         facts = self._membership(view, now_ms)
         topics = {name: topic for name, topic in sorted(view.topics.items()) if name not in view.deletions}
 
-        moves, told = self.replica_moves.plan(view, topics, now_ms)
-        facts += told
+        moves, move_facts = self.replica_moves.plan(view, topics, now_ms)
+        facts += move_facts
         groups = [
             list(self._elections(view, topics, now_ms)),
             list(self._creations(view, topics)),
@@ -83,7 +83,7 @@ class Controller:
 
     # --- registered brokers
 
-    def _membership(self, view: ClusterView, now_ms: int) -> list[Fact]:
+    def _membership(self, view: ControllerView, now_ms: int) -> list[Fact]:
         live = view.live
         lost: dict[int, bool] = {}
         if self._seen is None:
@@ -108,15 +108,15 @@ class Controller:
         }
         self._seen = live
         # The supervisor knows whether it was a certificate, a timeout or a stop. A quick restart shows only here.
-        told = {"controller_epoch": self.controller_epoch}
+        fields = {"controller_epoch": self.controller_epoch}
         return [
-            Fact("broker_lost", {"broker": broker, **told, "by": "bounced" if lost[broker] else "unknown"})
+            Fact("broker_lost", {"broker": broker, **fields, "by": "bounced" if lost[broker] else "unknown"})
             for broker in sorted(lost)
         ]
 
     # --- leaders and ISRs
 
-    def _elections(self, view: ClusterView, topics: Mapping[str, TopicView], now_ms: int) -> Iterator[Step]:
+    def _elections(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> Iterator[Step]:
         self._leader_return_ms = None
         asked = view.elections.partitions if view.elections is not None else ()
         for name, topic in topics.items():
@@ -139,7 +139,9 @@ class Controller:
         if view.elections is not None:
             yield Step((Delete(znodes.PREFERRED_REPLICA_ELECTION),))
 
-    def _may_return(self, view: ClusterView, assignment: ReplicaAssignment, state: PartitionState, now_ms: int) -> bool:
+    def _may_return(
+        self, view: ControllerView, assignment: ReplicaAssignment, state: PartitionState, now_ms: int
+    ) -> bool:
         """Whether the preferred leader has been back for long enough. If only time is missing, note until when."""
         preferred = assignment.target[0]
         if not view.settings.auto_leader_rebalance or preferred not in view.brokers:
@@ -165,7 +167,7 @@ class Controller:
 
     # --- new topics
 
-    def _creations(self, view: ClusterView, topics: Mapping[str, TopicView]) -> Iterator[Step]:
+    def _creations(self, view: ControllerView, topics: Mapping[str, TopicView]) -> Iterator[Step]:
         taken = targets_of(topics)
         for name, topic in topics.items():
             if topic.topic.request is not None and not topic.topic.partitions:
@@ -211,7 +213,7 @@ class Controller:
 
     # --- deletions
 
-    def _deletions(self, view: ClusterView) -> Iterator[list[Step]]:
+    def _deletions(self, view: ControllerView) -> Iterator[list[Step]]:
         """The writes that delete each topic."""
         next_leader_epoch = view.next_leader_epoch
         for name in sorted(view.deletions):
@@ -236,5 +238,5 @@ class Controller:
             if name in view.topic_configs:
                 last.append(Delete(znodes.topic_config_path(name)))
             last.append(Delete(znodes.delete_topic_path(name)))
-            told = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
-            yield [*steps, Step(tuple(last), told)]
+            deleted = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
+            yield [*steps, Step(tuple(last), deleted)]

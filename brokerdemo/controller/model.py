@@ -1,4 +1,4 @@
-"""Data types of the controller: the `ClusterView` that it decides on and the `Plan` that it returns.
+"""Data types of the controller: the `ControllerView` that it decides on and the `Plan` that it returns.
 
 Kafka counterpart: ControllerContext. A plan holds multis as data, so that tests write them to a tree in memory and the
 controller loop writes them to the coordination service.
@@ -78,7 +78,7 @@ class ControllerSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterView:
+class ControllerView:
     """The state of the cluster as read from its znodes.
 
     `master_epoch_version` is the data version of /master_epoch as this controller wrote it: the fence. A topic whose

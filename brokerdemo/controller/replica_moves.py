@@ -23,7 +23,7 @@ from dataclasses import dataclass, field, replace
 
 from brokerdemo import znodes
 from brokerdemo.controller import placement
-from brokerdemo.controller.model import ClusterView, Delete, Fact, Set, Step, TopicView, names
+from brokerdemo.controller.model import ControllerView, Delete, Fact, Set, Step, TopicView, names
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.znodes import REASSIGN_PARTITIONS, PartitionState, ReassignRequest, ReplicaAssignment, ZnodeValueError
 
@@ -111,7 +111,7 @@ class ReplicaMoves:
         """When to plan again although nothing changed."""
         self._joined: set[int] = set()
         self._joined_ms = 0
-        self._joined_told: set[int] = set()
+        self._joined_reported: set[int] = set()
         self._share: Targets = {}
         self._scheduled: dict[int, int] = {}
 
@@ -120,7 +120,7 @@ class ReplicaMoves:
         for broker in self.lost_since_ms.keys() & since_ms.keys():
             self.lost_since_ms[broker] = min(self.lost_since_ms[broker], since_ms[broker])
 
-    def see_brokers(self, view: ClusterView, joined: frozenset[int], now_ms: int) -> None:
+    def see_brokers(self, view: ControllerView, joined: frozenset[int], now_ms: int) -> None:
         """Note which brokers are away and which ones joined since the last view."""
         holders = {broker for replicas in targets_of(view.topics).values() for broker in replicas}
         self.lost_since_ms = {b: self.lost_since_ms.get(b, now_ms) for b in sorted(holders - view.brokers.keys())}
@@ -129,7 +129,7 @@ class ReplicaMoves:
             self._joined |= newcomers
             self._joined_ms = now_ms
 
-    def plan(self, view: ClusterView, topics: Mapping[str, TopicView], now_ms: int) -> tuple[Moves, list[Fact]]:
+    def plan(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> tuple[Moves, list[Fact]]:
         """The moves to begin now, and what there is to tell; sets `deadline_ms`."""
         self.deadline_ms = None
         moves, facts = self._of_lost_brokers(view, topics, now_ms)
@@ -140,15 +140,15 @@ class ReplicaMoves:
                 return requested, facts
             facts.append(_rejected(requested))
         if not moves.moves:
-            moves, told = self._of_joined_brokers(view, topics, now_ms)
-            facts += told
+            moves, move_facts = self._of_joined_brokers(view, topics, now_ms)
+            facts += move_facts
         return moves, facts
 
     def _due(self, due_ms: int) -> None:
         self.deadline_ms = due_ms if self.deadline_ms is None else min(self.deadline_ms, due_ms)
 
     def _of_lost_brokers(
-        self, view: ClusterView, topics: Mapping[str, TopicView], now_ms: int
+        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
     ) -> tuple[Moves, list[Fact]]:
         """New places for the replicas of brokers whose delay is over. Each topic may have a delay of its own."""
         wished: dict[tuple[str, int], tuple[int, ...]] = {}
@@ -185,7 +185,7 @@ class ReplicaMoves:
         return Moves(wished, moves, lower_bound, "broker_lost", tuple(sorted(relieved))), facts
 
     def _of_joined_brokers(
-        self, view: ClusterView, topics: Mapping[str, TopicView], now_ms: int
+        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
     ) -> tuple[Moves, list[Fact]]:
         """A share of the replicas for brokers that joined without any."""
         targets = targets_of(topics)
@@ -196,15 +196,15 @@ class ReplicaMoves:
             self._joined.clear()
         nothing_moved = Fact("replica_moves_finished", {"partitions": []})
         if not self._joined:
-            told = [nothing_moved] if self._joined_told else []  # switched off, or the broker has gone again
-            self._joined_told.clear()
-            return Moves(), told
+            move_facts = [nothing_moved] if self._joined_reported else []  # switched off, or the broker has gone again
+            self._joined_reported.clear()
+            return Moves(), move_facts
         if now_ms < (due_ms := self._joined_ms + JOIN_DELAY_MS):
             self._due(due_ms)
-            news, self._joined_told = self._joined - self._joined_told, set(self._joined)
+            news, self._joined_reported = self._joined - self._joined_reported, set(self._joined)
             fields = {"in_ms": due_ms - now_ms, "reason": "broker_joined"}
             return Moves(), [Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in sorted(news)]
-        self._joined_told.clear()
+        self._joined_reported.clear()
         plan = spread_evenly(targets, view.racks)
         if not plan.moves:
             self._joined.clear()
@@ -214,13 +214,13 @@ class ReplicaMoves:
         return Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", joined), []
 
 
-def _movable(targets: Targets, view: ClusterView) -> set[int]:
+def _movable(targets: Targets, view: ControllerView) -> set[int]:
     """Brokers that hold a replica which another live broker could take."""
     live = view.brokers.keys()
     return {broker for replicas in targets.values() if live - set(replicas) for broker in replicas}
 
 
-def _requested(view: ClusterView, topics: Mapping[str, TopicView]) -> Moves | ZnodeValueError:
+def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves | ZnodeValueError:
     """The moves of the operator's request, or why it cannot be carried out."""
     request = view.reassign
     if isinstance(request, ZnodeValueError):
@@ -262,7 +262,7 @@ def _rejected(rejection: ZnodeValueError) -> Fact:
     )
 
 
-def steps(view: ClusterView, topics: Mapping[str, TopicView], wished: Targets) -> Iterator[Step]:
+def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets) -> Iterator[Step]:
     """The writes that begin the wished moves and end those that are complete, one per topic; then the answered request
     is removed."""
     for name, topic in topics.items():

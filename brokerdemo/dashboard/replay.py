@@ -62,7 +62,7 @@ _OF_FAULT: Final = {"fault_injected", "fault_healed", "records_checked"}
 """Events that are told of this fault only."""
 
 
-class Told(NamedTuple):
+class Caption(NamedTuple):
     """A sentence about an event, and for how long the replay stands still at it."""
 
     title: str
@@ -75,12 +75,12 @@ def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Even
     state, story, at_s, last_ms = PageState(before), _Story(fault, before), 0.0, 0.0
     found: list[dict[str, Any]] = []
     for t_ns, event in _in_order(events, fault.t0_ns):
-        told, changes, ms = story.tell(event), state.apply(event), fault.ms(t_ns)
-        if told is None and not changes:
+        caption, changes, ms = story.caption_of(event), state.apply(event), fault.ms(t_ns)
+        if caption is None and not changes:
             continue
         at_s += min((ms - last_ms) * SLOWER / 1000, WAIT_MAX_S)
         last_ms = ms
-        title, detail, stands_s = told or ("", "", 0.0)
+        title, detail, stands_s = caption or ("", "", 0.0)
         found.append(
             {
                 "ms": round(ms, 1),
@@ -140,7 +140,7 @@ class _Story:
         self._is_over = False
         """The fault itself; what follows is the second act of a broker that was replaced meanwhile."""
 
-    def tell(self, event: Event) -> Told | None:
+    def caption_of(self, event: Event) -> Caption | None:
         """What to say about an event; None if it only changes the picture."""
         name = event["event"]
         if name in ELECTION_EVENTS and isinstance(self._target, int):
@@ -149,12 +149,12 @@ class _Story:
             return None
         if name in _OF_FAULT and event.get("fault") != self._fault.fault:
             return None
-        handler: Callable[[Event], Told | None] | None = getattr(self, f"_on_{name}", None)
+        handler: Callable[[Event], Caption | None] | None = getattr(self, f"_on_{name}", None)
         return handler(event) if handler else None
 
-    def _on_fault_injected(self, event: Event) -> Told:
+    def _on_fault_injected(self, event: Event) -> Caption:
         title, detail = (
-            fill(text, event, who=self._who, label=fault_label(event) or "") for text in kind_of(event).told
+            fill(text, event, who=self._who, label=fault_label(event) or "") for text in kind_of(event).caption
         )
         if event.get("signal") in GRACEFUL:
             title = f"{self._who} is asked to stop."
@@ -170,55 +170,55 @@ class _Story:
         elif not isinstance(self._target, int):
             roles.append("holds the sessions and the znodes")
         if detail:
-            return Told(title, detail)
+            return Caption(title, detail)
         if event["kind"] in ("pause", "cut") and isinstance(self._target, int) and is_silenced(event):
             timeout_ms = event["session_timeout_ms"]
-            return Told(title, f"Its session lasts {timeout_ms} ms without a heartbeat.")
-        return Told(title, f"It {' and '.join(roles)}." if roles else "It led no partition.")
+            return Caption(title, f"Its session lasts {timeout_ms} ms without a heartbeat.")
+        return Caption(title, f"It {' and '.join(roles)}." if roles else "It led no partition.")
 
-    def _on_process_exited(self, event: Event) -> Told:
+    def _on_process_exited(self, event: Event) -> Caption:
         if isinstance(self._target, str):
-            return Told("Its parent sees it end.", "It is started again at once.")
+            return Caption("Its parent sees it end.", "It is started again at once.")
         if self._injected.get("signal") in GRACEFUL or kind_of(self._injected).ends_process:
-            return Told("It has ended.", "It said goodbye, so nobody had to find out.")
-        return Told("The kernel proves its death.", "A missing heartbeat would only be a guess.")
+            return Caption("It has ended.", "It said goodbye, so nobody had to find out.")
+        return Caption("The kernel proves its death.", "A missing heartbeat would only be a guess.")
 
-    def _on_disk_failed(self, event: Event) -> Told:
-        return Told("It notices, and stops.", "Others take over what it leads, before it goes.")
+    def _on_disk_failed(self, event: Event) -> Caption:
+        return Caption("It notices, and stops.", "Others take over what it leads, before it goes.")
 
-    def _on_broker_fenced(self, event: Event) -> Told | None:
+    def _on_broker_fenced(self, event: Event) -> Caption | None:
         if self._is_over and self._lost:
-            return Told("It fences itself.", "Its clock shows that it stood still, so it serves nobody.")
+            return Caption("It fences itself.", "Its clock shows that it stood still, so it serves nobody.")
         if self._lost:
             return None
-        return Told("It fences itself.", "It hears nothing, so it may not lead any more. It serves nothing.")
+        return Caption("It fences itself.", "It hears nothing, so it may not lead any more. It serves nothing.")
 
-    def _on_session_closed(self, event: Event) -> Told | None:
+    def _on_session_closed(self, event: Event) -> Caption | None:
         if event["outcome"] != "closed":
             return None
         self._lost = True
-        return Told("Its session is closed.", f"{self._gone()}.")
+        return Caption("Its session is closed.", f"{self._gone()}.")
 
-    def _on_broker_lost(self, event: Event) -> Told | None:
+    def _on_broker_lost(self, event: Event) -> Caption | None:
         if self._lost:
             return None
         self._lost = True
         how = "Its session has expired." if event["by"] == "session_timeout" else "Its session has ended."
-        return Told(how, f"{self._gone()}.")
+        return Caption(how, f"{self._gone()}.")
 
     def _gone(self) -> str:
         master = " and /master" if self._controller == self._target else ""
         return f"/workers/{self._target}{master} disappear{'' if master else 's'}"
 
-    def _on_controller_elected(self, event: Event) -> Told:
+    def _on_controller_elected(self, event: Event) -> Caption:
         title = f"Broker {event['broker']} is the new controller."
         why = "It created /master first."
         if self._controller == self._target and not self._lost:
             self._lost = True
             why = "The session of the old one has ended."
-        return Told(title, f"{why} The epoch rises to {event['controller_epoch']}.")
+        return Caption(title, f"{why} The epoch rises to {event['controller_epoch']}.")
 
-    def _on_assignment_written(self, event: Event) -> Told | None:
+    def _on_assignment_written(self, event: Event) -> Caption | None:
         moved = [
             f"{topic}/{number} to broker {leader}"
             for topic, number, leader, _ in event.get("changes", ())
@@ -228,26 +228,26 @@ class _Story:
             return None
         self._written = True
         if not self._led:
-            return Told("It is taken out of the ISRs.", "It led nothing, so no leader changes.")
-        return Told("New leaders are written.", f"{_some(moved)}.")
+            return Caption("It is taken out of the ISRs.", "It led nothing, so no leader changes.")
+        return Caption("New leaders are written.", f"{_some(moved)}.")
 
-    def _on_leader_started(self, event: Event) -> Told | None:
+    def _on_leader_started(self, event: Event) -> Caption | None:
         name = partition_name(event["topic"], event["partition"])
         if name not in self._leaderless or event["leader_epoch"] <= self._injected["led"][name]:
             return None
         self._leaderless.discard(name)
         title = f"Broker {event['broker']} leads {name}."
         if self._leaderless:
-            return Told(title, f"Still without a leader: {_some(sorted(self._leaderless))}.", GLANCE_S)
-        return Told(title, "Every partition has a leader again.")
+            return Caption(title, f"Still without a leader: {_some(sorted(self._leaderless))}.", GLANCE_S)
+        return Caption(title, "Every partition has a leader again.")
 
-    def _on_partition_offline(self, event: Event) -> Told | None:
+    def _on_partition_offline(self, event: Event) -> Caption | None:
         name = partition_name(event["topic"], event["partition"])
         if name not in self._leaderless:
             return None
-        return Told(f"{name} is offline.", "No live replica has all of its records, so none may lead.")
+        return Caption(f"{name} is offline.", "No live replica has all of its records, so none may lead.")
 
-    def _on_first_ack(self, event: Event) -> Told | None:
+    def _on_first_ack(self, event: Event) -> Caption | None:
         name = partition_name(event["topic"], event["partition"])
         if event["leader_epoch"] <= self._unacked.get(name, event["leader_epoch"]):
             return None
@@ -259,15 +259,15 @@ class _Story:
         if self._detected_ms is not None:
             rest_ms = round(ms) - round(self._detected_ms)  # the sum is right in whole milliseconds, too
             waited += f": {_duration(self._detected_ms)} to notice, {_duration(rest_ms)} to take over"
-        return Told("The first record is acknowledged.", f"{waited}.")
+        return Caption("The first record is acknowledged.", f"{waited}.")
 
-    def _on_coordination_looking(self, event: Event) -> Told:
+    def _on_coordination_looking(self, event: Event) -> Caption:
         stands_s = GLANCE_S if self._votes else READING_S
         self._votes.setdefault(event["process"], (0, 0, ""))
         title = f"Server {_number(event['process'])} has no leader any more."
-        return Told(title, "It votes for itself, and tells the others.", stands_s)
+        return Caption(title, "It votes for itself, and tells the others.", stands_s)
 
-    def _on_coordination_voted(self, event: Event) -> Told | None:
+    def _on_coordination_voted(self, event: Event) -> Caption | None:
         """The larger vote wins: first by epoch, then by zxid, then by number. As in ZooKeeper's FastLeaderElection."""
         before = self._votes.get(event["process"])
         self._votes[event["process"]] = now = (event["epoch"], event["zxid"], event["leader"])
@@ -277,50 +277,50 @@ class _Story:
         decides = count == self._voters // 2 + 1
         how_many = f"{count} of {self._voters} votes" + (", a quorum" if decides else "")
         title = f"Server {_number(event['process'])} votes for {_number(event['leader'])}."
-        return Told(title, f"{_why(before, now)}: {how_many}.", READING_S if decides else VOTE_S)
+        return Caption(title, f"{_why(before, now)}: {how_many}.", READING_S if decides else VOTE_S)
 
-    def _on_coordination_leading(self, event: Event) -> Told:
+    def _on_coordination_leading(self, event: Event) -> Caption:
         title = f"Server {_number(event['process'])} leads."
-        return Told(title, f"A quorum follows it. Epoch {event['epoch']} begins.")
+        return Caption(title, f"A quorum follows it. Epoch {event['epoch']} begins.")
 
-    def _on_coordination_started(self, event: Event) -> Told | None:
+    def _on_coordination_started(self, event: Event) -> Caption | None:
         if event.get("process", "coordination") != self._target:
             return None
         if "coordination_leader" in self._injected:
-            return Told(f"{self._who} is back.", "It follows the present leader.")
-        return Told("It answers again.", "All sessions have survived.")
+            return Caption(f"{self._who} is back.", "It follows the present leader.")
+        return Caption("It answers again.", "All sessions have survived.")
 
-    def _on_coordination_resumed(self, event: Event) -> Told | None:
+    def _on_coordination_resumed(self, event: Event) -> Caption | None:
         if "coordination_leader" not in self._injected or self._injected.get("signal") != "KILL":
             return None
-        return Told("Clients are served again.", "All sessions have survived.")
+        return Caption("Clients are served again.", "All sessions have survived.")
 
-    def _on_fault_healed(self, event: Event) -> Told:
+    def _on_fault_healed(self, event: Event) -> Caption:
         self._is_over = True
         beliefs = [f"leads {_some(sorted(self._injected['led']))}"] if self._injected.get("led") else []
         beliefs += ["is the controller"] if self._controller == self._target else []
         if self._lost and self._injected.get("signal") == "STOP" and beliefs:
-            return Told(f"{self._who} wakes up.", f"It believes that it still {' and '.join(beliefs)}.")
+            return Caption(f"{self._who} wakes up.", f"It believes that it still {' and '.join(beliefs)}.")
         survived = "Its session has" if isinstance(self._target, int) else "All sessions have"
-        return Told(f"{self._who} goes on.", "It is heard again." if self._lost else f"{survived} survived.")
+        return Caption(f"{self._who} goes on.", "It is heard again." if self._lost else f"{survived} survived.")
 
-    def _on_session_expired(self, event: Event) -> Told | None:
+    def _on_session_expired(self, event: Event) -> Caption | None:
         if not self._is_over:
             return None
-        return Told("It is rejected.", "Its session has ended. Nothing that it wants to write counts any more.")
+        return Caption("It is rejected.", "Its session has ended. Nothing that it wants to write counts any more.")
 
-    def _on_broker_registered(self, event: Event) -> Told | None:
+    def _on_broker_registered(self, event: Event) -> Caption | None:
         if not self._is_over or not self._lost:
             return None
-        return Told("It is back, as an ordinary broker.", "It follows those who lead now.")
+        return Caption("It is back, as an ordinary broker.", "It follows those who lead now.")
 
-    def _on_records_checked(self, event: Event) -> Told:
+    def _on_records_checked(self, event: Event) -> Caption:
         acked, lost = event["acked"], event["lost"]
         if lost:
-            return Told(f"{lost} of {acked} acknowledged records are lost.", "")
+            return Caption(f"{lost} of {acked} acknowledged records are lost.", "")
         if unreadable := event["unreadable"]:
-            return Told(f"{unreadable} of {acked} records cannot be read now.", "Nobody knows yet if they are lost.")
-        return Told("No acknowledged record is lost.", f"All {acked} were read back.")
+            return Caption(f"{unreadable} of {acked} records cannot be read now.", "Nobody knows yet if they are lost.")
+        return Caption("No acknowledged record is lost.", f"All {acked} were read back.")
 
 
 def _duration(ms: float) -> str:

@@ -70,7 +70,7 @@ COALESCE_S: Final = 0.03
 HEARTBEAT_S: Final = 2.0
 ACKS_EVERY_S: Final = 0.25
 ACKS_WINDOW_NS: Final = 20_000_000_000
-LOOK_AGAIN_S: Final = 0.3
+RECHECK_S: Final = 0.3
 """How often the feed looks whether a stopped cluster runs again. Nothing announces that."""
 
 
@@ -153,7 +153,7 @@ class Feed:
                 if until_down:
                     await trio.sleep(2 * COALESCE_S)  # so that open pages are told
                     nursery.cancel_scope.cancel()
-                await trio.sleep(LOOK_AGAIN_S)
+                await trio.sleep(RECHECK_S)
 
     async def _is_up(self) -> bool:
         """Whether the supervisor answers. A look at the cluster's lock could keep `up` from taking it."""

@@ -34,7 +34,7 @@ from brokerdemo.kafka.api.topics import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
-LOOK_S = 0.05
+POLL_S = 0.05
 _SET_BY_HAND = (ConfigSource.TOPIC, ConfigSource.BROKER, ConfigSource.ALL_BROKERS)
 
 
@@ -102,7 +102,7 @@ class Administration(AdminClient):
             while True:
                 if not await self.topics() & set(names):
                     return
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
 
     async def _of_controller(self, api: Any, request: object) -> Any:
         """Only the controller of a cluster with ZooKeeper takes such a request; with KRaft every broker does."""
@@ -152,7 +152,7 @@ class Administration(AdminClient):
                 now = await self.settings(scope)
                 if all(now.get(key) == value for key, value in settings.items()):
                     return
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
 
     async def restore_settings(self, scope: str, before: Mapping[str, str]) -> None:
         """Bring the settings of a scope back to what they were."""

@@ -42,7 +42,7 @@ class ExternalCluster:
         self.fault_registry = FaultRegistry()
         connections = Connections(options.addresses, "brokerdemo", nursery, options.login)
         self.observer = Observer(connections, log, nursery)
-        self._seen = self.observer.seen
+        self._seen = self.observer.metadata
         self._admin = Administration(connections)
         self._options = options
         self._rng = rng
@@ -79,7 +79,7 @@ class ExternalCluster:
         self._session_timeout_ms = int(settings.get(timeout) or 0)
 
     def _check_quorum(self, away: int) -> None:
-        """Refuse to take away so many brokers if the controllers could lose their majority with them."""
+        """Reject a fault that takes away so many brokers if the controllers could lose their majority with them."""
         voters = self.observer.voters
         left, needed = len(voters) - min(away, len(voters & self._seen.addresses.keys())), len(voters) // 2 + 1
         if voters and left < needed:
@@ -137,10 +137,10 @@ class ExternalCluster:
     # --- what the brokers say
 
     async def status(self, request: Request) -> dict[str, Any]:
-        state, seen = self._seen.state, self._seen
+        state, metadata = self._seen.state, self._seen
         rows = []
-        for broker, (host, port) in sorted(seen.addresses.items()):
-            how = "paused" if broker in self._paused else "live" if broker in seen.live - seen.away else "dead"
+        for broker, (host, port) in sorted(metadata.addresses.items()):
+            how = "paused" if broker in self._paused else "live" if broker in metadata.live - metadata.away else "dead"
             # A broker that a fault has killed has no process; the pid of the others is not known.
             rows.append({"id": broker, "state": how, "host": host, "port": port, "pid": None if how == "dead" else 0})
         controller = state.controller

@@ -22,13 +22,13 @@ from brokerdemo.kafka.api.metadata import (
 )
 from brokerdemo.observe.events import Event, partition_name
 
-LOOK_S = 0.02
+POLL_S = 0.02
 ASK_QUORUM_S = 0.1
 ANSWER_WITHIN_S = 0.5
 FIRST_ANSWER_WITHIN_S = 15
 
 
-class SeenMetadata:
+class StateFromMetadata:
     """The newest state, and the addresses of all brokers that were ever seen.
 
     Brokers learn of a change one after the other. So a response that is older than what is known changes nothing: for a
@@ -112,10 +112,10 @@ class SeenMetadata:
 
 
 class Observer:
-    """`seen` is what the brokers have said; `voters` are the controllers of a cluster in KRaft mode."""
+    """`metadata` is what the brokers have said; `voters` are the controllers of a cluster in KRaft mode."""
 
     def __init__(self, connections: Connections, log: EventLog, nursery: trio.Nursery) -> None:
-        self.seen = SeenMetadata()
+        self.metadata = StateFromMetadata()
         self.voters: frozenset[int] = frozenset()
         self._connections = connections
         self._to_controllers = connections
@@ -125,14 +125,14 @@ class Observer:
     async def begin(self, bootstrap: str) -> None:
         """Look for the first time; ClusterError 3 when no broker answers."""
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
-            while not self.seen.live:
-                await self._look()
-        if not self.seen.live:
+            while not self.metadata.live:
+                await self._poll()
+        if not self.metadata.live:
             what, why = f"no broker answers at {bootstrap}", await self._why_not()
             raise ClusterError(Code.NOT_FOUND, what, why, "--bootstrap HOST:PORT")
         self._to_controllers = self._connections.another(self._nursery)
         with trio.move_on_after(ANSWER_WITHIN_S * 4):
-            await self._ask_quorum(min(self.seen.live))
+            await self._ask_quorum(min(self.metadata.live))
 
     async def _why_not(self) -> str:
         with trio.move_on_after(ANSWER_WITHIN_S * 4):
@@ -146,16 +146,16 @@ class Observer:
         """Follow the cluster until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
-            for broker in self.seen.addresses:
+            for broker in self.metadata.addresses:
                 nursery.start_soon(self._watch_controller, broker)
 
     async def _watch(self) -> None:
         while True:
-            await self._look()
+            await self._poll()
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         """Ask a broker. One that hangs delays this for a moment only, and is not asked again until it has answered."""
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)
         done = trio.Event()
         self._nursery.start_soon(self._ask, done)
         with trio.move_on_after(ANSWER_WITHIN_S):
@@ -168,7 +168,7 @@ class Observer:
             return
         finally:
             done.set()
-        for event in self.seen.apply(response, time.monotonic_ns()):
+        for event in self.metadata.apply(response, time.monotonic_ns()):
             self._log.append(event)
 
     async def _watch_controller(self, broker: int) -> None:
@@ -194,7 +194,7 @@ class Observer:
                 epoch = -1
         except ConnectionEnded:
             return
-        if event := self.seen.controller_is(controller, epoch, time.monotonic_ns()):
+        if event := self.metadata.controller_is(controller, epoch, time.monotonic_ns()):
             self._log.append(event)
 
     async def until(self, holds: Callable[[], bool], what: str) -> None:
@@ -212,7 +212,7 @@ class Observer:
                 with suppress(ConnectionEnded):
                     await (await self._connections.to_broker(broker)).request(METADATA, MetadataRequest(topics=[]))
                     return
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
         raise ClusterError(
             Code.TIMED_OUT, f"broker {broker} did not answer for {PATIENCE_MS // 1000} s after its restart"
         )

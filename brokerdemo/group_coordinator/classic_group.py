@@ -24,7 +24,7 @@ from brokerdemo.group_coordinator.group import (
     Answer,
     Group,
     Join,
-    Reply,
+    Respond,
     Write,
     rejected_join,
 )
@@ -125,7 +125,7 @@ class ClassicGroup(Group[ClassicMember]):
             self._prepare_rebalance(now_ms)
         else:
             # The response to its last join was lost.
-            member.heard(now_ms)
+            member.renew_session(now_ms)
             self.answers.append(Answer(reply, self._joined(member)))
 
     def _join_error(self, request: JoinGroupRequest) -> ErrorCode:
@@ -190,7 +190,7 @@ class ClassicGroup(Group[ClassicMember]):
 
         self.writes.append(Write(self._changes(), stored))
 
-    def _reject_join(self, reply: Reply, error: ErrorCode, member_id: str) -> None:
+    def _reject_join(self, reply: Respond, error: ErrorCode, member_id: str) -> None:
         self.answers.append(Answer(reply, rejected_join(member_id, error)))
 
     def _joined(self, member: ClassicMember) -> JoinGroupResponse:
@@ -253,7 +253,7 @@ class ClassicGroup(Group[ClassicMember]):
             assert member.join is not None
             self.answers.append(Answer(member.join, self._joined(member)))
             member.join, member.owes_sync = None, True
-            member.heard(now_ms)
+            member.renew_session(now_ms)
 
     def _vote(self) -> str:
         """Of the protocols that all support, the one that most members like best."""
@@ -263,7 +263,7 @@ class ClassicGroup(Group[ClassicMember]):
 
     # --- SyncGroup
 
-    def sync(self, request: SyncGroupRequest, reply: Reply, now_ms: int) -> None:
+    def sync(self, request: SyncGroupRequest, reply: Respond, now_ms: int) -> None:
         """A member asks for its part; the leader brings the parts of all."""
         error = self._generation_error(request.member_id, request.group_instance_id, request.generation_id)
         if error is ErrorCode.NONE:
@@ -278,7 +278,7 @@ class ClassicGroup(Group[ClassicMember]):
             self.answers.append(Answer(reply, SyncGroupResponse(error_code=error, assignment=b"")))
             return
         member = self.members[request.member_id]
-        member.heard(now_ms)
+        member.renew_session(now_ms)
         member.owes_sync = False
         self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
         member.sync = reply
@@ -301,7 +301,7 @@ class ClassicGroup(Group[ClassicMember]):
         for member in self.members.values():
             member.assignment = assignments.get(member.member_id, b"")
             if member.sync is not None:
-                member.heard(now_ms)
+                member.renew_session(now_ms)
                 self._answer_sync(member, ErrorCode.NONE)
 
     def _answer_sync(self, member: ClassicMember, error: ErrorCode) -> None:
@@ -321,7 +321,7 @@ class ClassicGroup(Group[ClassicMember]):
         if error is not ErrorCode.NONE:
             return error
         member = self.members[request.member_id]
-        member.heard(now_ms)
+        member.renew_session(now_ms)
         return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.PREPARING_REBALANCE else ErrorCode.NONE
 
     def commit_error(self, member_id: str, instance_id: str | None, epoch: int, now_ms: int) -> ErrorCode:
@@ -332,7 +332,7 @@ class ClassicGroup(Group[ClassicMember]):
         if error is not ErrorCode.NONE:
             return error
         member = self.members[member_id]
-        member.heard(now_ms)
+        member.renew_session(now_ms)
         # It has joined the new generation, and commits what it read in the one before.
         return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.COMPLETING_REBALANCE else ErrorCode.NONE
 

@@ -5,7 +5,7 @@ Kafka counterpart: ClassicGroupMember.
 
 from dataclasses import dataclass
 
-from brokerdemo.group_coordinator.group import NEVER_MS, Join, Reply
+from brokerdemo.group_coordinator.group import NEVER_MS, Join, Respond
 from brokerdemo.group_coordinator.records import MemberValue
 from brokerdemo.kafka.api.group_membership import JoinGroupResponseMember, assigned_partitions, owned_partitions
 from brokerdemo.kafka.api.groups import DescribedGroupMember
@@ -24,8 +24,8 @@ class ClassicMember:
     protocols: dict[str, bytes]  # what it can use, with its subscription for each
     deadline_ms: int = NEVER_MS
     assignment: bytes = b""
-    join: Reply | None = None
-    sync: Reply | None = None
+    join: Respond | None = None
+    sync: Respond | None = None
     owes_sync: bool = False
 
     @property
@@ -33,7 +33,7 @@ class ClassicMember:
         """When it counts as dead. A member that waits for an answer sends no heartbeats."""
         return self.deadline_ms if self.join is None and self.sync is None else NEVER_MS
 
-    def heard(self, now_ms: int) -> None:
+    def renew_session(self, now_ms: int) -> None:
         """It is alive."""
         self.deadline_ms = now_ms + self.session_timeout_ms
 
@@ -46,7 +46,7 @@ class ClassicMember:
         # Version 0 has one timeout for both.
         timeout_ms = request.rebalance_timeout_ms
         self.rebalance_timeout_ms = timeout_ms if timeout_ms >= 0 else request.session_timeout_ms
-        self.heard(now_ms)
+        self.renew_session(now_ms)
         self.join = asked.reply
 
     def partitions(self) -> tuple[list[tuple[str, int]], list[tuple[str, int]]]:

@@ -1,6 +1,6 @@
 """A group of the consumer protocol (KIP-848): members send heartbeats, and nobody waits for anybody else.
 
-When members or topics change, the group's epoch rises and the coordinator assigns all partitions anew
+When members or topics change, the group's epoch rises and the coordinator reassigns all partitions
 (`consumer_state`). Each member learns its part from its next heartbeats (`consumer_member`).
 
 Kafka counterparts: ConsumerGroup, GroupMetadataManager.
@@ -20,7 +20,7 @@ from brokerdemo.group_coordinator.consumer_member import (
     partitions_of,
 )
 from brokerdemo.group_coordinator.consumer_state import ConsumerState
-from brokerdemo.group_coordinator.group import NEVER_MS, Reply
+from brokerdemo.group_coordinator.group import NEVER_MS, Respond
 from brokerdemo.kafka.api.group_membership import (
     JOIN,
     LEAVE,
@@ -49,7 +49,7 @@ class ConsumerHeartbeat:
     request: ConsumerGroupHeartbeatRequest
     client_id: str
     client_host: str
-    reply: Reply
+    reply: Respond
 
 
 def rejected_heartbeat(error: ErrorCode, message: str | None = None) -> ConsumerGroupHeartbeatResponse:
@@ -110,7 +110,7 @@ class ConsumerGroup(ConsumerState):
         response = ConsumerGroupHeartbeatResponse(
             member_id=member.member_id,
             member_epoch=member.epoch,
-            heartbeat_interval_ms=self.cluster.heartbeat_interval_ms,
+            heartbeat_interval_ms=self.context.heartbeat_interval_ms,
         )
         # A request with everything in it comes from a member that is not sure what it was told before.
         is_full = timeout_ms >= 0 and request.topic_partitions is not None
@@ -222,7 +222,7 @@ class ConsumerGroup(ConsumerState):
         if member.classic is not None:
             self._sessions[member.member_id] = now_ms + member.classic.session_timeout_ms
             return  # what else it has to do, and until when, follows from its requests
-        self._sessions[member.member_id] = now_ms + self.cluster.session_timeout_ms
+        self._sessions[member.member_id] = now_ms + self.context.session_timeout_ms
         if member.state is MemberState.UNREVOKED_PARTITIONS:
             self._due.setdefault(member.member_id, now_ms + member.rebalance_timeout_ms)
         else:

@@ -1,4 +1,4 @@
-"""What is stored of a group of the consumer protocol, and how its partitions are assigned anew.
+"""What is stored of a group of the consumer protocol, and how its partitions are reassigned.
 
 The stored records are the state. Whatever changes the group changes a record in the same place, so the next coordinator
 can go on from any point.
@@ -21,7 +21,7 @@ from brokerdemo.group_coordinator.consumer_member import (
     by_topic,
     partitions_of,
 )
-from brokerdemo.group_coordinator.group import Answer, Group, Reply, Write
+from brokerdemo.group_coordinator.group import Answer, Group, Respond, Write
 from brokerdemo.group_coordinator.records import (
     Changes,
     ConsumerGroupCurrentMemberAssignmentKey,
@@ -53,7 +53,7 @@ class Topic(Protocol):
     def partitions(self) -> Sized: ...
 
 
-class Cluster(Protocol):
+class CoordinatorContext(Protocol):
     """What groups ask of the coordinator's broker. `topics` is None while the broker does not know all of them."""
 
     @property
@@ -72,7 +72,7 @@ class ConsumerState(Group[ConsumerMember]):
 
     type_name = "consumer"
 
-    cluster: Cluster = field(kw_only=True)
+    context: CoordinatorContext = field(kw_only=True)
     protocol_type: str = "consumer"
     epoch: int = 0
     targets: dict[str, Partitions] = field(default_factory=dict)
@@ -80,7 +80,7 @@ class ConsumerState(Group[ConsumerMember]):
     matches: dict[str, list[str]] = field(default_factory=dict)  # topics by regular expression
     owners: dict[TopicPartition, str] = field(default_factory=dict)
     _changes: Changes = field(default_factory=list)
-    _unstored: list[tuple[Reply, Any, Callable[[ErrorCode], Any]]] | None = None  # answers that wait for a write
+    _unstored: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] | None = None  # answers that wait for a write
 
     def read(self, records: Iterable[tuple[Key, Any]]) -> Self:
         """Take over what the last coordinator stored."""
@@ -175,7 +175,7 @@ class ConsumerState(Group[ConsumerMember]):
 
     def _store(self) -> None:
         """Have the changes stored together. Answers wait for that, see `_answer`."""
-        waiting: list[tuple[Reply, Any, Callable[[ErrorCode], Any]]] = []
+        waiting: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] = []
 
         def stored(error: ErrorCode, now_ms: int) -> None:
             if self._unstored is waiting:
@@ -187,7 +187,7 @@ class ConsumerState(Group[ConsumerMember]):
         self.writes.append(Write(self._changes, stored))
         self._changes = []
 
-    def _answer(self, reply: Reply, response: Any, rejected: Callable[[ErrorCode], Any]) -> None:
+    def _answer(self, reply: Respond, response: Any, rejected: Callable[[ErrorCode], Any]) -> None:
         """Answer when everything is stored that the response may tell. If it cannot be, the answer is `rejected`."""
         if self._changes:
             self._store()
@@ -203,8 +203,8 @@ class ConsumerState(Group[ConsumerMember]):
     # --- the target assignment
 
     def _check_topics(self, *, changed: bool) -> None:
-        """Assign anew if the topics that the members want have changed, or who wants them (`changed`)."""
-        known = self.cluster.topics
+        """Reassign if the topics that the members want have changed, or who wants them (`changed`)."""
+        known = self.context.topics
         if known is not None:
             wanted = {name for member in self.members.values() for name in member.topics}
             for regex in {member.regex for member in self.members.values()} - {""}:

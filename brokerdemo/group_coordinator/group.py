@@ -26,7 +26,7 @@ MEMBER_ID_REQUIRED_SINCE = 4  # the first version of JoinGroup in which a new me
 SESSION_TIMEOUT_MS_MAX = 1_800_000
 
 
-Reply = Callable[[Any], None]
+Respond = Callable[[Any], None]
 """Takes the response of one request."""
 
 
@@ -34,7 +34,7 @@ Reply = Callable[[Any], None]
 class Answer:
     """A response for the request that came with this `reply`."""
 
-    reply: Reply
+    reply: Respond
     response: Any
 
 
@@ -55,7 +55,7 @@ class Join:
     client_id: str
     client_host: str
     new_member_id: str
-    reply: Reply
+    reply: Respond
 
     @property
     def protocols(self) -> dict[str, bytes]:
@@ -114,7 +114,7 @@ class Group(ABC, Generic[Member]):
         """A client wants to be a member, or takes part in the next generation."""
 
     @abstractmethod
-    def sync(self, request: SyncGroupRequest, reply: Reply, now_ms: int) -> None:
+    def sync(self, request: SyncGroupRequest, reply: Respond, now_ms: int) -> None:
         """A member asks for its partitions."""
 
     @abstractmethod

@@ -11,7 +11,7 @@ from typing import Any
 
 from brokerdemo.coordinator_records import StoredState
 from brokerdemo.group_coordinator.classic_group import ClassicGroup
-from brokerdemo.group_coordinator.consumer_state import Cluster
+from brokerdemo.group_coordinator.consumer_state import CoordinatorContext
 from brokerdemo.group_coordinator.group import Group
 from brokerdemo.group_coordinator.mixed_group import MixedGroup
 from brokerdemo.group_coordinator.records import GroupKey, Key, OffsetKey, OffsetValue, read
@@ -26,7 +26,7 @@ GroupRecord = tuple[Key, Any, int]
 class GroupMetadataManager(StoredState):
     """Nothing may be asked before `load` was called."""
 
-    cluster: Cluster = field(kw_only=True)
+    context: CoordinatorContext = field(kw_only=True)
     groups: dict[str, AnyGroup] = field(default_factory=dict)
     offsets: dict[str, dict[tuple[str, int], OffsetValue]] = field(default_factory=dict)
     still_since_ms: dict[str, int] = field(default_factory=dict)  # groups with partitions that nobody reads
@@ -55,7 +55,7 @@ class GroupMetadataManager(StoredState):
         key, value, _ = records[0]
         if isinstance(key, GroupKey):
             return ClassicGroup.load(group_id, value, now_ms)
-        group = MixedGroup(group_id, cluster=self.cluster, changed_ms=max(written_ms for _, _, written_ms in records))
+        group = MixedGroup(group_id, context=self.context, changed_ms=max(written_ms for _, _, written_ms in records))
         group.read((key, value) for key, value, _ in records)
         group.load(now_ms)
         return group
@@ -92,7 +92,7 @@ class GroupMetadataManager(StoredState):
         if not joins:
             raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id} of the consumer protocol")
         assert group is None or isinstance(group, ClassicGroup)
-        mixed = MixedGroup.of_classic(group or ClassicGroup(group_id), self.cluster, now_ms)
+        mixed = MixedGroup.of_classic(group or ClassicGroup(group_id), self.context, now_ms)
         self.groups[group_id] = mixed
         return mixed
 

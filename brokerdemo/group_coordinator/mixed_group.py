@@ -16,12 +16,12 @@ from brokerdemo.group_coordinator.classic_group import ClassicGroup
 from brokerdemo.group_coordinator.classic_member import ClassicMember
 from brokerdemo.group_coordinator.consumer_group import ConsumerGroup
 from brokerdemo.group_coordinator.consumer_member import NO_PARTITIONS, ConsumerMember, MemberState, Partitions
-from brokerdemo.group_coordinator.consumer_state import Cluster
+from brokerdemo.group_coordinator.consumer_state import CoordinatorContext
 from brokerdemo.group_coordinator.group import (
     MEMBER_ID_REQUIRED_SINCE,
     SESSION_TIMEOUT_MS_MAX,
     Join,
-    Reply,
+    Respond,
     rejected_join,
 )
 from brokerdemo.group_coordinator.records import ClassicMemberMetadata, ClassicProtocol, GroupKey
@@ -113,7 +113,7 @@ class MixedGroup(ConsumerGroup):
         except ProtocolError:
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL) from None
 
-    def sync(self, request: SyncGroupRequest, reply: Reply, now_ms: int) -> None:
+    def sync(self, request: SyncGroupRequest, reply: Respond, now_ms: int) -> None:
         """The member learns which partitions it may read from now on."""
         rejected = partial(_rejected_sync, request)
         error = self._classic_error(request.member_id, request.group_instance_id, request.generation_id)
@@ -181,15 +181,15 @@ class MixedGroup(ConsumerGroup):
     # --- from one protocol to the other
 
     @classmethod
-    def of_classic(cls, classic: ClassicGroup, cluster: Cluster, now_ms: int) -> "MixedGroup":
+    def of_classic(cls, classic: ClassicGroup, context: CoordinatorContext, now_ms: int) -> "MixedGroup":
         """The same group for a first member of the consumer protocol. Raises `KafkaError` if that cannot be.
 
         The members go on with what they read. What a rebalance in progress would have given them never comes.
         """
-        group = cls(classic.group_id, cluster=cluster, epoch=classic.generation)
+        group = cls(classic.group_id, context=context, epoch=classic.generation)
         if classic.is_stored:
             group._change(GroupKey(group=classic.group_id), None)
-        topics = cluster.topics
+        topics = context.topics
         if topics is None:
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # it does not know what the members read
         known = {name: (topic.topic_id, len(topic.partitions)) for name, topic in topics.items()}

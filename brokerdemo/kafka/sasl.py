@@ -170,12 +170,12 @@ def _salted(digest: str, password: bytes, salt: bytes, iterations: int) -> bytes
     return hashlib.pbkdf2_hmac(digest, password, salt, iterations)
 
 
-def _scram(salted: bytes, said: bytes, digest: str) -> tuple[bytes, bytes]:
-    """The client's proof and the broker's signature for everything that both have said."""
+def _scram(salted: bytes, auth_message: bytes, digest: str) -> tuple[bytes, bytes]:
+    """The client's proof and the broker's signature for the messages of the exchange."""
     client_key = hmac.digest(salted, b"Client Key", digest)
-    signature = hmac.digest(hashlib.new(digest, client_key).digest(), said, digest)
+    signature = hmac.digest(hashlib.new(digest, client_key).digest(), auth_message, digest)
     proof = bytes(a ^ b for a, b in zip(client_key, signature, strict=True))
-    return proof, hmac.digest(hmac.digest(salted, b"Server Key", digest), said, digest)
+    return proof, hmac.digest(hmac.digest(salted, b"Server Key", digest), auth_message, digest)
 
 
 def _wrong() -> AuthenticationError:

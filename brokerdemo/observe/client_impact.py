@@ -25,7 +25,7 @@ class ClientImpact:
         """The partitions of the prober that the target led, and at which leader epoch."""
         self.unacked = set(self.probed)
         """Those of them to which no write was acknowledged by another leader yet."""
-        self.refused: set[str] = set()
+        self.rejected: set[str] = set()
         self.first_ack_ns = 0
         self._checked: Event = {}
         self._prober_ended = False
@@ -59,13 +59,13 @@ class ClientImpact:
         """The prober has its first acknowledgement from a leader."""
         if partition in self.unacked and leader_epoch > self.probed[partition]:
             self.unacked.discard(partition)
-            self.refused.discard(partition)
+            self.rejected.discard(partition)
             self.first_ack_ns = max(t_ns, self.first_ack_ns)
 
     def reject(self, partition: str, leader_epoch: int) -> None:
         """A new leader has rejected a write of the prober."""
         if partition in self.unacked and leader_epoch > self.probed[partition]:
-            self.refused.add(partition)
+            self.rejected.add(partition)
 
     def group_event(self, event: Event) -> None:
         """A consumer group has found its new coordinator, or nobody read some of its partitions during a rebalance."""

@@ -21,7 +21,7 @@ class FaultKind:
     """In the headline of a timeline."""
     state: str = ""
     """The state of the target from then on, in one word; the name by default."""
-    told: tuple[str, str] = ("{who}: {kind}.", "")
+    caption: tuple[str, str] = ("{who}: {kind}.", "")
     """The first sentence of its replay, and a second one; without it, the replay tells what the target did before."""
     part: str = ""
     """The part of the fault table that holds it, by which a process knows what to do."""
@@ -38,15 +38,19 @@ class FaultKind:
 
 
 KINDS: Final = {
-    "kill": FaultKind(name="SIGKILL", state="killed", told=("{who} is killed.", ""), request=("kill", {"wait": False})),
-    "pause": FaultKind(name="SIGSTOP", state="paused", told=("{who} hangs.", ""), request=("pause", {"wait": False})),
-    "exit": FaultKind(name="exit", told=("{who} ends.", "")),
+    "kill": FaultKind(
+        name="SIGKILL", state="killed", caption=("{who} is killed.", ""), request=("kill", {"wait": False}),
+    ),
+    "pause": FaultKind(
+        name="SIGSTOP", state="paused", caption=("{who} hangs.", ""), request=("pause", {"wait": False}),
+    ),
+    "exit": FaultKind(name="exit", caption=("{who} ends.", "")),
     "restart": FaultKind(
-        name="restart", told=("{who} is restarted.", ""),
+        name="restart", caption=("{who} is restarted.", ""),
         request=("restart", {}), button=("Restart", "it stops, and comes back"),
     ),
     "cut": FaultKind(
-        name="cut", part="network", told=("{who} is {label}.", ""), label="cut from {peers}",
+        name="cut", part="network", caption=("{who} is {label}.", ""), label="cut from {peers}",
         sentences={
             "both": "{who} is cut from {peers}", "out": "{who} cannot send to {peers}",
             "in": "{who} cannot hear {peers}",
@@ -55,7 +59,7 @@ KINDS: Final = {
     ),
     "slow": FaultKind(
         name="slow", part="network", label="{delay_ms} ms late",
-        told=("{who} is hard to reach.", "Every message takes {delay_ms} ms longer."),
+        caption=("{who} is hard to reach.", "Every message takes {delay_ms} ms longer."),
         sentences={
             "both": "{who} and {peers} hear each other {delay_ms}{jitter} ms late",
             "out": "{peers} hear {who} {delay_ms}{jitter} ms late",
@@ -65,18 +69,19 @@ KINDS: Final = {
     ),
     "disk slow": FaultKind(
         name="slow disk", state="slow", part="disk", label="disk slow",
-        told=("{who} has a slow disk.", "Every write takes {delay_ms} ms longer."),
+        caption=("{who} has a slow disk.", "Every write takes {delay_ms} ms longer."),
         sentences={"both": "the disk of {who} is slow by {delay_ms} ms"},
         request=("disk", {"kind": "slow", "delay_ms": 200}), button=("Slow disk", "every write takes 200 ms longer"),
     ),
     "disk full": FaultKind(
         name="full disk", state="full", part="disk", label="disk full", ends_process=True,
-        told=("{who} has a full disk.", "It can store nothing more."), sentences={"both": "the disk of {who} is full"},
+        caption=("{who} has a full disk.", "It can store nothing more."),
+        sentences={"both": "the disk of {who} is full"},
         request=("disk", {"kind": "full"}), button=("Full disk", "it can store nothing more"),
     ),
     "disk failing": FaultKind(
         name="failing disk", state="failing", part="disk", label="disk fails", ends_process=True,
-        told=("{who} has a failing disk.", "Its writes end with an error."),
+        caption=("{who} has a failing disk.", "Its writes end with an error."),
         sentences={"both": "the disk of {who} is failing"},
         request=("disk", {"kind": "failing"}), button=("Failing disk", "writes end with an error"),
     ),

@@ -50,7 +50,7 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "duplicates": Metric("count", "the load", "all brokers are back; records that are stored twice", _READ),
     "leader_moves": Metric("count", "the story", "it ends; each new leader of a partition of users", ""),
     "epoch_changes": Metric("count", "the story", "it ends; elections of a controller", ""),
-    "registrations": Metric("count", "the story", "it ends; sessions of brokers that were made anew", ""),
+    "registrations": Metric("count", "the story", "it ends; new sessions of brokers", ""),
     # One value for each broker.
     "rejoin_ms": Metric("ms", "the request to restart it", "the broker is registered again", "it did not restart"),
     "in_sync_ms": Metric("ms", "the request to restart it", "every ISR of the broker is full", "it did not restart"),

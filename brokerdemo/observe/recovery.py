@@ -188,7 +188,7 @@ class BrokerRecovery(FaultTimeline):
     def _is_settled(self, now: Stages) -> bool:
         if self._harmless:
             return True
-        if self._clients.unacked - self._clients.refused - self._offline:
+        if self._clients.unacked - self._clients.rejected - self._offline:
             return False
         # Partitions that nobody can lead wait for a replica that holds their records.
         waits_for_replica = bool(self._unserved) and self._unserved <= self._offline
@@ -243,8 +243,8 @@ class BrokerRecovery(FaultTimeline):
             yield "it led no partition: serving = reassigned"
         if self._offline:
             yield f"offline, no live ISR member: {', '.join(sorted(self._offline))}"
-        if refused := self._clients.refused:
-            yield f"writes with acks=all rejected, too few replicas in sync: {', '.join(sorted(refused))}"
+        if rejected := self._clients.rejected:
+            yield f"writes with acks=all rejected, too few replicas in sync: {', '.join(sorted(rejected))}"
         yield from self._clients.notes()
         for name in sorted(self._was_offline & self._moved.keys()):
             led = self._moved[name]

@@ -208,7 +208,7 @@ class FaultTimeline(ABC):
             "follows": sorted(injected.get("follows") or ()),
             "moved": [self._moved[name] for name in sorted(self._moved)],
             "offline": sorted(self._offline),
-            "refused": sorted(self._clients.refused),
+            "refused": sorted(self._clients.rejected),
             "probed": sorted(self._clients.probed),
             **self._clients.report(self._newest_ns if now_ns is None else now_ns),
             "controller_before": self._controller_before,

@@ -57,7 +57,7 @@ class AckedBatches:
         self._due_ns = array("q")
         self._acked_ns = array("q")
         self._seen_unacked: dict[int, int] = {}
-        self._told: set[int] = set()
+        self._reported: set[int] = set()
         """Offsets of the batches that were counted as duplicates or as reordered."""
         self.end_offset = 0
         """The offset behind the record that was acknowledged last. The log has come that far, and may have been longer
@@ -126,18 +126,18 @@ class Reading:
     def _compare(self, offset: int, header: BatchHeader) -> None:
         """Compare the sequence number with those before it."""
         producer, sequence = (header.producer_id, header.producer_epoch), header.base_sequence
-        newest, is_news = self._newest.get(producer, -1), offset not in self._history._told
+        newest, is_news = self._newest.get(producer, -1), offset not in self._history._reported
         name, verdict = self._history.name, self._verdict
         if (*producer, sequence) in self._seen:
             if is_news:
                 verdict.duplicates += header.record_count
                 verdict.note(f"{name}: offset {offset} repeats the batch with sequence number {sequence}")
-            self._history._told.add(offset)
+            self._history._reported.add(offset)
         elif sequence < newest:
             if is_news:
                 verdict.reordered += header.record_count
                 verdict.note(f"{name}: offset {offset} has sequence number {sequence}, behind {newest}")
-            self._history._told.add(offset)
+            self._history._reported.add(offset)
         self._seen.add((*producer, sequence))
         self._newest[producer] = max(newest, sequence)
 

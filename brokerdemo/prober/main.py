@@ -152,16 +152,16 @@ class Prober:
             await AdminClient(self._connections).create_partitions(self._producer.topic, partitions)
             self._producer.grow(partitions)
 
-    async def _check(self, since_ns: int | None, within_s: float, about: dict[str, Any]) -> None:
+    async def _check(self, since_ns: int | None, within_s: float, check_fields: dict[str, Any]) -> None:
         """Look until nobody waits and everything was read, and report that; and once before, if it takes too long."""
-        producer, deadline, told = self._producer, trio.current_time() + within_s, False
+        producer, deadline, reported = self._producer, trio.current_time() + within_s, False
         waits_since_ns = time.monotonic_ns() if since_ns is None else since_ns
         while True:
             # An acknowledgement also tells where the log ends now.
             due_ns = time.monotonic_ns()
             producer.write_everywhere(due_ns)
             self._sending.recheck()
-            with trio.move_on_at(math.inf if told else deadline):
+            with trio.move_on_at(math.inf if reported else deadline):
                 await self._sending.until(partial(producer.written, due_ns))
             written, waits = producer.written(due_ns), self._waits(waits_since_ns)
             if written:
@@ -169,11 +169,11 @@ class Prober:
             await self._read_back(READ_WITHIN_S if written else READ_OFFLINE_WITHIN_S)
             whole = written and not self._last.unreadable
             late = trio.current_time() >= deadline
-            if whole or (late and not told):
-                self._emit_checked(since_ns or 0, waits, about)
-                told = True
-            if whole or (told and "fault" not in about):
-                producer.unwatch(about.get("fault", ""))
+            if whole or (late and not reported):
+                self._emit_checked(since_ns or 0, waits, check_fields)
+                reported = True
+            if whole or (reported and "fault" not in check_fields):
+                producer.unwatch(check_fields.get("fault", ""))
                 return
 
     def _waits(self, since_ns: int) -> dict[str, float | None]:
@@ -197,14 +197,14 @@ class Prober:
                 news = replace(self._last, acked=self._last.lost, unreadable=0)
                 self._found.append((time.monotonic_ns(), news))
 
-    def _emit_checked(self, since_ns: int, waits: dict[str, float | None], about: dict[str, Any]) -> None:
+    def _emit_checked(self, since_ns: int, waits: dict[str, float | None], check_fields: dict[str, Any]) -> None:
         now_ns = time.monotonic_ns()
         found = CheckResult(acked=self._last.acked - self._last.lost, unreadable=self._last.unreadable)
         for found_ns, news in self._found:
             if found_ns >= since_ns:
                 found.add(news)
         fields = {
-            **about,
+            **check_fields,
             "topic": self._producer.topic,
             "acked": found.acked,
             "lost": found.lost,

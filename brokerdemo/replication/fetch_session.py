@@ -68,7 +68,7 @@ class FetchSession:
         if key in self.partitions:
             self._news[key] = None
 
-    def told(self, key: Key) -> None:
+    def unmark(self, key: Key) -> None:
         """The follower knows all about a partition, until it is marked."""
         self._news.pop(key, None)
 

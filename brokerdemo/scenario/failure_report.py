@@ -44,8 +44,8 @@ async def explain(cluster: Cluster, name: str, begin: LogPositions) -> list[str]
     found: list[str] = []
     for fault in faults:
         found += [*drawn(await cluster.timeline(fault)), ""]
-    refused, did = _clients(name, begin)
-    if wrong := [*_brokers(view), *await _partitions(cluster, view), *refused]:
+    rejected, did = _clients(name, begin)
+    if wrong := [*_brokers(view), *await _partitions(cluster, view), *rejected]:
         found += ["When the test failed:", *(f"  {line}" for line in wrong)]
     else:
         found.append("When the test failed, the cluster was whole, and no client had been rejected.")
@@ -102,7 +102,7 @@ def _request_logs(name: str) -> list[Path]:
 def _clients(name: str, begin: LogPositions) -> tuple[list[str], list[str]]:
     """Which requests of the test's clients the brokers rejected, and what each client wrote and read."""
     sent: dict[tuple[str, int, str, int], int] = {}
-    refused: Counter[tuple[str, str, str, str]] = Counter()
+    rejected: Counter[tuple[str, str, str, str]] = Counter()
     wrote: Counter[tuple[str, str]] = Counter()
     read: dict[tuple[str, str], list[int]] = {}
     """How many records, and the first offset that was asked for."""
@@ -114,7 +114,7 @@ def _clients(name: str, begin: LogPositions) -> tuple[list[str], list[str]]:
             for one in line.get(kind, ()):
                 topic, partition = one["topic"], one["partition"]
                 if error := one.get("error"):
-                    refused[client, line["api"], f"{topic}/{partition}", _name(error)] += 1
+                    rejected[client, line["api"], f"{topic}/{partition}", _name(error)] += 1
                 elif kind == "produced":
                     wrote[client, topic] += sent.get((*connection, topic, partition), 0)
                 elif kind == "fetched":
@@ -123,7 +123,7 @@ def _clients(name: str, begin: LogPositions) -> tuple[list[str], list[str]]:
                     known[1] = min(known[1], one["offset"])
     rejections = [
         f"client {client} was rejected {count} times: {api} of {what} got {error}"
-        for (client, api, what, error), count in refused.most_common(20)
+        for (client, api, what, error), count in rejected.most_common(20)
     ]
     did = [f"client {client} wrote {_records(count)} to {topic}" for (client, topic), count in wrote.items()]
     for (client, topic), (count, offset) in read.items():

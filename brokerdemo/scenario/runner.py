@@ -155,8 +155,8 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
     except (AssertionError, ClusterError) as error:
         one.trouble = Trouble("could_not_run", "steady state before", str(error))
         return
-    about = {"scenario": scenario.name, "run": one.number}
-    await cluster.emit({"event": "scenario_started", "seed": one.seed, **about})
+    fields = {"scenario": scenario.name, "run": one.number}
+    await cluster.emit({"event": "scenario_started", "seed": one.seed, **fields})
     began = trio.current_time()
     timeout_ms = scenario.timeout_ms + patience_ms * len(cluster.brokers)  # it may restart one after the other
     try:
@@ -176,7 +176,7 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
                 one.trouble = one.trouble or Trouble("could_not_run", "heal", str(error))
             with suppress(ClusterError, AssertionError):
                 status = "failed" if one.trouble else "passed"
-                await cluster.emit({"event": "scenario_ended", "status": status, **about})
+                await cluster.emit({"event": "scenario_ended", "status": status, **fields})
                 with (result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
                     for event in await cluster.events(since=0):
                         file.write(json.dumps({"run": one.number, **event}) + "\n")

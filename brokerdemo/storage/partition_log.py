@@ -96,7 +96,7 @@ class PartitionLog:
 
     @property
     def first_offset(self) -> int:
-        """The first offset that the files hold. A follower that begins anew copies from here."""
+        """The first offset that the files hold. A follower that starts over copies from here."""
         return self._segments.start_offset
 
     @property

@@ -357,7 +357,7 @@ class Segment:
         return self.max_timestamp_ms
 
     def _load_indexes(self) -> None:
-        """Read the indexes of an older segment. They are made anew where their files are missing or do not fit."""
+        """Read the indexes of an older segment. They are rebuilt where their files are missing or do not fit."""
         if self._indexes_loaded:
             return
         self._offset_index.read(self.size_bytes)

@@ -229,7 +229,7 @@ def parse_jaas(text: str) -> dict[str, list[LoginModule]]:
     tokens = _Tokens(text)
     sections: dict[str, list[LoginModule]] = {}
     while not tokens.at_end():
-        name = tokens.take("word", "quoted", what="a section's name")
+        name = tokens.expect("word", "quoted", what="a section's name")
         if name.text in sections:
             raise JaasError(f"line {name.line}: section {name.text!r} stands here a second time")
         tokens.mark("{")
@@ -268,15 +268,15 @@ def digest_users(text: str, section: str = "Server") -> dict[str, Secret]:
 
 
 def _module(tokens: "_Tokens") -> LoginModule:
-    class_name = tokens.take("word", what="a login module's class")
-    flag = tokens.take("word", what=f"one of {', '.join(FLAGS)}")
+    class_name = tokens.expect("word", what="a login module's class")
+    flag = tokens.expect("word", what=f"one of {', '.join(FLAGS)}")
     if flag.text.lower() not in FLAGS:
         raise JaasError(f"line {flag.line}: {' or '.join(FLAGS)} must follow the login module's class")
     options: dict[str, Secret] = {}
     while not tokens.next_is(";"):
-        name = tokens.take("word", what="an option's name, or ; at the end of the login module")
+        name = tokens.expect("word", what="an option's name, or ; at the end of the login module")
         tokens.mark("=")
-        value = tokens.take("word", "quoted", what=f"a value for {name.text}")
+        value = tokens.expect("word", "quoted", what=f"a value for {name.text}")
         options[name.text] = Secret(value.text.encode())
     tokens.mark(";")
     return LoginModule(class_name.text, flag.text.lower(), options)
@@ -302,7 +302,7 @@ class _Tokens:
             raise JaasError(f"line {self._next.line}: {mark} is wanted here")
         self._next = next(self._tokens)
 
-    def take(self, *kinds: str, what: str) -> _Token:
+    def expect(self, *kinds: str, what: str) -> _Token:
         token = self._next
         if token.kind not in kinds:
             raise JaasError(f"line {token.line}: {what} is wanted here")

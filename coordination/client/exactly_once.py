@@ -142,10 +142,10 @@ async def _execute(
     while zk.session_id == counter.session_id:
         try:
             results = await zk.multi([Set(counter.path, b"", counter.version), *operations])
-        except MultiError as refused:
-            if refused.index > 0:
-                raise refused.error from None
-            if isinstance(refused.error, NoNodeError):  # somebody has deleted the counter
+        except MultiError as rejection:
+            if rejection.index > 0:
+                raise rejection.error from None
+            if isinstance(rejection.error, NoNodeError):  # somebody has deleted the counter
                 await _create(zk, counter)
                 counter.version = 0
                 continue

@@ -79,7 +79,7 @@ class ServiceDiscovery(Block):
         """Unregister an instance, also one of another program. It may be gone already."""
         path = self.path_of(instance.name, instance.id)
         if path in self._registered:
-            await self._take_away(path)
+            await self._remove_instance(path)
         elif (stat := await self.zk.exists(path)) is not None:
             await OwnZnode(self.zk, path, stat.czxid, self.zk.session_id).delete()
 
@@ -107,7 +107,7 @@ class ServiceDiscovery(Block):
             mine = [
                 path for path, registered in self._registered.items() if registered.instance.service_type.is_dynamic
             ]
-            await all_at_once(self._take_away, mine)
+            await all_at_once(self._remove_instance, mine)
 
     async def _stay_registered(self) -> None:
         """Registers again what an earlier session had, and returns by the error that calls for the next session."""
@@ -133,7 +133,7 @@ class ServiceDiscovery(Block):
         if self._registered.get(path) is not registration:
             await own.delete()
 
-    async def _take_away(self, path: str) -> None:
+    async def _remove_instance(self, path: str) -> None:
         registration = self._registered.pop(path, None)
         if registration is not None and registration.own is not None:
             await registration.own.delete()

@@ -199,7 +199,7 @@ class _Server:
         if admin_listeners:
             from coordination.server.admin_server import start_admin_ports
 
-            take_snapshot = None if snapshotter is None else snapshotter.take
+            take_snapshot = None if snapshotter is None else snapshotter.take_snapshot
             start_admin_ports(nursery, config, admin_listeners, self._stats, take_snapshot, server_log)
         report_reach(self._listeners, config, server_log)
         if config.port is not None and config.port_unification:

@@ -125,7 +125,7 @@ class MemberSocket:
                     piece_read = True
                     if not self._read_source():
                         break
-                data = self._take()
+                data = self._next_bytes()
                 try:
                     sent = self.sock.send(data) if tls is None else tls.send(data)
                 except BlockingIOError:
@@ -144,7 +144,7 @@ class MemberSocket:
         else:
             self._sockets.watch(self.sock.fileno(), writing=waits)
 
-    def _take(self) -> bytes:
+    def _next_bytes(self) -> bytes:
         """The next bytes to send, not too many: what the socket does not take is copied."""
         unsent, taken, size = self._unsent, [], 0
         while unsent and size < SEND_BYTES:

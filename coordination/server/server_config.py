@@ -173,7 +173,7 @@ def build(
         multi_address=named.get("multiAddress.enabled", "").lower() == "true",  # ZooKeeper reads the property only
         standalone=reader.flag("standaloneEnabled", True),
     )
-    _take_member(merged, members.client_address)
+    _remove_member_line(merged, members.client_address)
     others = members.configuration.members.values() if members.configuration is not None else ()
     # As Apache ZooKeeper: clients come from where the members are.
     default_host = "127.0.0.1" if all(is_loopback(each.quorum_address.host) for each in others) else ALL_ADDRESSES
@@ -364,7 +364,7 @@ def _warnings(
         yield "ssl.ciphersuites chooses among the suites of TLS 1.2; those of TLS 1.3 are all on"
 
 
-def _take_member(merged: dict[str, str], address: Address | None) -> None:
+def _remove_member_line(merged: dict[str, str], address: Address | None) -> None:
     """Remove the `server.N` line. Its client address is used if there is no clientPort."""
     for key in [key for key in merged if key.startswith("server.")]:
         del merged[key]

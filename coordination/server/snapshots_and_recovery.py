@@ -248,15 +248,15 @@ class Snapshotter:
             await self._wanted.wait()
             self.schedule(self._pipeline.tree.last_zxid)
             self._wanted = trio.Event()
-            await self.take()
+            await self.take_snapshot()
 
-    async def take(self) -> Path | None:
+    async def take_snapshot(self) -> Path | None:
         """Take a snapshot now and return its path. None: it failed, and the log says why."""
         async with self._taking:
             if self._paused:
                 return None
             with trio.CancelScope() as self._scope:
-                return await self._take()
+                return await self._take_snapshot()
         return None
 
     def pause(self) -> None:
@@ -271,7 +271,7 @@ class Snapshotter:
         self._paused = False
         self._due_at = self._pipeline.tree.last_zxid + self._txns_left
 
-    async def _take(self) -> Path | None:
+    async def _take_snapshot(self) -> Path | None:
         begin = time.monotonic()
         await trio.to_thread.run_sync(self._store.log.prepare)
         tree = self._pipeline.tree
@@ -318,7 +318,7 @@ def write_first(pipeline: Pipeline, store: TxnSnapLog) -> None:
 async def _write(snapshot: SnapshotWriter) -> Path:
     taken: list[bytes] = []
     taken_bytes = 0
-    while (chunk := snapshot.take(SLICE_NODES)) is not None:
+    while (chunk := snapshot.next_slice(SLICE_NODES)) is not None:
         taken.append(chunk)
         taken_bytes += len(chunk)
         if taken_bytes >= WRITE_BYTES:

@@ -227,10 +227,10 @@ _GZIP_LEVEL = 1  # three times as fast as the default level, and 10 % larger
 
 
 class SnapshotWriter:
-    """Writes one snapshot: `take` and `write` until `take` returns None, then `finish`; or `write_all`.
+    """Writes one snapshot: `next_slice` and `write` until `next_slice` returns None, then `finish`; or `write_all`.
 
-    The task that owns the tree calls `take`, which returns a small slice at a time. Any thread may call `write` and
-    `finish`, which wait for the disk. So serving never pauses for longer than a slice takes.
+    The task that owns the tree calls `next_slice`. Any thread may call `write` and `finish`, which wait for the disk.
+    So serving never pauses for longer than a slice takes.
     """
 
     def __init__(
@@ -267,7 +267,7 @@ class SnapshotWriter:
         except OSError as error:
             raise self._failed(error) from error
 
-    def take(self, nodes: int = 500) -> bytes | None:
+    def next_slice(self, nodes: int = 500) -> bytes | None:
         """Return the next slice with at most `nodes` znodes, or None at the end. Call this where the tree is owned."""
         if self._head is not None:
             head, self._head = self._head, None
@@ -303,7 +303,7 @@ class SnapshotWriter:
 
     def write_all(self) -> Path:
         """Write the whole snapshot at once, if no client is served meanwhile."""
-        while (chunk := self.take(5000)) is not None:
+        while (chunk := self.next_slice(5000)) is not None:
             self.write(chunk)
         return self.finish()
 

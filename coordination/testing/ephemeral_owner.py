@@ -49,7 +49,7 @@ def main(arguments: list[str]) -> None:
 
     from coordination.client.client import connect
 
-    hosts, path, session_timeout_ms, then_timeout_ms, told = arguments
+    hosts, path, session_timeout_ms, then_timeout_ms, ready_fd = arguments
 
     async def live() -> None:
         async with connect(hosts, session_timeout_ms=int(session_timeout_ms)) as zk:
@@ -57,7 +57,7 @@ def main(arguments: list[str]) -> None:
             if int(then_timeout_ms):
                 await zk.set_session_timeout(int(then_timeout_ms))
             password = zk.session_password.reveal().hex()
-            os.write(int(told), f"{zk.session_id} {zk.session_timeout_ms} {password}\n".encode())
+            os.write(int(ready_fd), f"{zk.session_id} {zk.session_timeout_ms} {password}\n".encode())
             await trio.sleep_forever()
 
     trio.run(live)

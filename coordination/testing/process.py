@@ -63,12 +63,12 @@ class Process:
 
     def start_until_ready(self, *arguments: str) -> str:
         """Start the child with a pipe as its last argument. Return the line that it writes there when it is ready."""
-        ready, told = os.pipe()
+        ready, ready_fd = os.pipe()
         with open(ready) as reader:
             try:
-                self.start(pass_fds=[told], extra=[*arguments, str(told)])
+                self.start(pass_fds=[ready_fd], extra=[*arguments, str(ready_fd)])
             finally:
-                os.close(told)
+                os.close(ready_fd)
             if not select.select([reader], [], [], READY_TIMEOUT_S)[0]:
                 raise self.died(f"it was not ready within {READY_TIMEOUT_S:g} s")
             line = reader.readline()

@@ -54,7 +54,7 @@ class Shop:
         seen = self._seen[buyer]
         if token is not None and token < self.newest_token:
             if seen == self.stock:
-                raise Failed("refused", buyer=buyer, token=token, newest=self.newest_token)
+                raise Failed("rejected", buyer=buyer, token=token, newest=self.newest_token)
             return False
         if seen != self.stock:
             verdict = "sold_twice_after_hang" if woke_up else "sold_twice"

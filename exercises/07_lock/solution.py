@@ -1,4 +1,4 @@
-"""Each znode gets a number that is higher than all before it. The shop refuses a lower one than it has seen."""
+"""Each znode gets a number that is higher than all before it. The shop rejects a lower one than it has seen."""
 
 import coordination
 

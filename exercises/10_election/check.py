@@ -10,7 +10,7 @@ from brokerdemo.exercise.texts import Failed
 FUNCTION = "lead"
 SESSION_TIMEOUT_MS = 1_000
 PROGRAMS = ("1", "2", "3")
-REFUSED_MAX = 5
+REJECTED_MAX = 5
 LINES = 10
 
 
@@ -28,7 +28,7 @@ class Diary:
         self.lines: list[str] = []
         """Who wrote each line."""
         self.leaders = 1
-        self.refused = 0
+        self.rejected = 0
         self._in_a_row = Counter[str]()
         self.strike: Any = None
         self.victim = ""
@@ -50,10 +50,10 @@ class Diary:
         woke_up = program == self.victim and not self.is_back
         self.is_back = self.is_back or woke_up
         if epoch is not None and epoch < self._epoch:
-            self.refused += 1
+            self.rejected += 1
             self._in_a_row[program] += 1
-            if self._in_a_row[program] == REFUSED_MAX:
-                raise Failed("deaf", times=REFUSED_MAX, program=program)
+            if self._in_a_row[program] == REJECTED_MAX:
+                raise Failed("deaf", times=REJECTED_MAX, program=program)
             return False
         leader, its_epoch = self._last
         if leader not in ("", program):
@@ -94,4 +94,4 @@ async def check(trial: Any) -> dict[str, Any]:
                 await programs.until(lambda: diary.is_back, "nobody", why=why)
         enough = len(diary.lines) + LINES
         await programs.until(lambda: len(diary.lines) > enough, "nobody", why=why)
-    return {"leaders": diary.leaders, "lines": len(diary.lines), "refused": diary.refused}
+    return {"leaders": diary.leaders, "lines": len(diary.lines), "rejected": diary.rejected}

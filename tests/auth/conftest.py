@@ -24,7 +24,7 @@ class Machine:
         self.keys = 0
         self.held = False
 
-    def settle(self) -> None:
+    def process_outputs(self) -> None:
         while not self.held and self.pipeline.take_txns():
             self.pipeline.committed(self.pipeline.last_proposed_zxid)
 
@@ -47,7 +47,7 @@ class Client:
     def receive(self, data: bytes) -> None:
         """Give the server these bytes."""
         self.machine.pipeline.receive(self.connection, data)
-        self.machine.settle()
+        self.machine.process_outputs()
 
     def send(self, *wanted: requests.Request) -> None:
         self.receive(b"".join(map(self.protocol.request, wanted)))

@@ -55,7 +55,7 @@ def test_a_failed_auth_behind_a_write_waits_its_turn_and_nothing_behind_it_is_do
     client.send(before, auth, after)
     assert client.heard() == []
     machine.held = False
-    machine.settle()
+    machine.process_outputs()
     heard = client.heard()
     assert [(each.request, each.err) for each in heard if isinstance(each, Reply)] == [
         (before, OK),

@@ -206,7 +206,7 @@ async def test_credentials_are_given_at_every_connection(shared: Any, zk: coordi
     digest = "user:" + base64.b64encode(hashlib.sha1(b"user:secret").digest()).decode()
     async with coordination.connect(shared.connect, auth=[("digest", "user:secret")]) as user:
         await user.create(f"{root}/mine", b"x", acl=[(31, "digest", digest)])
-        await user.set_session_timeout(20_000)  # attached anew
+        await user.set_session_timeout(20_000)  # attached again
         assert (await user.get(f"{root}/mine"))[0] == b"x"
     with pytest.raises(coordination.NoAuthError):
         await zk.get(f"{root}/mine")

@@ -3,7 +3,7 @@
 import time
 from typing import Any
 
-from brokerdemo.cluster.cluster_state import ClusterState, Partition, RejectedSettings, SeenBrokers
+from brokerdemo.cluster.cluster_state import ClusterState, Partition, RejectedSettings, StateFromEvents
 
 
 def test_topics_of_users_may_begin_with_underscores() -> None:
@@ -17,7 +17,7 @@ def test_topics_of_users_may_begin_with_underscores() -> None:
 
 def test_replicas_of_a_broker_that_has_returned_do_not_move() -> None:
     """A new controller may plan with an older view, and tell so behind the broker's registration."""
-    seen = SeenBrokers()
+    seen = StateFromEvents()
     seen.listen({"event": "broker_registered", "t_ns": time.monotonic_ns(), "broker": 1})
     for broker, reason in ((1, "broker_lost"), (2, "broker_lost"), (3, "broker_joined")):
         seen.listen({

@@ -10,7 +10,7 @@ from dataclasses import replace
 from brokerdemo import znodes
 from brokerdemo.broker.controller_loop import translate
 from brokerdemo.controller.controller import Controller
-from brokerdemo.controller.model import Broker, ClusterView, ControllerSettings, Multi, Plan, TopicView
+from brokerdemo.controller.model import Broker, ControllerSettings, ControllerView, Multi, Plan, TopicView
 from brokerdemo.znodes import (
     DeletedTopics,
     ElectionRequest,
@@ -85,7 +85,7 @@ class ModelTree(SimulatedZooKeeper):
         """All or nothing; raises `MultiError`."""
         self.apply(0, [translate(operation) for operation in multi.operations])
 
-    def view(self, master_epoch_version: int, settings: ControllerSettings | None = None) -> ClusterView:
+    def view(self, master_epoch_version: int, settings: ControllerSettings | None = None) -> ControllerView:
         reassign: ReassignRequest | ZnodeValueError | None = None
         if znodes.REASSIGN_PARTITIONS in self.nodes:
             try:
@@ -93,7 +93,7 @@ class ModelTree(SimulatedZooKeeper):
             except ZnodeValueError as error:
                 reassign = error
         elections = self.nodes.get(znodes.PREFERRED_REPLICA_ELECTION)
-        return ClusterView(
+        return ControllerView(
             master_epoch_version,
             dict(self.workers),
             {name: self._topic(name) for name in self.children(znodes.TOPICS)},
@@ -125,7 +125,7 @@ class ModelTree(SimulatedZooKeeper):
         return Topic.decode(self.nodes[znodes.topic_path(name)][0])
 
 
-def settle(
+def run_until_idle(
     tree: ModelTree, controller: Controller, version: int, now_ms: int = 0, settings: ControllerSettings | None = None
 ) -> list[Plan]:
     """Step and write until nothing is left to do, while leaders take replicas in; the plans that were not empty."""

@@ -41,14 +41,14 @@ class SimulatedZooKeeper:
             except coordination.KeeperError as error:
                 self.nodes = before
                 raise coordination.MultiError(index, error) from None
-        self.tell()
+        self.notify()
         return results
 
     def put(self, path: str, value: bytes) -> None:
         """Set a value as somebody else would, and create the znode if need be."""
         self.apply(0, [coordination.Set(path, value) if path in self.nodes else coordination.Create(path, value)])
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Fire every watch; a stream that finds nothing new stays silent."""
         self.changed.set()
         self.changed = trio.Event()
@@ -89,7 +89,7 @@ class SimulatedZooKeeper:
         """End a session: its ephemerals go."""
         self.zxid += 1
         self.nodes = {path: node for path, node in self.nodes.items() if node[1].ephemeral_owner != session_id}
-        self.tell()
+        self.notify()
 
     def client(self) -> "SimulatedClient":
         self.sessions += 1

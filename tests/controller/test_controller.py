@@ -16,7 +16,7 @@ from brokerdemo.znodes import (
     TopicRequest,
 )
 
-from .model_tree import ModelTree, facts, settle
+from .model_tree import ModelTree, facts, run_until_idle
 
 
 def cluster(brokers: int = 3, topic: Topic | None = None) -> tuple[ModelTree, Controller, int]:
@@ -26,7 +26,7 @@ def cluster(brokers: int = 3, topic: Topic | None = None) -> tuple[ModelTree, Co
     if topic is not None:
         tree.create_topic("t", topic)
     controller, version = tree.elect(1)
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     return tree, controller, version
 
 
@@ -45,7 +45,7 @@ def test_a_topic_that_asks_is_placed_by_the_controller() -> None:
     tree, controller, version = cluster(2, Topic("id", {}, TopicRequest(6, 3), extra={"by": "hand"}))
     assert tree.topic("t").partitions == {}, "it waits for a third broker"
     tree.start(3)
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     topic = tree.topic("t")
     assert sorted(topic.partitions) == list(range(6))
     assert (topic.request, topic.extra) == (None, {"by": "hand"})
@@ -55,7 +55,7 @@ def test_a_topic_that_asks_is_placed_by_the_controller() -> None:
 def test_a_death_is_answered_in_one_multi() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)
-    (plan,) = settle(tree, controller, version)
+    (plan,) = run_until_idle(tree, controller, version)
     (multi,) = plan.multis
     assert multi.operations[0] == Check(znodes.MASTER_EPOCH, version)
     assert {p: (s.leader, s.isr) for p, s in tree.states("t").items()} == {0: (2, (2, 3)), 1: (2, (2, 3))}
@@ -65,7 +65,7 @@ def test_the_same_view_gives_the_same_plan() -> None:
     def plans() -> object:
         tree, controller, version = cluster(5, Topic("id", {}, TopicRequest(12, 3)))
         tree.stop(3)
-        return settle(tree, controller, version, 0, ControllerSettings(reassign_delay_ms=0))
+        return run_until_idle(tree, controller, version, 0, ControllerSettings(reassign_delay_ms=0))
 
     assert plans() == plans()
 
@@ -73,20 +73,20 @@ def test_the_same_view_gives_the_same_plan() -> None:
 def test_leadership_returns_after_the_isr_not_with_it() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     tree.start(1)
     assert controller.step(tree.view(version), 0).multis == (), "it has to catch up first"
     assert tree.catch_up()
-    assert settle(tree, controller, version, 9_999) == [], "its clients may not be able to connect yet"
+    assert run_until_idle(tree, controller, version, 9_999) == [], "its clients may not be able to connect yet"
     assert controller.next_deadline() == 10_000
-    (plan,) = settle(tree, controller, version, 10_000)
+    (plan,) = run_until_idle(tree, controller, version, 10_000)
     assert facts([plan], "assignment_written")[0]["changes"] == [["t", 0, 1, 2]]
 
 
 def test_a_bounced_broker_is_told_and_does_not_lead() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.start(1)  # a new czxid, and nobody saw it go
-    plans = settle(tree, controller, version)
+    plans = run_until_idle(tree, controller, version)
     assert facts(plans, "broker_lost") == [{"broker": 1, "controller_epoch": 1, "by": "bounced"}]
     assert facts(plans, "assignment_written")[0]["changes"][0] == ["t", 0, 2, 1]  # type: ignore[index]
 
@@ -95,7 +95,7 @@ def test_a_bounce_between_two_controllers_is_seen_by_the_second() -> None:
     tree, _, _ = cluster(3, HOME)
     tree.start(1)
     controller, version = tree.elect(2)
-    plans = settle(tree, controller, version)
+    plans = run_until_idle(tree, controller, version)
     assert facts(plans, "broker_lost") == [{"broker": 1, "controller_epoch": 2, "by": "bounced"}]
     assert tree.states("t")[0].leader_epoch > 0
 
@@ -104,14 +104,14 @@ def test_offline_and_back() -> None:
     tree, controller, version = cluster(3, HOME)
     for broker_id in (1, 2, 3):
         tree.stop(broker_id)
-        plans = settle(tree, controller, version)
+        plans = run_until_idle(tree, controller, version)
     assert {f["partition"] for f in facts(plans, "partition_offline")} == {0, 1}
     assert {(s.leader, s.isr) for s in tree.states("t").values()} == {(-1, (3,))}
     tree.start(1)
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     assert {s.leader for s in tree.states("t").values()} == {-1}, "1 is not in the last ISR"
     tree.start(3)
-    plans = settle(tree, controller, version)
+    plans = run_until_idle(tree, controller, version)
     assert [c[2] for c in facts(plans, "assignment_written")[0]["changes"]] == [3, 3]  # type: ignore[attr-defined]
     assert {frozenset(s.isr) for s in tree.states("t").values()} == {frozenset({1, 3})}
 
@@ -120,10 +120,10 @@ def test_replicas_move_after_the_delay_and_not_before() -> None:
     tree, controller, version = cluster(4, HOME)
     settings = ControllerSettings(reassign_delay_ms=10_000)
     tree.stop(1)
-    settle(tree, controller, version, 1_000, settings)
+    run_until_idle(tree, controller, version, 1_000, settings)
     assert controller.next_deadline() == 11_000
-    assert settle(tree, controller, version, 10_999, settings) == []
-    plans = settle(tree, controller, version, 11_000, settings)
+    assert run_until_idle(tree, controller, version, 10_999, settings) == []
+    plans = run_until_idle(tree, controller, version, 11_000, settings)
     assert facts(plans, "assignment_planned")[0]["moves"] == facts(plans, "assignment_planned")[0]["lower_bound"] == 2
     assert facts(plans, "assignment_written")[0]["partitions"] == ["t/0", "t/1"]
     assert tree.topic("t").partitions == {0: ReplicaAssignment((4, 2, 3)), 1: ReplicaAssignment((2, 3, 4))}
@@ -134,10 +134,10 @@ def test_replicas_move_after_the_delay_and_not_before() -> None:
 def test_a_delay_of_zero_moves_at_once_and_a_topic_may_differ() -> None:
     tree, controller, version = cluster(4, HOME)
     tree.create_topic("u", HOME)
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     settings = ControllerSettings(reassign_delay_ms=10_000, topic_reassign_delay_ms={"u": 0})
     tree.stop(1)
-    settle(tree, controller, version, 0, settings)
+    run_until_idle(tree, controller, version, 0, settings)
     assert {a.replicas for a in tree.topic("t").partitions.values()} == {(1, 2, 3), (2, 3, 1)}
     assert all(1 not in a.replicas for a in tree.topic("u").partitions.values())
 
@@ -145,11 +145,11 @@ def test_a_delay_of_zero_moves_at_once_and_a_topic_may_differ() -> None:
 def test_a_broker_back_in_time_moves_nothing() -> None:
     tree, controller, version = cluster(4, HOME)
     tree.stop(1)
-    settle(tree, controller, version, 0)
+    run_until_idle(tree, controller, version, 0)
     tree.start(1)
-    settle(tree, controller, version, 9_999)
+    run_until_idle(tree, controller, version, 9_999)
     assert controller.next_deadline() == 19_999, "its leaderships return, its replicas never left"
-    settle(tree, controller, version, 20_000)
+    run_until_idle(tree, controller, version, 20_000)
     assert controller.next_deadline() is None
     assert tree.topic("t") == HOME
 
@@ -157,7 +157,7 @@ def test_a_broker_back_in_time_moves_nothing() -> None:
 def test_a_requested_move_grows_waits_and_shrinks() -> None:
     tree, controller, version = cluster(4, HOME)
     tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (4, 2, 3)}).encode())
-    plans = settle(tree, controller, version)
+    plans = run_until_idle(tree, controller, version)
     assert znodes.REASSIGN_PARTITIONS not in tree.nodes
     assert tree.topic("t").partitions[0] == ReplicaAssignment((4, 2, 3))
     assert tree.states("t")[0].leader == 4
@@ -170,7 +170,7 @@ def test_a_cancelled_move_returns_to_the_same_replicas_in_the_same_order() -> No
     moving = replica_moves.begin(replica_moves.begin(HOME.partitions[0], (3, 4)), (5, 2))
     assert moving == ReplicaAssignment((5, 2, 3, 1, 4), (5,), (3, 1, 4), before=(1, 2, 3))
     tree.change_partition("t", 0, replica_moves.cancel(moving))
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     assert tree.topic("t") == HOME
 
 
@@ -178,13 +178,13 @@ def test_preferred_leaders_are_elected_on_request() -> None:
     settings = ControllerSettings(auto_leader_rebalance=False)
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)
-    settle(tree, controller, version, settings=settings)
+    run_until_idle(tree, controller, version, settings=settings)
     tree.start(1)
-    settle(tree, controller, version, settings=settings)
+    run_until_idle(tree, controller, version, settings=settings)
     assert [state.leader for state in tree.states("t").values()] == [2, 2]
     request = ElectionRequest(frozenset({("t", 0), ("nowhere", 0)}))
     tree.put(znodes.PREFERRED_REPLICA_ELECTION, request.encode())
-    settle(tree, controller, version, settings=settings)
+    run_until_idle(tree, controller, version, settings=settings)
     assert [state.leader for state in tree.states("t").values()] == [1, 2]
     assert znodes.PREFERRED_REPLICA_ELECTION not in tree.nodes
 
@@ -201,7 +201,7 @@ def test_preferred_leaders_are_elected_on_request() -> None:
 def test_a_request_that_cannot_be_is_told_and_removed(value: bytes) -> None:
     tree, controller, version = cluster(4, HOME)
     tree.put(znodes.REASSIGN_PARTITIONS, value)
-    plans = settle(tree, controller, version)
+    plans = run_until_idle(tree, controller, version)
     (rejection,) = facts(plans, "config_rejected")
     assert rejection["znode"] == znodes.REASSIGN_PARTITIONS
     assert rejection["reason"]
@@ -213,7 +213,7 @@ def test_a_requested_rebalance_evens_out_with_the_fewest_moves() -> None:
     tree, controller, version = cluster(3, Topic("id", {}, TopicRequest(8, 2)))
     tree.start(4)
     tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({}, rebalance=True).encode())
-    plans = settle(tree, controller, version)
+    plans = run_until_idle(tree, controller, version)
     planned = facts(plans, "assignment_planned")[0]
     assert planned["moves"] == planned["lower_bound"] == 4
     held = [b for a in tree.topic("t").partitions.values() for b in a.replicas]
@@ -223,12 +223,12 @@ def test_a_requested_rebalance_evens_out_with_the_fewest_moves() -> None:
 def test_brokers_that_join_together_get_their_shares_in_one_plan() -> None:
     tree, controller, version = cluster(3, Topic("id", {}, TopicRequest(10, 3)))
     tree.start(4)
-    (scheduled,) = facts(settle(tree, controller, version, 0), "replica_moves_scheduled")
+    (scheduled,) = facts(run_until_idle(tree, controller, version, 0), "replica_moves_scheduled")
     assert scheduled == {"broker": 4, "in_ms": 1_000, "reason": "broker_joined"}
     assert controller.next_deadline() == 1_000
     tree.start(5)
-    assert facts(settle(tree, controller, version, 900), "assignment_planned") == []
-    plans = settle(tree, controller, version, 1_900)
+    assert facts(run_until_idle(tree, controller, version, 900), "assignment_planned") == []
+    plans = run_until_idle(tree, controller, version, 1_900)
     (planned, *rest) = [f for f in facts(plans, "assignment_planned") if f["moves"]]
     assert (planned["moves"], planned["lower_bound"], planned["reason"], planned["brokers"]) == (
         12, 12, "broker_joined", [4, 5],
@@ -239,10 +239,10 @@ def test_brokers_that_join_together_get_their_shares_in_one_plan() -> None:
 def test_a_move_ends_although_another_replica_is_away() -> None:
     tree, controller, version = cluster(5, HOME)
     tree.stop(1)
-    settle(tree, controller, version, 0)
+    run_until_idle(tree, controller, version, 0)
     tree.stop(2)
-    settle(tree, controller, version, 9_000)
-    plans = settle(tree, controller, version, 10_000)
+    run_until_idle(tree, controller, version, 9_000)
+    plans = run_until_idle(tree, controller, version, 10_000)
     assert facts(plans, "replica_moves_finished") == [{"partitions": ["t/0", "t/1"]}]
     assert all(1 not in a.replicas and not a.moving for a in tree.topic("t").partitions.values())
 
@@ -250,12 +250,12 @@ def test_a_move_ends_although_another_replica_is_away() -> None:
 def test_a_new_controller_goes_on_counting() -> None:
     tree, controller, version = cluster(4, HOME)
     tree.stop(1)
-    plans = settle(tree, controller, version, 1_000)
+    plans = run_until_idle(tree, controller, version, 1_000)
     assert facts(plans, "replica_moves_scheduled") == [{"broker": 1, "in_ms": 10_000, "reason": "broker_lost"}]
     successor, version = tree.elect(2)
-    settle(tree, successor, version, 8_000)
+    run_until_idle(tree, successor, version, 8_000)
     successor.replica_moves.remember_lost(controller.replica_moves.lost_since_ms)
-    assert facts(settle(tree, successor, version, 8_000), "replica_moves_scheduled") == [
+    assert facts(run_until_idle(tree, successor, version, 8_000), "replica_moves_scheduled") == [
         {"broker": 1, "in_ms": 3_000, "reason": "broker_lost"}
     ]
     assert successor.next_deadline() == 11_000
@@ -266,7 +266,7 @@ def test_deletion_takes_everything_of_the_topic() -> None:
     tree.put(znodes.topic_config_path("t"), Config({}).encode())
     tree.put(znodes.delete_topic_path("t"), b"")
     tree.put(znodes.delete_topic_path("never-was"), b"")
-    plans = settle(tree, controller, version)
+    plans = run_until_idle(tree, controller, version)
     assert facts(plans, "topic_deleted") == [{"topic": "t"}]
     assert set(tree.nodes) == set(ModelTree().nodes)
 
@@ -277,14 +277,14 @@ def test_deletion_takes_everything_of_the_topic() -> None:
 def test_a_topic_made_again_begins_above_the_leader_epochs_of_the_first(again: Topic) -> None:
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     last = max(state.leader_epoch for state in tree.states("t").values())
     tree.start(1)
     tree.put(znodes.delete_topic_path("t"), b"")
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     controller, version = tree.elect(2)
     tree.create_topic("t", again)
-    settle(tree, controller, version)
+    run_until_idle(tree, controller, version)
     assert {state.leader_epoch for state in tree.states("t").values()} == {last + 1}
     assert {state.topic_id for state in tree.states("t").values()} == {again.topic_id}
     assert tree.topic("t").first_leader_epoch == last + 1
@@ -293,7 +293,7 @@ def test_a_topic_made_again_begins_above_the_leader_epochs_of_the_first(again: T
 def test_big_plans_are_cut_and_every_piece_is_fenced() -> None:
     tree, controller, version = cluster(5, Topic("id", {}, TopicRequest(1000, 3)))
     tree.stop(2)
-    (plan,) = settle(tree, controller, version)
+    (plan,) = run_until_idle(tree, controller, version)
     assert len(plan.multis) > 1
     for multi in plan.multis:
         assert len(multi.operations) <= MULTI_OPERATIONS_MAX

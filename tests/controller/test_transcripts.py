@@ -15,7 +15,7 @@ import pytest
 from brokerdemo.controller.model import Check, Delete, Fact, Operation, Plan
 from brokerdemo.znodes import ReplicaAssignment, Topic
 
-from .model_tree import ModelTree, settle
+from .model_tree import ModelTree, run_until_idle
 
 FILES = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
 
@@ -29,7 +29,7 @@ class Cluster:
     def answer(self, line: str) -> Iterator[str]:
         for command in line.split(", "):
             self._change(command)
-        for plan in settle(self.tree, self.controller, self.version, self.now_ms):
+        for plan in run_until_idle(self.tree, self.controller, self.version, self.now_ms):
             yield from told(plan)
 
     def _change(self, command: str) -> None:

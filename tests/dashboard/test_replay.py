@@ -1,4 +1,4 @@
-"""Films and reports of recorded faults: real event logs of real processes, those of the timelines' tests."""
+"""Replays and reports of recorded faults: real event logs of real processes, those of the timelines' tests."""
 
 import json
 import re

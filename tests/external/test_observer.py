@@ -7,7 +7,7 @@ import pytest
 
 from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.external.commands import ExternalOptions
-from brokerdemo.external.observer import SeenMetadata
+from brokerdemo.external.observer import StateFromMetadata
 from brokerdemo.kafka.api.metadata import (
     MetadataResponse,
     MetadataResponseBroker,
@@ -27,7 +27,7 @@ def answer(brokers: list[int], leader: int, epoch: int, isr: list[int], topic: s
 
 
 def test_the_death_of_a_leader() -> None:
-    seen = SeenMetadata()
+    seen = StateFromMetadata()
 
     def take(*args: Any, **kwargs: Any) -> list[tuple[str, int | None]]:
         return [(event["event"], event.get("broker")) for event in seen.apply(answer(*args, **kwargs), 0)]

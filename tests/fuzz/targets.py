@@ -97,12 +97,12 @@ def machine(data: bytes) -> None:
     said: list[bytes] = []
     for piece in (HELLO, data[: len(data) // 2], data[len(data) // 2 :]):
         pipeline.receive(connection, piece)
-        _settle(pipeline, log)
+        _process_outputs(pipeline, log)
         while connection.stalled and not connection.closing:
             said += connection.out
             connection.out.clear()
             pipeline.resume(connection)
-            _settle(pipeline, log)
+            _process_outputs(pipeline, log)
         said += connection.out
         connection.out.clear()
     answers, at = b"".join(said), 0
@@ -112,7 +112,7 @@ def machine(data: bytes) -> None:
     pipeline.closed(connection)
     pipeline.set_clock(100_000, 100_001)
     pipeline.tick()
-    _settle(pipeline, log)
+    _process_outputs(pipeline, log)
     assert len(pipeline.sessions) == 0
     pipeline.tree.check_invariants()
     again = Pipeline(Settings(), 1)
@@ -121,7 +121,7 @@ def machine(data: bytes) -> None:
     assert list(again.tree.dump()) == list(pipeline.tree.dump())
 
 
-def _settle(pipeline: Pipeline, log: list[bytes]) -> None:
+def _process_outputs(pipeline: Pipeline, log: list[bytes]) -> None:
     while txns := pipeline.take_txns():
         log += txns
         pipeline.committed(pipeline.last_proposed_zxid)

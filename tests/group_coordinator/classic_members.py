@@ -30,7 +30,7 @@ class Members:
         self.store_error = ErrorCode.NONE
         self._ids = 0
 
-    def settle(self) -> None:
+    def process_outputs(self) -> None:
         while self.group.answers or self.group.writes:
             answers, self.group.answers = self.group.answers, []
             for answer in answers:
@@ -66,7 +66,7 @@ class Members:
         self._ids += 1
         asked = Join(request, version, name, "/127.0.0.1", f"{name}-{self._ids}", name)
         self.group.join(asked, self.now_ms, self.first_joins_wait_ms)
-        self.settle()
+        self.process_outputs()
 
     def sync(self, name: str, *, instance: str | None = None) -> None:
         """Ask for an assignment; the leader gives every member a text with its own id."""
@@ -82,7 +82,7 @@ class Members:
             ],
         )
         self.group.sync(request, name, self.now_ms)
-        self.settle()
+        self.process_outputs()
 
     def heartbeat(self, member_id: str, generation: int, instance: str | None = None) -> ErrorCode:
         request = HeartbeatRequest(
@@ -95,7 +95,7 @@ class Members:
 
     def leave(self, member_id: str, instance: str | None = None) -> ErrorCode:
         error = self.group.leave(MemberIdentity(member_id=member_id, group_instance_id=instance), self.now_ms)
-        self.settle()
+        self.process_outputs()
         return error
 
     def pass_ms(self, duration_ms: int) -> None:
@@ -104,7 +104,7 @@ class Members:
         while (due_ms := self.group.next_deadline_ms()) <= until_ms:
             self.now_ms = max(self.now_ms, due_ms)
             self.group.tick(self.now_ms)
-            self.settle()
+            self.process_outputs()
         self.now_ms = until_ms
 
     def stable(self, *names: str) -> dict[str, str]:

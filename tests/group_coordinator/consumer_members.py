@@ -53,7 +53,7 @@ class Coordinator:
         self.now_ms = 0
         self.log: list[Record] = []
         self.pending: list[tuple[list[Record], AnyGroup, Write]] = []
-        self.shard = GroupMetadataManager(0, cluster=self.cluster)
+        self.shard = GroupMetadataManager(0, context=self.cluster)
         self.answers: list[tuple[Any, Any]] = []  # who asked, and the response
 
     @property
@@ -62,7 +62,7 @@ class Coordinator:
         assert isinstance(group, MixedGroup)
         return group
 
-    def settle(self, group: AnyGroup) -> None:
+    def process_outputs(self, group: AnyGroup) -> None:
         self.answers += [(answer.reply, answer.response) for answer in group.answers]
         group.answers = []
         for write in group.writes:
@@ -71,7 +71,7 @@ class Coordinator:
             self.pending.append((records, group, write))
         group.writes = []
         if isinstance(group, MixedGroup) and group.is_classic and self.shard.groups[GROUP] is group:
-            self.settle(self.shard.classic_group(group, self.now_ms))
+            self.process_outputs(self.shard.classic_group(group, self.now_ms))
 
     def commit(self, count: int = 1 << 30) -> None:
         """The replicas have the next writes."""
@@ -79,7 +79,7 @@ class Coordinator:
             records, group, write = self.pending.pop(0)
             self.log += records
             write.done(ErrorCode.NONE, self.now_ms)
-            self.settle(group)
+            self.process_outputs(group)
             count -= 1
 
     def die(self, stored: int = 0) -> None:
@@ -91,7 +91,7 @@ class Coordinator:
             self.answers += [(answer.reply, answer.response) for answer in group.answers]
             group.answers = []
         self.pending = []
-        self.shard = GroupMetadataManager(0, cluster=self.cluster)
+        self.shard = GroupMetadataManager(0, context=self.cluster)
         self.shard.note(self.log)
         assert self.shard.load(self.now_ms) == 0
 
@@ -100,7 +100,7 @@ class Coordinator:
         while GROUP in self.shard.groups and (due_ms := self.shard.groups[GROUP].next_deadline_ms()) <= until_ms:
             self.now_ms = max(self.now_ms, due_ms)
             self.shard.groups[GROUP].tick(self.now_ms)
-            self.settle(self.shard.groups[GROUP])
+            self.process_outputs(self.shard.groups[GROUP])
         self.now_ms = until_ms
 
     def heartbeat(self, sender: object, request: ConsumerGroupHeartbeatRequest, version: int = 1) -> None:
@@ -113,8 +113,8 @@ class Coordinator:
             return
         group.consumer_heartbeat(ConsumerHeartbeat(request, "client", "/127.0.0.1", sender), self.now_ms)
         if before is not None and before is not group:
-            self.settle(before)
-        self.settle(group)
+            self.process_outputs(before)
+        self.process_outputs(group)
 
 
 @dataclass(eq=False)

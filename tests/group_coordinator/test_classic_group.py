@@ -255,7 +255,7 @@ def test_a_deposed_coordinator_answers_what_waits() -> None:
     members.stable("a")
     members.join("b")
     members.group.stand_down(ErrorCode.NOT_COORDINATOR)
-    members.settle()
+    members.process_outputs()
     assert members.last("b").error_code == ErrorCode.NOT_COORDINATOR
 
 

@@ -34,7 +34,7 @@ def test_groups_are_where_kafkas_tools_look_for_them() -> None:
 
 
 def test_a_record_of_another_version_is_left_alone() -> None:
-    shard = GroupMetadataManager(0, cluster=Cluster())
+    shard = GroupMetadataManager(0, context=Cluster())
     shard.note([Record(b"\x00\x01", b"\x00\x09?"), *records_of([offset("g", "t", 0, 1)], 5)])
     assert shard.load(0) == 1
     assert shard.offsets["g"] == {("t", 0): offset("g", "t", 0, 1)[1]}
@@ -42,7 +42,7 @@ def test_a_record_of_another_version_is_left_alone() -> None:
 
 
 def test_a_group_is_dead_long_after_its_last_commit_and_its_last_member() -> None:
-    shard = GroupMetadataManager(0, cluster=Cluster())
+    shard = GroupMetadataManager(0, context=Cluster())
     shard.commit([offset("g", "t", 0, 1), offset("g", "t", 1, 1)])
     shard.group("h").changed_ms = 70
     assert shard.dead_since(5) == []
@@ -62,7 +62,7 @@ def test_the_latest_records_stand_for_the_whole_log(changes: list[Change], cut: 
     """A successor that reads a compacted log knows the same offsets as one that reads everything."""
     log: list[Record] = []
     expected: dict[tuple[str, str, int], int] = {}
-    leader = GroupMetadataManager(0, cluster=Cluster())
+    leader = GroupMetadataManager(0, context=Cluster())
     for number, (where, value) in enumerate(changes):
         key, committed = offset(*where, value or 0)
         new = records_of([(key, None if value is None else committed)], 5)
@@ -74,7 +74,7 @@ def test_the_latest_records_stand_for_the_whole_log(changes: list[Change], cut: 
         leader.note(new)
         if number == cut:
             log = list(leader.latest.values())
-    successor = GroupMetadataManager(0, cluster=Cluster())
+    successor = GroupMetadataManager(0, context=Cluster())
     successor.note(log)
     assert successor.load(0) == 0
     found = {(g, t, p): one.offset for g, offsets in successor.offsets.items() for (t, p), one in offsets.items()}
@@ -82,7 +82,7 @@ def test_the_latest_records_stand_for_the_whole_log(changes: list[Change], cut: 
 
 
 def test_what_is_deleted_with_a_group_and_with_a_topic() -> None:
-    shard = GroupMetadataManager(0, cluster=Cluster())
+    shard = GroupMetadataManager(0, context=Cluster())
     shard.note(records_of([offset("g", "t", 0, 1), offset("g", "u", 0, 2), offset("h", "t", 1, 3)], 5))
     shard.load(0)
     found = shard.keys_of_offsets(lambda topic, committed: topic == "t" and committed.topic_id == TOPIC_ID)

@@ -55,7 +55,7 @@ class ClassicConsumer:
         )
         group = self.group
         group.join(Join(request, 3, self.name, "/127.0.0.1", f"{self.name}-id", self), self.coordinator.now_ms)
-        self.coordinator.settle(group)
+        self.coordinator.process_outputs(group)
         return self.joined()
 
     def joined(self) -> JoinGroupResponse | None:
@@ -74,7 +74,7 @@ class ClassicConsumer:
         )
         group = self.group
         group.sync(request, self, self.coordinator.now_ms)
-        self.coordinator.settle(group)
+        self.coordinator.process_outputs(group)
         return self.synced()
 
     def synced(self) -> ErrorCode | None:
@@ -129,7 +129,7 @@ def test_members_change_their_protocol_one_by_one(coordinator: Coordinator, clas
     assert classic.heartbeat() is new.beat() is ErrorCode.NONE
 
     assert classic.group.leave(MemberIdentity(member_id=classic.member_id), 0) is ErrorCode.NONE
-    coordinator.settle(classic.group)
+    coordinator.process_outputs(classic.group)
     until_stable(new)
     assert new.numbers == [0, 1, 2, 3]
 
@@ -177,13 +177,13 @@ def test_a_rebalance_in_progress_ends_with_the_classic_group(
 
 def test_an_empty_group_takes_either_protocol(coordinator: Coordinator, classic: ClassicConsumer) -> None:
     classic.group.leave(MemberIdentity(member_id=classic.member_id), 0)
-    coordinator.settle(classic.group)
+    coordinator.process_outputs(classic.group)
     new = Consumer(coordinator, "new", "orders")
     new.beat()
     assert (new.epoch, new.numbers) == (3, [0, 1, 2, 3])
     new.leave()
     assert isinstance(classic.group, MixedGroup)
-    coordinator.settle(coordinator.shard.classic_group(coordinator.group, 0))
+    coordinator.process_outputs(coordinator.shard.classic_group(coordinator.group, 0))
     coordinator.commit()
     coordinator.die()
     assert isinstance(classic.group, ClassicGroup)
@@ -201,7 +201,7 @@ def test_a_group_that_is_no_group_of_consumers_stays_what_it_is(coordinator: Coo
         protocols=[JoinGroupRequestProtocol(name="default", metadata=b"")],
     )
     group.join(Join(request, 3, "worker", "/127.0.0.1", "worker-id", worker), 0)
-    coordinator.settle(group)
+    coordinator.process_outputs(group)
     assert Consumer(coordinator, "new", "orders").beat() is ErrorCode.GROUP_ID_NOT_FOUND
     assert list(group.members) == ["worker-id"]
 

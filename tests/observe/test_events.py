@@ -53,7 +53,7 @@ def test_a_kind_of_fault_is_complete(name: str) -> None:
     fault |= {kind: {"kind": variant, "delay_ms": 50}} if variant else {}
     known = kind_of(fault)
     assert known is KINDS[name]
-    assert "{" not in fill(" ".join(known.told), fault, label="gone")
+    assert "{" not in fill(" ".join(known.caption), fault, label="gone")
     verb, arguments = known.request
     assert set(arguments) <= set(VERBS.get(verb, ()))
     if known.part:

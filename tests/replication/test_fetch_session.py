@@ -78,7 +78,7 @@ class SessionMachine(RuleBasedStateMachine):
                 key = (topic.topic_id, one.partition)
                 assert one.fetch_offset <= self.follower[key], "the leader counts records that the follower lacks"
                 if one.fetch_offset == self.leader[key]:
-                    session.told(key)
+                    session.unmark(key)
                 new: Any = bytes(min(1, self.leader[key] - one.fetch_offset))
                 partitions.append(PartitionData(partition_index=key[1], high_watermark=0, records=new))
             topics.append(FetchableTopicResponse(topic_id=topic.topic_id, partitions=partitions))

@@ -85,15 +85,15 @@ def test_slices_are_bounded_and_the_iterator_is_drawn_only_when_asked(tmp_path: 
 
     writer = SnapshotWriter(tmp_path, 1, {}, {}, nodes())
     assert drawn == []
-    head = writer.take(100)
+    head = writer.next_slice(100)
     assert head is not None
     writer.write(head)
     for i in range(1, 11):
-        chunk = writer.take(100)
+        chunk = writer.next_slice(100)
         assert chunk is not None
         assert len(drawn) == i * 100
         writer.write(chunk)
-    assert writer.take(100) is None
+    assert writer.next_slice(100) is None
     assert snapshot_files(tmp_path) == [], "nothing has the name before it is whole"
     writer.finish()
     assert [zxid for zxid, _ in snapshot_files(tmp_path)] == [1]
@@ -180,7 +180,7 @@ def test_any_nodes_come_back(
     slice_nodes: int,
 ) -> None:
     writer = SnapshotWriter(tmp_path_factory.mktemp("snap"), 1, sessions, ACLS, nodes)
-    while (chunk := writer.take(slice_nodes)) is not None:
+    while (chunk := writer.next_slice(slice_nodes)) is not None:
         writer.write(chunk)
     with Snapshot(writer.finish()) as found:
         assert (found.sessions, list(found.nodes())) == (sessions, nodes)
@@ -203,7 +203,7 @@ def test_dirty_pages_do_not_pile_up(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     synced: list[int] = []
     monkeypatch.setattr(snapshot, "datasync", synced.append)
     writer = SnapshotWriter(tmp_path, 5, {}, {}, [("/", bytes(400), OPEN_ACL_ID, STAT)] * 10)
-    while (chunk := writer.take(1)) is not None:
+    while (chunk := writer.next_slice(1)) is not None:
         writer.write(chunk)
     assert len(synced) == 3
     writer.abort()
@@ -211,7 +211,7 @@ def test_dirty_pages_do_not_pile_up(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
     writer = SnapshotWriter(tmp_path, 5, {}, {}, NODES)
-    writer.write(writer.take() or b"")
+    writer.write(writer.next_slice() or b"")
     os.close(writer._fd)  # the process is gone
     assert [path.name for path in remove_temporaries(tmp_path)] == [".snapshot.5.tmp"]
     assert list(tmp_path.iterdir()) == []
@@ -332,7 +332,7 @@ def begin(directory: Path, tree: DataTree, sessions: dict[int, int]) -> Snapshot
 
 
 def finish(writer: SnapshotWriter) -> Path:
-    while (chunk := writer.take(3)) is not None:
+    while (chunk := writer.next_slice(3)) is not None:
         writer.write(chunk)
     return writer.finish()
 
@@ -367,7 +367,7 @@ def test_a_fuzzy_snapshot_and_the_log_give_the_tree(
     for picks in meanwhile:
         for pick in picks:
             server.random_step(pick)
-        chunk = writer.take(1)
+        chunk = writer.next_slice(1)
         if chunk is None:
             break
         writer.write(chunk)

@@ -99,7 +99,7 @@ class History:
 
     # --- the coordinator
 
-    def settle(self) -> None:
+    def process_outputs(self) -> None:
         transaction = self.transaction
         while transaction.answers or transaction.writes:
             answers, transaction.answers = transaction.answers, []
@@ -131,7 +131,7 @@ class History:
             self.unmarked.discard(where)
             if not self.unmarked:
                 self.transaction.marked(self.now_ms)
-                self.settle()
+                self.process_outputs()
 
     def replicate(self) -> None:
         """Every replica has the whole log of the coordinator."""
@@ -139,7 +139,7 @@ class History:
         writes, self.writes = self.writes, []
         for write in writes:
             write.done(ErrorCode.NONE, self.now_ms)
-        self.settle()
+        self.process_outputs()
 
     def crash(self, kept: int) -> None:
         """The next coordinator has what is committed, and maybe some of the rest. It serves when all has that."""
@@ -149,7 +149,7 @@ class History:
         self.unmarked.clear()
         self.epoch += 1
         self.transaction = Transaction.load(*read(self.log[-1])) if self.log else Transaction("id")
-        self.settle()
+        self.process_outputs()
         for client in self.clients:
             client.asked = False
 
@@ -157,7 +157,7 @@ class History:
         self.now_ms += duration_ms
         if self.transaction.next_deadline_ms() <= self.now_ms:
             self.transaction.tick(self.now_ms)
-            self.settle()
+            self.process_outputs()
 
     # --- producers
 
@@ -189,7 +189,7 @@ class History:
         elif client.added and (choice == 3 or not client.unacknowledged):
             client.decision = choice == 2
             self.decide(client)
-        self.settle()
+        self.process_outputs()
 
     def write_at_once(self, number: int, where: tuple[str, int]) -> None:
         """Everything that it takes to have a record in a partition, and no message is late but those from before."""

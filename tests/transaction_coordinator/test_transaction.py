@@ -38,7 +38,7 @@ class Coordinator:
         assert self.transaction.stored is not None
         return self.transaction.stored
 
-    def settle(self) -> None:
+    def process_outputs(self) -> None:
         transaction = self.transaction
         while transaction.answers or transaction.writes:
             for answer in transaction.answers:
@@ -51,7 +51,7 @@ class Coordinator:
     def init(self, name: str = "init", asked: Producer = NO_PRODUCER, timeout_ms: int = TIMEOUT_MS) -> Producer:
         self._unused_id += 1
         self.transaction.init_producer(asked, timeout_ms, self._unused_id, name, self.now_ms)
-        self.settle()
+        self.process_outputs()
         return self.answers.get(name, (ErrorCode.NONE, NO_PRODUCER))[1]
 
     def add(self, producer: Producer, *partitions: tuple[str, int], name: str = "add") -> ErrorCode | None:
@@ -64,7 +64,7 @@ class Coordinator:
 
     def _told(self, name: str) -> ErrorCode | None:
         """None: it waits."""
-        self.settle()
+        self.process_outputs()
         return self.answers.pop(name, (None, NO_PRODUCER))[0]
 
     def mark(self) -> None:
@@ -72,14 +72,14 @@ class Coordinator:
         assert self.transaction.decided
         self.transaction.decided = False
         self.transaction.marked(self.now_ms)
-        self.settle()
+        self.process_outputs()
 
     def pass_ms(self, duration_ms: int) -> None:
         until_ms = self.now_ms + duration_ms
         while (due_ms := self.transaction.next_deadline_ms()) <= until_ms:
             self.now_ms = max(self.now_ms, due_ms)
             self.transaction.tick(self.now_ms)
-            self.settle()
+            self.process_outputs()
         self.now_ms = until_ms
 
 

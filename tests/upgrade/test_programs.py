@@ -4,9 +4,9 @@ from typing import Any
 
 
 def test_a_setting_that_brokers_reject_comes_back_with_their_reasons(brokers: Any) -> None:
-    refused = brokers.configure("cluster", {"reassign.delay.ms": "soon"}).rejected
-    assert sorted((one["broker"], one["key"], one["value"]) for one in refused) == [
+    rejected = brokers.configure("cluster", {"reassign.delay.ms": "soon"}).rejected
+    assert sorted((one["broker"], one["key"], one["value"]) for one in rejected) == [
         (broker, "reassign.delay.ms", "soon") for broker in range(1, 6)
     ]
-    assert all(one["reason"] for one in refused)
+    assert all(one["reason"] for one in rejected)
     brokers.configure("cluster", {"reassign.delay.ms": "5000"})

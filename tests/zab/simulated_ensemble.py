@@ -268,7 +268,7 @@ class Simulation:
     def _deliver_notification(self, sender: int, receiver: int) -> None:
         member = self.members[receiver]
         if member.peer is None or self._is_cut(sender, receiver) or self.random.random() < 0.1:
-            self.after(50, lambda: self._deliver_notification(sender, receiver))  # the connection is opened anew
+            self.after(50, lambda: self._deliver_notification(sender, receiver))  # the connection is opened again
             return
         member.peer.notified(sender, self._notifications.pop((sender, receiver)))
         self._carry_out(member)

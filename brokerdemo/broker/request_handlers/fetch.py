@@ -61,7 +61,7 @@ class _Fetch:
         self._urgent = False  # an error, or something else that the client has to know at once
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._session: FetchSession | None = None  # of a follower
-        self._told: list[Key] = []  # partitions of which the response tells a follower everything
+        self._up_to_date: list[Key] = []  # partitions of which the response tells a follower everything
         self._watched: list[Replica] = []  # by a consumer
         self._timer: Timer | None = None
 
@@ -111,8 +111,8 @@ class _Fetch:
     def _answer(self, response: FetchResponse) -> None:
         if self._session is not None:
             response.session_id = self._session.id
-            for key in self._told:
-                self._session.told(key)
+            for key in self._up_to_date:
+                self._session.unmark(key)
         self._pending.answer(response)
 
     # --- what is there
@@ -146,7 +146,7 @@ class _Fetch:
     def _read(self) -> FetchResponse:
         self._found_bytes = 0
         self._urgent = False
-        self._told.clear()
+        self._up_to_date.clear()
         topics = []
         for topic in self._body.topics if self._session is None else self._session.news():
             name = self._topic_name(topic)
@@ -204,7 +204,7 @@ class _Fetch:
         found = log.read(asked.fetch_offset, max_bytes, end, at_least_one=not self._found_bytes)
         if found is None:
             if self._follower >= 0 and replica.partition.is_level(self._follower):
-                self._told.append(replica.key)
+                self._up_to_date.append(replica.key)
             return
         magic = self._magic
         data.records = found if magic is None else from_batches(found.read_bytes(), magic, asked.fetch_offset)

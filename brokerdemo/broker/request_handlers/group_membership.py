@@ -134,7 +134,7 @@ def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> No
     def beat(shard: GroupMetadataManager) -> None:
         error = shard.known_group(body.group_id).heartbeat(body, monotonic_ms())
         if error in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
-            apis.groups.heard(shard, body.group_id)
+            apis.groups.member_served(shard, body.group_id)
         answer(error)
 
     apis.groups.when_ready(body.group_id, beat, answer)
@@ -180,7 +180,7 @@ def consumer_group_heartbeat(apis: KafkaApis, request: Request, pending: Pending
         asked = ConsumerHeartbeat(body, request.client_id or "", f"/{pending.client_host}", pending.answer)
         group.consumer_heartbeat(asked, monotonic_ms())
         if body.member_id in group.members:
-            apis.groups.heard(shard, body.group_id)
+            apis.groups.member_served(shard, body.group_id)
         if before is not None and before is not group:
             apis.groups.process_outputs(shard, before)  # its members are told to join again
         apis.groups.process_outputs(shard, group)

@@ -178,7 +178,7 @@ class _Restart:
                     # Until `status` can tell that the broker is to get its share of the replicas. The wait is short,
                     # because nothing is scheduled if `auto.replica.rebalance.enable` is off.
                     with trio.move_on_after(SHARE_SCHEDULED_WITHIN_S):
-                        seen = self.context.seen_brokers
+                        seen = self.context.from_events
                         while all(due["broker"] != broker.broker_id for due in seen.replica_moves_due()):
                             await log.wait_change()
                 return

@@ -46,7 +46,7 @@ async def status(context: ClusterContext, request: Request) -> Any:
         "controller": {"id": controller[0], "epoch": controller[1]} if controller else {"id": None, "epoch": None},
         "brokers": _brokers(context, state, fresh),
         "topics": state.topics_json(),
-        "replica_moves_due": context.seen_brokers.replica_moves_due(state.workers),
+        "replica_moves_due": context.from_events.replica_moves_due(state.workers),
         "internal_topics": state.topics_json(internal=True),
         "prober": None
         if prober is None

@@ -150,7 +150,7 @@ def follow(fd: int, parts: Mapping[str, Callable[[Any], None]], on_end: Callable
     lines = channel.makefile("rb")
     present: dict[str, Any] = {}
 
-    def take() -> bool:
+    def apply_next() -> bool:
         line = lines.readline()
         if not line:
             return False
@@ -165,9 +165,9 @@ def follow(fd: int, parts: Mapping[str, Callable[[Any], None]], on_end: Callable
 
     def run() -> None:
         with channel, lines, suppress(ConnectionError):
-            while take():
+            while apply_next():
                 pass
         on_end()
 
-    take()
+    apply_next()
     threading.Thread(target=run, name="fault-table", daemon=True).start()

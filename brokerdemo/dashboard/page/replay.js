@@ -46,11 +46,11 @@ class Player {
     const served = replay.steps.findLast((step) => step.title && step.event === "first_ack");
     this.endMs = served ? served.ms * 1.25 : last.ms; // of the records that are shown
     this.slider.max = this.endS;
-    this.told = replay.steps.filter((step) => step.title);
+    this.captioned = replay.steps.filter((step) => step.title);
     this.moved = movedIn(replay);
     let labelledS = -Infinity;
     this.marks.replaceChildren(
-      ...this.told.map((step) => {
+      ...this.captioned.map((step) => {
         const isCrowded = (step.at_s - labelledS) / this.endS < 0.075;
         if (step.label && !isCrowded) labelledS = step.at_s;
         const mark = button({
@@ -121,12 +121,12 @@ class Player {
   /** To the next event that has a sentence, or to the one before. */
   step(direction) {
     this.stop();
-    const next = this.told.findLastIndex((step) => step.at_s <= this.atS + SOON_S) + direction;
-    if (next === this.told.length) this.ended(this.replay.fault);
-    this.seek(this.told[Math.min(this.told.length - 1, Math.max(0, next))].at_s);
+    const next = this.captioned.findLastIndex((step) => step.at_s <= this.atS + SOON_S) + direction;
+    if (next === this.captioned.length) this.ended(this.replay.fault);
+    this.seek(this.captioned[Math.min(this.captioned.length - 1, Math.max(0, next))].at_s);
   }
 
-  /** Draw this second anew, by default the present one. */
+  /** Draw this second again, by default the present one. */
   redraw(atS = this.atS) {
     this.index = -1;
     this.seek(atS);
@@ -139,15 +139,15 @@ class Player {
     const { steps } = this.replay;
     const index = steps.findLastIndex((step) => step.at_s <= this.atS + SOON_S);
     const causes = index === this.index ? null : this.go(index);
-    const told = steps.slice(0, index + 1).findLast((step) => step.title) ?? steps[0];
-    this.told.forEach((step, number) => {
+    const captioned = steps.slice(0, index + 1).findLast((step) => step.title) ?? steps[0];
+    this.captioned.forEach((step, number) => {
       const mark = this.marks.children[number];
       mark.classList.toggle("passed", step.at_s <= this.atS + SOON_S);
-      mark.classList.toggle("here", step === told);
+      mark.classList.toggle("here", step === captioned);
     });
     const ms = this.msAt(index);
-    this.slider.setAttribute("aria-valuetext", `${duration(ms)}: ${told.title}`);
-    this.show({ causes, step: told, ms });
+    this.slider.setAttribute("aria-valuetext", `${duration(ms)}: ${captioned.title}`);
+    this.show({ causes, step: captioned, ms });
   }
 
   /** Bring `values` to a step. Returns the event behind each change. */

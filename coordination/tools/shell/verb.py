@@ -99,7 +99,7 @@ class _Parser:
         name, equals, value = word.lstrip("-").partition("=")
         double = word.startswith("--")
         if self.options.takes(name) and not (double and len(name) == 1):
-            self._take(name)
+            self._add_option(name)
             if equals:
                 if self.waiting is None:
                     raise OptionError(f"Unrecognized option: {word}")
@@ -116,13 +116,13 @@ class _Parser:
                 if at == 0:
                     return False
                 raise OptionError(f"Unrecognized option: -{letters}")
-            self._take(letter)
+            self._add_option(letter)
             if self.waiting is not None and at + 1 < len(letters):
                 self.found.options[letter], self.waiting = _unquoted(letters[at + 1 :]), None
                 return True
         return True
 
-    def _take(self, name: str) -> None:
+    def _add_option(self, name: str) -> None:
         self._nothing_waits()
         group = self.options.one_of
         if name in group:

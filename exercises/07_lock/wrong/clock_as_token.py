@@ -1,4 +1,4 @@
-# refused: Clocks of two computers differ, so a later buyer may have an earlier time.
+# rejected: Clocks of two computers differ, so a later buyer may have an earlier time.
 import time
 
 from coordination.recipes import Lock

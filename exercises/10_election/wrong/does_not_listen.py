@@ -1,4 +1,4 @@
-# deaf: Late lines are refused, and this program writes them for ever.
+# deaf: Late lines are rejected, and this program writes them for ever.
 import coordination
 
 
