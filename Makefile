@@ -27,7 +27,8 @@ test: $(STAMP)  ## the whole suite: units, real processes, scenarios
 	$(PYTEST) scenarios/ -n 2
 
 unit: $(STAMP)  ## the cores, which do no I/O: half a minute
-	$(PYTEST) -n $(WORKERS) $(addprefix tests/,wire processors tree zab storage kafka partition_log replication controller group_coordinator transaction_coordinator)
+	$(PYTEST) -n $(WORKERS) $(addprefix tests/coordination/,wire processors tree zab storage) \
+	  $(addprefix tests/brokerdemo/,kafka client storage replication controller group_coordinator transaction_coordinator)
 
 check: $(STAMP)  ## the one gate: lint, format, types
 	$(BIN)/ruff check .

@@ -1,4 +1,4 @@
-"""For every room: an environment that says nothing about colours, clusters or pytest, and hypothesis by our rules."""
+"""For all tests: an environment that says nothing about colours, clusters or pytest, and settings of hypothesis."""
 
 import os
 import signal

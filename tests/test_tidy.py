@@ -275,8 +275,7 @@ SANS_IO = (
     "brokerdemo.client.producer",
     "brokerdemo.certify.advice",
     "brokerdemo.certify.history",
-    "brokerdemo.certify.reads",
-    "brokerdemo.certify.writes",
+    "brokerdemo.certify.records",
     "brokerdemo.transaction_coordinator",
     "brokerdemo.prober.history",
     "brokerdemo.prober.producer",
@@ -390,13 +389,21 @@ def test_every_module_has_a_docstring() -> None:
 
 def test_prose_names_only_files_that_exist() -> None:
     folders = ("coordination", "brokerdemo", "scenarios", "exercises", "tests", "bench")
-    existing = {path.name for folder in folders for path in (ROOT / folder).rglob("*.py")}
+    paths = [path.parts for folder in folders for path in (ROOT / folder).rglob("*.py")]
+    existing = {"/".join(parts[start:]) for parts in paths for start in range(len(parts))}
     prose = {path: ast.get_docstring(parsed(module)) or "" for module, path in MODULES.items()}
     prose |= {path: path.read_text() for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"))}
     for page in ("tutorial.md", "certify.md", "teaching.md"):
         del prose[ROOT / "docs" / page]  # their readers write files of their own
-    named = [(path, name) for path, text in prose.items() for name in re.findall(r"\w+\.py\b", text)]
+    named = [(path, name) for path, text in prose.items() for name in re.findall(r"\b(?:\w+/)*\w+\.py\b", text)]
     assert [f"{path.relative_to(ROOT)} names {name}" for path, name in named if name not in existing] == []
+
+
+def test_the_folders_of_the_tests_mirror_the_packages() -> None:
+    folders = {
+        test.parent for package in ("coordination", "brokerdemo") for test in ROOT.glob(f"tests/{package}/*/*.py")
+    }
+    assert {".".join(folder.parts[-2:]) for folder in folders} - MODULES.keys() == set()
 
 
 def test_the_table_names_real_packages() -> None:

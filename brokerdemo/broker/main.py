@@ -33,13 +33,13 @@ from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.membership import UNKNOWN, Fence, IdTakenError, register, watch_clock, watch_registration
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.metadata_watch import MetadataWatch
-from brokerdemo.broker.options import BrokerOptions
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_log import RequestLog
 from brokerdemo.broker.secure_connection import Security
 from brokerdemo.broker.setting_types import Settings
 from brokerdemo.broker.settings import BROKER_RACK, LOG_LEVEL, SESSION_TIMEOUT_MS, start_values
 from brokerdemo.broker.settings_watch import ConfigWatch, LiveSettings
+from brokerdemo.broker.start_settings import StartSettings
 from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.transaction_coordinator_service import (
     BrokerRequests,
@@ -72,30 +72,30 @@ HAND_OVER_LOOK_S = 0.1
 TELL_CLIENTS_S = 0.3
 
 
-def run(options: BrokerOptions, log_level: str | None = None) -> int:
+def run(start_settings: StartSettings, log_level: str | None = None) -> int:
     """Run one broker in this process until it is stopped; the exit code. Callable in a forked child.
 
     Without a file for its log and a level, the caller has set up the logging.
     """
     if log_level is not None:
-        logs.set_up(process=f"broker {options.broker_id}", level=logs.LEVELS[log_level])
-    elif options.log_file is not None:
-        logs.set_up(process=f"broker {options.broker_id}", file=options.log_file)
-    channel = Channel(options.broker_id, options.channel_fd)
+        logs.set_up(process=f"broker {start_settings.broker_id}", level=logs.LEVELS[log_level])
+    elif start_settings.log_file is not None:
+        logs.set_up(process=f"broker {start_settings.broker_id}", file=start_settings.log_file)
+    channel = Channel(start_settings.broker_id, start_settings.channel_fd)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     try:
-        if options.data_dir is not None:
-            DirectoryLock(Path(options.data_dir), LOCK_FILE)  # until the process ends
-            migrate(Path(options.data_dir))
-        code = trio.run(_process, options, channel)
+        if start_settings.data_dir is not None:
+            DirectoryLock(Path(start_settings.data_dir), LOCK_FILE)  # until the process ends
+            migrate(Path(start_settings.data_dir))
+        code = trio.run(_process, start_settings, channel)
     except* StorageError as group:
-        code = _give_up(channel, EXIT_ENVIRONMENT, f"broker {options.broker_id} cannot start: {_first(group)}")
+        code = _give_up(channel, EXIT_ENVIRONMENT, f"broker {start_settings.broker_id} cannot start: {_first(group)}")
     finally:
         channel.flush_log()
     return code
 
 
-async def _process(options: BrokerOptions, channel: Channel) -> int:
+async def _process(start_settings: StartSettings, channel: Channel) -> int:
     stop = trio.Event()
     code = EXIT_STOPPED
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
@@ -108,18 +108,18 @@ async def _process(options: BrokerOptions, channel: Channel) -> int:
                     stop.set()
 
             nursery.start_soon(on_signal)
-            code = await Broker(options, channel).run(stop)
+            code = await Broker(start_settings, channel).run(stop)
             nursery.cancel_scope.cancel()
     return code
 
 
-def owner_of(options: BrokerOptions) -> str:
+def owner_of(start_settings: StartSettings) -> str:
     """The id of this broker's data directory, created at the first start. OSError if it cannot be stored."""
-    if options.owner is not None:
-        return options.owner
-    if options.data_dir is None:
+    if start_settings.owner is not None:
+        return start_settings.owner
+    if start_settings.data_dir is None:
         return str(uuid.uuid4())
-    path = Path(options.data_dir) / OWNER_FILE
+    path = Path(start_settings.data_dir) / OWNER_FILE
     try:
         kept = path.read_text().strip()
     except FileNotFoundError:
@@ -141,12 +141,14 @@ def _give_up(channel: Channel, code: int, message: str) -> int:
 class Broker:
     """One broker process. `channel` carries its events to the supervisor."""
 
-    def __init__(self, options: BrokerOptions, channel: Channel) -> None:
-        self._options = options
-        self._id = options.broker_id
+    def __init__(self, start_settings: StartSettings, channel: Channel) -> None:
+        self._start_settings = start_settings
+        self._id = start_settings.broker_id
         self._channel = channel
         self._incarnation = str(uuid.uuid4())
-        self._fence = Fence(lambda reason: channel.emit("broker_fenced", reason=reason), is_off=not options.fences)
+        self._fence = Fence(
+            lambda reason: channel.emit("broker_fenced", reason=reason), is_off=not start_settings.fences
+        )
         channel.before_emit = self._fence.check
         self._candidate: Candidate | None = None
         self._disk_failure = ""
@@ -162,30 +164,42 @@ class Broker:
     async def run(self, stop: trio.Event) -> int:
         """Serve until `stop` is set or the broker cannot go on; returns the exit code."""
         self._stop = stop
-        if self._options.data_dir is not None:
-            return await self._run(self._options.data_dir)
+        if self._start_settings.data_dir is not None:
+            return await self._run(self._start_settings.data_dir)
         with tempfile.TemporaryDirectory(prefix=f"broker-{self._id}-", ignore_cleanup_errors=True) as data_dir:
             return await self._run(data_dir)
 
     async def _run(self, data_dir: str) -> int:
-        options = self._options
+        start_settings = self._start_settings
         try:
-            self._owner = owner_of(options)
-            request_log = RequestLog(options.request_log, self._id, self.metadata) if options.request_log else None
-            listeners = await listener.bind(options.host, options.port)
-            secure_listeners = await listener.bind(options.host, options.secure_port) if options.security_dir else []
+            self._owner = owner_of(start_settings)
+            request_log = (
+                RequestLog(start_settings.request_log, self._id, self.metadata) if start_settings.request_log else None
+            )
+            listeners = await listener.bind(start_settings.host, start_settings.port)
+            secure_listeners = (
+                await listener.bind(start_settings.host, start_settings.secure_port)
+                if start_settings.security_dir
+                else []
+            )
         except OSError as error:
             return _give_up(
                 self._channel,
                 EXIT_ENVIRONMENT,
                 f"broker {self._id} cannot start: {error}. "
-                f"Free {options.host}:{options.port} and make {options.data_dir} writable, or choose others",
+                f"Free {start_settings.host}:{start_settings.port} and make {start_settings.data_dir} writable, "
+                "or choose others",
             )
         port, secure_port = (listener.port_of(found) if found else 0 for found in (listeners, secure_listeners))
-        options = replace(options, port=port, secure_port=secure_port)  # the system may have chosen them
-        self._live = LiveSettings(start_values(options), self._id)
+        start_settings = replace(start_settings, port=port, secure_port=secure_port)  # the system may have chosen them
+        self._live = LiveSettings(start_values(start_settings), self._id)
         self._worker = Worker(
-            options.advertised_host or options.host, port, options.rack, self._owner, self._incarnation, secure_port
+            start_settings.advertised_host or start_settings.host,
+            port,
+            start_settings.rack,
+            self._owner,
+            self._incarnation,
+            secure_port,
         )
         code = EXIT_STOPPED
         async with trio.open_nursery() as nursery:
@@ -193,8 +207,8 @@ class Broker:
             nursery.start_soon(self._timers.run)
             nursery.start_soon(self.replicas.run)
             nursery.start_soon(listener.serve, listeners, self._apis)
-            if options.security_dir:
-                security = Security(self._apis, options.security_dir)
+            if start_settings.security_dir:
+                security = Security(self._apis, start_settings.security_dir)
                 nursery.start_soon(listener.serve, secure_listeners, self._apis, security)
             nursery.start_soon(watch_clock, self._fence)
             nursery.start_soon(self._end_on_stop, nursery.cancel_scope)
@@ -251,7 +265,7 @@ class Broker:
         while code is None:
             try:
                 async with coordination.connect(
-                    self._options.connect, session_timeout_ms=self._live.present.get(SESSION_TIMEOUT_MS)
+                    self._start_settings.connect, session_timeout_ms=self._live.present.get(SESSION_TIMEOUT_MS)
                 ) as zk:
                     await self._session(zk)
             except* coordination.NotConnectedError as group:
@@ -265,7 +279,7 @@ class Broker:
                 code = _give_up(
                     self._channel,
                     EXIT_ENVIRONMENT,
-                    f"broker {self._id} cannot use the coordination service at {self._options.connect}: "
+                    f"broker {self._id} cannot use the coordination service at {self._start_settings.connect}: "
                     f"{_first(group)}. Check the address and what runs there",
                 )
             finally:

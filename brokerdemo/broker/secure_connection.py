@@ -14,7 +14,7 @@ import trio
 
 from brokerdemo.broker.connection import HANDLERS, Connection, PendingResponse
 from brokerdemo.broker.kafka_apis import KafkaApis
-from brokerdemo.broker.options import CERTIFICATE, USERS
+from brokerdemo.broker.start_settings import CERTIFICATE, USERS
 from brokerdemo.kafka.api.fetch import FetchResponse
 from brokerdemo.kafka.api.group_membership import FindCoordinatorResponse
 from brokerdemo.kafka.api.metadata import DescribeClusterResponse, MetadataResponse

@@ -135,7 +135,7 @@ class ConfigDef:
 class Settings:
     """The values in force in one broker: `settings.get(LOG_LEVEL)`, `settings.get(MIN_INSYNC_REPLICAS, "orders")`.
 
-    `start` holds the options the broker was started with, the others hold what the /config znodes say.
+    `start` holds the settings that the broker was started with, the others hold what the /config znodes say.
     """
 
     start: Values = field(default_factory=dict)

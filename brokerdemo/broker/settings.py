@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import Any
 
 from brokerdemo import transaction_coordinator
-from brokerdemo.broker.options import CERTIFICATE, SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, USERS, BrokerOptions
 from brokerdemo.broker.setting_types import (
     BROKER,
     CLUSTER,
@@ -28,6 +27,13 @@ from brokerdemo.broker.setting_types import (
     only,
     short_text,
     version,
+)
+from brokerdemo.broker.start_settings import (
+    CERTIFICATE,
+    SESSION_TIMEOUT_MS_MAX,
+    SESSION_TIMEOUT_MS_MIN,
+    USERS,
+    StartSettings,
 )
 from brokerdemo.controller.model import ControllerSettings
 from brokerdemo.group_coordinator import group as groups
@@ -293,27 +299,27 @@ for _name, _default in _FOR_TOOLS.items():
     SETTINGS.define(_name, _default, only(_default), (), "")
 
 
-def start_values(options: BrokerOptions) -> dict[str, Value]:
+def start_values(start_settings: StartSettings) -> dict[str, Value]:
     """The settings that a broker was given when it was started."""
     return {
-        BROKER_ID.name: options.broker_id,
-        "node.id": options.broker_id,
-        BROKER_RACK.name: options.rack,
-        LOG_DIRS.name: options.data_dir or "",
-        "log.dir": options.data_dir or "",
-        "listeners": _listeners(options, options.host),
-        "advertised.listeners": _listeners(options, options.advertised_host or options.host),
-        SESSION_TIMEOUT_MS.name: options.session_timeout_ms,
-        ZOOKEEPER_CONNECT.name: options.connect,
+        BROKER_ID.name: start_settings.broker_id,
+        "node.id": start_settings.broker_id,
+        BROKER_RACK.name: start_settings.rack,
+        LOG_DIRS.name: start_settings.data_dir or "",
+        "log.dir": start_settings.data_dir or "",
+        "listeners": _listeners(start_settings, start_settings.host),
+        "advertised.listeners": _listeners(start_settings, start_settings.advertised_host or start_settings.host),
+        SESSION_TIMEOUT_MS.name: start_settings.session_timeout_ms,
+        ZOOKEEPER_CONNECT.name: start_settings.connect,
     }
 
 
-def _listeners(options: BrokerOptions, host: str) -> str:
-    listeners = [f"PLAINTEXT://{host}:{options.port}"]
-    if options.security_dir:
-        sasl, tls = (os.path.exists(f"{options.security_dir}/{file}") for file in (USERS, CERTIFICATE))
+def _listeners(start_settings: StartSettings, host: str) -> str:
+    listeners = [f"PLAINTEXT://{host}:{start_settings.port}"]
+    if start_settings.security_dir:
+        sasl, tls = (os.path.exists(f"{start_settings.security_dir}/{file}") for file in (USERS, CERTIFICATE))
         protocol = ("SASL_" if sasl else "") + ("SSL" if tls else "PLAINTEXT")
-        listeners.append(f"{protocol}://{host}:{options.secure_port}")
+        listeners.append(f"{protocol}://{host}:{start_settings.secure_port}")
     return ",".join(listeners)
 
 

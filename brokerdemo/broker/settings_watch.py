@@ -67,7 +67,7 @@ async def change_config(
 
 @dataclass(slots=True)
 class LiveSettings:
-    """The settings of one broker process, over all of its sessions. `start` are the options it was started with."""
+    """The settings of one broker process, over all of its sessions. `start` are those that it was started with."""
 
     start: Values
     broker_id: int

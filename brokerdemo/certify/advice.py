@@ -10,7 +10,7 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from brokerdemo.certify.history import Findings, ProgramHistory, Wait
-from brokerdemo.certify.writes import NS_PER_S, Line, SentBatch
+from brokerdemo.certify.records import NS_PER_S, Line, SentBatch
 from brokerdemo.kafka.errors import ErrorCode
 
 ACKS_ALL = -1

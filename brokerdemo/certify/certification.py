@@ -23,8 +23,8 @@ import trio
 
 from brokerdemo.certify.advice import Advice, advise
 from brokerdemo.certify.history import Findings
+from brokerdemo.certify.records import TopicPartition
 from brokerdemo.certify.request_log_reader import RequestLogs, append
-from brokerdemo.certify.writes import TopicPartition
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code

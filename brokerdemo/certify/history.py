@@ -13,8 +13,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from math import inf
 
-from brokerdemo.certify.reads import Reads
-from brokerdemo.certify.writes import NS_PER_MS, NS_PER_S, Line, Log, SentBatch, TopicPartition, Writes
+from brokerdemo.certify.records import NS_PER_MS, NS_PER_S, Line, Log, Reads, SentBatch, TopicPartition, Writes
 
 FEED = "prober"
 """The client id of the feed."""

@@ -18,8 +18,7 @@ import trio
 
 from brokerdemo.certify.advice import Advice, advise
 from brokerdemo.certify.history import Findings, ProgramHistory
-from brokerdemo.certify.reads import not_copied
-from brokerdemo.certify.writes import Line, Log, TopicPartition
+from brokerdemo.certify.records import Line, Log, TopicPartition, not_copied
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.kafka import record_batch

@@ -6,7 +6,7 @@ Kafka counterparts: UniformAssignor, RangeAssignor.
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from brokerdemo.group_coordinator.consumer_member import NO_PARTITIONS, Partitions, TopicPartition
+from brokerdemo.group_coordinator.members import NO_PARTITIONS, Partitions, TopicPartition
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
-from brokerdemo.group_coordinator.classic_member import ClassicMember
 from brokerdemo.group_coordinator.group import (
     MEMBER_ID_REQUIRED_SINCE,
     NEVER_MS,
@@ -28,6 +27,7 @@ from brokerdemo.group_coordinator.group import (
     Write,
     rejected_join,
 )
+from brokerdemo.group_coordinator.members import ClassicMember
 from brokerdemo.group_coordinator.records import Changes, GroupKey, GroupValue, Key
 from brokerdemo.kafka.api.group_membership import (
     HeartbeatRequest,

@@ -11,7 +11,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.group_coordinator.assignors import ASSIGNORS
-from brokerdemo.group_coordinator.consumer_member import (
+from brokerdemo.group_coordinator.consumer_state import ConsumerState
+from brokerdemo.group_coordinator.group import NEVER_MS, Respond
+from brokerdemo.group_coordinator.members import (
     NO_PARTITIONS,
     ConsumerMember,
     MemberState,
@@ -19,8 +21,6 @@ from brokerdemo.group_coordinator.consumer_member import (
     by_topic,
     partitions_of,
 )
-from brokerdemo.group_coordinator.consumer_state import ConsumerState
-from brokerdemo.group_coordinator.group import NEVER_MS, Respond
 from brokerdemo.kafka.api.group_membership import (
     JOIN,
     LEAVE,

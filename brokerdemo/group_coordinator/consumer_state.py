@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, Self
 
 from brokerdemo.group_coordinator.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Subscriber
-from brokerdemo.group_coordinator.consumer_member import (
+from brokerdemo.group_coordinator.group import Answer, Group, Respond, Write
+from brokerdemo.group_coordinator.members import (
     NO_PARTITIONS,
     ConsumerMember,
     Partitions,
@@ -21,7 +22,6 @@ from brokerdemo.group_coordinator.consumer_member import (
     by_topic,
     partitions_of,
 )
-from brokerdemo.group_coordinator.group import Answer, Group, Respond, Write
 from brokerdemo.group_coordinator.records import (
     Changes,
     ConsumerGroupCurrentMemberAssignmentKey,

@@ -13,9 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from brokerdemo.group_coordinator.classic_group import ClassicGroup
-from brokerdemo.group_coordinator.classic_member import ClassicMember
 from brokerdemo.group_coordinator.consumer_group import ConsumerGroup
-from brokerdemo.group_coordinator.consumer_member import NO_PARTITIONS, ConsumerMember, MemberState, Partitions
 from brokerdemo.group_coordinator.consumer_state import CoordinatorContext
 from brokerdemo.group_coordinator.group import (
     MEMBER_ID_REQUIRED_SINCE,
@@ -24,6 +22,7 @@ from brokerdemo.group_coordinator.group import (
     Respond,
     rejected_join,
 )
+from brokerdemo.group_coordinator.members import NO_PARTITIONS, ClassicMember, ConsumerMember, MemberState, Partitions
 from brokerdemo.group_coordinator.records import ClassicMemberMetadata, ClassicProtocol, GroupKey
 from brokerdemo.kafka.api.group_membership import (
     ConsumerSubscription,

@@ -169,7 +169,7 @@ class EnsembleMember:
         self._member_pipeline.replicate(txns)
         self._report_durable()
         while output.is_ready:
-            self._carry_out(output.take())
+            self._process_outputs(output.take())
             self._report_durable()
 
     @property
@@ -197,9 +197,9 @@ class EnsembleMember:
         if self._ensemble.read_only_enabled:
             self._read_only_at_ms = self._pipeline.now_ms + max(READ_ONLY_AFTER_MS, self.peer.timing.tick_ms)
 
-    # --- carrying out
+    # --- the outputs of the protocol
 
-    def _carry_out(self, output: PeerOutput) -> None:
+    def _process_outputs(self, output: PeerOutput) -> None:
         for member, notification in output.notify:
             self._election_port.notify(member, notification)
         if output.connect is not None:

@@ -26,7 +26,7 @@ from coordination.properties import (
     is_loopback,
     parse_properties,
 )
-from coordination.server import zoo_cfg_keys
+from coordination.server import ignored_config_keys
 from coordination.server.admin_config import (
     PROMETHEUS,
     AdminSettings,
@@ -318,16 +318,16 @@ def _with_remarks(
         "maxSessionTimeout": str(config.pipeline.max_session_timeout_ms),
         "autopurge.snapRetainCount": str(config.snap_retain_count),
     }
-    zoo_cfg_keys.check_ignored(reader, merged)
-    unknown = sorted(key for key in merged if key not in reader.read and not zoo_cfg_keys.is_known(key))
-    nearest = {key: zoo_cfg_keys.nearest(key, reader.read) for key in unknown}
+    ignored_config_keys.check_ignored(reader, merged)
+    unknown = sorted(key for key in merged if key not in reader.read and not ignored_config_keys.is_known(key))
+    nearest = {key: ignored_config_keys.nearest(key, reader.read) for key in unknown}
     ensemble_keys: frozenset[str] = frozenset()
     warnings: list[str] = []
     if config.ensemble is not None:
         if not {"clientPort", "secureClientPort"} & merged.keys() and options.get("port") is None:
             warnings.append("clientPort is not set: clients are served on 2181, where Apache ZooKeeper serves none")
-        ensemble_keys = zoo_cfg_keys.of_members(merged)
-    without_effect = filter(zoo_cfg_keys.has_no_effect, merged.keys() - ensemble_keys)
+        ensemble_keys = ignored_config_keys.of_members(merged)
+    without_effect = filter(ignored_config_keys.has_no_effect, merged.keys() - ensemble_keys)
     return replace(
         config,
         unknown_keys=tuple(unknown),
@@ -342,7 +342,7 @@ def _warnings(
     merged: Mapping[str, str], ensemble_keys: Container[str], zoo_cfg: Mapping[str, str], properties: Mapping[str, str]
 ) -> Iterator[str]:
     """Settings that do not have the effect that a user would expect."""
-    for key, instead in zoo_cfg_keys.EXPLAINED.items():
+    for key, instead in ignored_config_keys.EXPLAINED.items():
         if key not in ensemble_keys and merged.get(key, "false").lower() not in ("false", "no", "0", "-1", ""):
             yield f"{key}={merged[key]} has no effect here: {instead}"
     for key, value in zoo_cfg.items():

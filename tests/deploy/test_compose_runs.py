@@ -22,9 +22,7 @@ from coordination.testing import apache
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(240)]
 
-COMPOSE: dict[str, Any] = yaml.safe_load(
-    (Path(__file__).resolve().parent.parent.parent / "docker-compose.yml").read_text()
-)
+COMPOSE: dict[str, Any] = yaml.safe_load((Path(__file__).resolve().parents[2] / "docker-compose.yml").read_text())
 BROKERS = [name for name in COMPOSE["services"] if name.startswith("broker-")]
 
 

@@ -1,6 +1,6 @@
 """The pages for users: their commands parse, their Python is valid, their links lead somewhere, their tables are right.
 
-Nothing is run here. The examples of the recipes and of service discovery run in `tests/recipes`.
+Nothing is run here. The examples of the recipes and of service discovery run in `tests/coordination/recipes`.
 """
 
 import argparse

@@ -6,7 +6,7 @@ import pytest
 
 from brokerdemo import migrations
 from brokerdemo.broker.main import run
-from brokerdemo.broker.options import BrokerOptions
+from brokerdemo.broker.start_settings import StartSettings
 from brokerdemo.kafka.record_batch import MAGIC_AT, Record, build
 from brokerdemo.migrations import VERSION, migrate
 from brokerdemo.storage.log_directory import read_offset
@@ -63,7 +63,7 @@ def test_a_kill_in_a_migration_loses_nothing(writes: int, released: Path, monkey
 def test_a_broker_rejects_a_newer_one_and_changes_nothing(released: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (released / "meta.properties").write_text(f"version={VERSION + 1}\n")
     before = contents(released)
-    assert run(BrokerOptions(broker_id=1, connect="127.0.0.1:1", data_dir=str(released))) == 7
+    assert run(StartSettings(broker_id=1, connect="127.0.0.1:1", data_dir=str(released))) == 7
     said = capsys.readouterr().err
     assert (
         f"meta.properties has the format version {VERSION + 1}, and this release reads up to version {VERSION}." in said

@@ -10,7 +10,7 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from brokerdemo.broker.options import CERTIFICATE, USERS
+from brokerdemo.broker.start_settings import CERTIFICATE, USERS
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import UpOptions
 

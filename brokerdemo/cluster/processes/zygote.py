@@ -236,10 +236,10 @@ def _supervisor(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int
 
 def _broker(options: dict[str, Any], fds: list[int]) -> int:
     from brokerdemo.broker import main as broker_main
-    from brokerdemo.broker.options import BrokerOptions
+    from brokerdemo.broker.start_settings import StartSettings
 
     (channel,) = fds
-    return broker_main.run(BrokerOptions(**options, channel_fd=channel))
+    return broker_main.run(StartSettings(**options, channel_fd=channel))
 
 
 def _coordination_server(options: dict[str, Any], fds: list[int]) -> int:

@@ -1,0 +1,218 @@
+"""Live settings: applied by every broker they concern, rejected with a reason, taken back."""
+
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from brokerdemo import znodes
+from brokerdemo.broker.setting_types import BROKER, CLUSTER, TOPIC, ConfigDef, Settings, as_text, integer
+from brokerdemo.broker.settings import (
+    LOG_LEVEL,
+    REASSIGN_DELAY_MS,
+    SESSION_TIMEOUT_MS,
+    SETTINGS,
+    controller_settings,
+    log_settings,
+)
+from brokerdemo.broker.start_settings import StartSettings
+from brokerdemo.controller.model import ControllerSettings
+from brokerdemo.storage.log_validator import LogSettings
+from brokerdemo.znodes import Config, Topic, TopicRequest, Worker
+
+
+@pytest.fixture(autouse=True)
+def level_kept() -> Iterator[None]:
+    root = logging.getLogger()
+    before = root.level
+    yield
+    root.setLevel(before)
+
+
+async def test_a_setting_is_applied_by_every_broker(cluster: Any) -> None:
+    await cluster.up(1, 2, 3)
+    await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({"log.level": "debug"}).encode())
+    for broker_id in (1, 2, 3):
+        applied = await cluster.events.first(event="config_applied", broker=broker_id)
+        assert (applied["znode"], applied["version"], applied["changed"]) == (
+            znodes.CONFIG_CLUSTER, 1, {"log.level": "debug"},
+        )  # fmt: skip
+    assert logging.getLogger().level == logging.DEBUG
+    since = len(cluster.events.heard)
+    await cluster.zk.delete(znodes.CONFIG_CLUSTER)
+    taken_back = await cluster.events.first(since, event="config_applied", broker=2)
+    assert (taken_back["version"], taken_back["changed"]) == (-1, {"log.level": None})
+    await cluster.events.until(lambda: logging.getLogger().level == logging.INFO)
+
+
+async def test_a_bad_setting_keeps_its_last_good_value_and_stops_no_other(cluster: Any) -> None:
+    await cluster.up(1)
+    live = cluster.brokers[1].broker._live
+    for version, (written, key, log_level) in enumerate(
+        [
+            (Config({"reassign.delay.ms": "77", "log.level": "debug"}).encode(), None, "debug"),
+            (Config({"reassign.delay.ms": "soon", "log.level": "info"}).encode(), "reassign.delay.ms", "info"),
+            (Config({"reassign.delay.ms": "77", "no.such.key": "1"}).encode(), "no.such.key", "info"),
+            (b"no json at all", "", "info"),
+            (Config({"reassign.delay.ms": "77", "broker.rack": "r"}).encode(), "broker.rack", "info"),
+        ],
+        1,
+    ):
+        since = len(cluster.events.heard)
+        await cluster.zk.set(znodes.CONFIG_CLUSTER, written)
+        if key is not None:
+            rejected = await cluster.events.first(since, event="config_rejected", version=version)
+            assert (rejected["znode"], rejected["key"]) == (znodes.CONFIG_CLUSTER, key)
+            assert rejected["reason"]
+        if key != "":
+            await cluster.events.first(since, event="config_applied", version=version)
+        assert (live.present.get(REASSIGN_DELAY_MS), live.present.get(LOG_LEVEL)) == (77, log_level)
+    await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({"reassign.delay.ms": "78"}).encode())
+    applied = await cluster.events.first(event="config_applied", version=6)
+    assert applied["changed"] == {"reassign.delay.ms": 78}
+
+
+async def test_the_first_start_leaves_a_znode_for_settings(cluster: Any) -> None:
+    await cluster.up(1)
+    value, _ = await cluster.zk.get(znodes.CONFIG_CLUSTER)
+    assert Config.decode(value) == Config()
+    await cluster.topic("t", (1,))
+    assert cluster.events.all(event="config_applied") == [], "an empty znode is no news"
+
+
+async def test_a_broker_setting_wins_over_the_clusters(cluster: Any) -> None:
+    await cluster.up(1, 2)
+    await cluster.zk.create(znodes.broker_config_path(1), Config({"session.timeout.ms": "3000"}).encode())
+    await cluster.events.first(event="config_applied", znode=znodes.broker_config_path(1))
+    assert cluster.events.all(event="config_applied", broker=2) == []
+    await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({"session.timeout.ms": "2500"}).encode())
+    for broker_id in (1, 2):
+        await cluster.events.first(event="config_applied", broker=broker_id, znode=znodes.CONFIG_CLUSTER)
+    timeouts = [cluster.brokers[b].broker._fence._zk.session_timeout_ms for b in (1, 2)]
+    assert timeouts == [3000, 2500]
+    assert len(cluster.events.all(event="broker_registered")) == 2, "the session lived on"
+
+
+async def test_a_rack_set_live_stands_in_the_registration(cluster: Any) -> None:
+    await cluster.up(1)
+    czxid = (await cluster.zk.exists(znodes.worker_path(1))).czxid
+    await cluster.zk.create(znodes.broker_config_path(1), Config({"broker.rack": "r7"}).encode())
+    await cluster.events.first(event="config_applied")
+    value, stat = await cluster.zk.get(znodes.worker_path(1))
+    assert (Worker.decode(value).rack, stat.czxid) == ("r7", czxid)
+
+
+async def test_the_acting_controller_places_replicas_by_the_racks_of_now(cluster: Any) -> None:
+    await cluster.up(1, 2, 3, 4)
+    await cluster.topic("before", (1, 2))
+    for broker_id, rack in ((1, "a"), (2, "a"), (3, "b"), (4, "b")):
+        await cluster.zk.create(znodes.broker_config_path(broker_id), Config({"broker.rack": rack}).encode())
+        await cluster.events.first(event="config_applied", broker=broker_id)
+    await cluster.zk.create(znodes.topic_path("t"), Topic("t", {}, TopicRequest(8, 2)).encode())
+    for partition in range(8):
+        await cluster.events.first(event="leader_started", topic="t", partition=partition)
+        replicas = set((await cluster.state("t", partition)).isr)
+        assert len(replicas & {1, 2}) == 1, f"{replicas} are in one rack"
+
+
+async def test_a_delay_set_live_moves_what_is_waiting(cluster: Any) -> None:
+    """`reassign.delay.ms` 0 while a broker is away: its replicas move at once."""
+    await cluster.up(1, 2, 3, 4)
+    await cluster.topic("t", (1, 2, 3))
+    await cluster.brokers[1].stopped()
+    await cluster.becomes("t", 0, lambda s: s.leader == 2)
+    assert 4 not in (await cluster.state("t", 0)).isr
+    await cluster.zk.create(znodes.topic_config_path("t"), Config({"reassign.delay.ms": 0}).encode())  # type: ignore[dict-item]
+    await cluster.becomes("t", 0, lambda s: set(s.isr) == {2, 3, 4})
+    planned = [e for e in cluster.events.all(event="assignment_planned") if e["moves"]]
+    assert [(e["moves"], e["lower_bound"]) for e in planned] == [(1, 1)]
+
+
+# --- pure
+
+GOOD = [
+    (CLUSTER, "log.level", "DEBUG", "debug"),
+    (BROKER, "session.timeout.ms", "1500", 1500),
+    (TOPIC, "reassign.delay.ms", "0", 0),
+    (CLUSTER, "auto.leader.rebalance.enable", "False", False),
+    (BROKER, "broker.rack", "eu-1a", "eu-1a"),
+]
+BAD = [
+    # scope, name, text, part of the reason, suggested name
+    (CLUSTER, "log.level", "loud", "use debug", "log.level"),
+    (CLUSTER, "session.timeout.ms", "99", "use 100 to", "session.timeout.ms"),
+    (CLUSTER, "session.timeout.ms", "1.5", "not a whole number", "session.timeout.ms"),
+    (CLUSTER, "auto.leader.rebalance.enable", "yes", "use true or false", "auto.leader.rebalance.enable"),
+    (TOPIC, "log.level", "debug", "cannot be set for a topic", ""),
+    (CLUSTER, "broker.rack", "a", "cannot be set for a cluster, only for a broker", ""),
+    (BROKER, "broker.rack", "a\nb", "printable", "broker.rack"),
+    (CLUSTER, "reasign.delay.ms", "1", "did you mean reassign.delay.ms?", "reassign.delay.ms"),
+    (CLUSTER, "qqq", "1", "no such setting", ""),
+]
+
+
+@pytest.mark.parametrize(("scope", "key", "text", "value"), GOOD)
+def test_good_values(scope: str, key: str, text: str, value: object) -> None:
+    assert SETTINGS.check(scope, {key: text}) == ({key: value}, [])
+
+
+@pytest.mark.parametrize(("scope", "key", "text", "reason", "hint"), BAD)
+def test_bad_values(scope: str, key: str, text: str, reason: str, hint: str) -> None:
+    _, (rejected,) = SETTINGS.check(scope, {key: text})
+    assert (rejected.name, rejected.value, rejected.hint) == (key, text, hint)
+    assert reason in rejected.reason
+
+
+def test_defaults_are_valid_and_every_setting_is_described() -> None:
+    for setting in SETTINGS.all():
+        assert setting.parse(as_text(setting.default)) == setting.default
+        assert not setting.does or setting.does.endswith(".")
+
+
+# What Apache Kafka 3.9.2 says of a topic without settings of its own. Tools that copy topics send all of it.
+KAFKA_DEFAULTS = """
+cleanup.policy=delete compression.gzip.level=-1 compression.lz4.level=9 compression.type=producer
+compression.zstd.level=3 delete.retention.ms=86400000 file.delete.delay.ms=60000 flush.messages=9223372036854775807
+flush.ms=9223372036854775807 follower.replication.throttled.replicas= index.interval.bytes=4096
+leader.replication.throttled.replicas= local.retention.bytes=-2 local.retention.ms=-2
+max.compaction.lag.ms=9223372036854775807 max.message.bytes=1048588 message.downconversion.enable=true
+message.format.version=3.0-IV1 message.timestamp.after.max.ms=9223372036854775807
+message.timestamp.before.max.ms=9223372036854775807 message.timestamp.difference.max.ms=9223372036854775807
+message.timestamp.type=CreateTime min.cleanable.dirty.ratio=0.5 min.compaction.lag.ms=0 min.insync.replicas=1
+preallocate=false remote.log.copy.disable=false remote.log.delete.on.disable=false remote.storage.enable=false
+retention.bytes=-1 retention.ms=604800000 segment.bytes=1073741824 segment.index.bytes=10485760 segment.jitter.ms=0
+segment.ms=604800000 unclean.leader.election.enable=false
+"""
+
+
+def test_the_cores_have_the_defaults_of_the_table() -> None:
+    assert log_settings(Settings(), "t") == LogSettings()
+    assert controller_settings(Settings()) == ControllerSettings()
+    assert StartSettings(broker_id=1).session_timeout_ms == SESSION_TIMEOUT_MS.default
+
+
+def test_the_settings_of_kafkas_topics_are_accepted_and_described() -> None:
+    sent = dict(pair.split("=") for pair in KAFKA_DEFAULTS.split())
+    values, rejected = SETTINGS.check(TOPIC, sent)
+    assert rejected == []
+    assert {name: as_text(value) for name, value in values.items()} == sent
+    described = {setting.name: as_text(setting.default) for setting in SETTINGS.all() if TOPIC in setting.scopes}
+    assert described == sent | {"min.insync.replicas": "2", "reassign.delay.ms": "10000"}
+
+
+def test_the_nearest_scope_wins() -> None:
+    table = ConfigDef()
+    for_all = table.define("log.retention.ms", 7, integer(0, 99), (CLUSTER, BROKER), "For all topics.")
+    retention = table.define("retention.ms", 7, integer(0, 99), (TOPIC,), "Of one.", broker_setting=for_all.name)
+    settings = Settings(
+        start={"session.timeout.ms": 1500},
+        cluster={"log.retention.ms": 8},
+        broker={"log.retention.ms": 9},
+        topics={"orders": {"retention.ms": 10}, "plain": {}},
+    )
+    assert settings.find(retention, "orders") == (10, "topic")
+    assert settings.find(retention, "plain") == settings.find(retention, "unknown") == (9, "broker")
+    assert Settings(cluster=settings.cluster).find(retention, "orders") == (8, "cluster")
+    assert settings.find(SESSION_TIMEOUT_MS) == (1500, "start")
+    assert Settings().find(SESSION_TIMEOUT_MS) == (10_000, "default")

@@ -1,0 +1,89 @@
+"""Commands that show what has happened: events, timeline and logs, also after the end of a cluster."""
+
+import json
+from pathlib import Path
+from xml.etree import ElementTree
+
+from brokerdemo.cluster import state_dir
+from tests.brokerdemo.cli.conftest import FAULT, Cli, Fake
+
+
+def test_events(fake: Fake, cli: Cli) -> None:
+    event = {
+        "seq": 12,
+        "t_ns": 5,
+        "source": "broker 3",
+        "event": "controller_elected",
+        "broker": 3,
+        "controller_epoch": 2,
+    }
+    fake.answers["events"] = lambda request: ([{"event": event}], {"last_seq": 12})
+    assert cli("events --json").json == event
+    shown = cli("events --since last-fault").out
+    assert "controller_elected       broker 3 holds /master at epoch 2" in shown
+    assert [r["since"] for r in fake.requests] == [0, "last-fault"]
+
+
+def test_an_event_nobody_wrote_a_sentence_for_is_shown_whole(fake: Fake, cli: Cli) -> None:
+    event = {"seq": 1, "t_ns": 5, "source": "x", "event": "brand_new", "colour": "blue"}
+    fake.answers["events"] = lambda request: ([{"event": event}], {"last_seq": 1})
+    assert cli("events").out.rstrip().endswith("brand_new                colour=blue")
+
+
+def test_timeline_svg_is_one_whole_document(fake: Fake, cli: Cli, tmp_path: Path) -> None:
+    file = tmp_path / "f7.svg"
+    ran = cli(["timeline", "f7", "--svg", str(file)])
+    assert (ran.code, ran.out) == (0, "")
+    root = ElementTree.fromstring(file.read_text())
+    text = " ".join(root.itertext())
+    for said in ("recovered in 36.0 ms", "+11.8 ms", "SERVING", "prefers-color-scheme: dark"):
+        assert said in text
+    assert "http" not in file.read_text().replace("http://www.w3.org/2000/svg", "")  # opens from disk, offline
+
+
+def test_timeline_shows_the_events_it_was_measured_from(fake: Fake, cli: Cli) -> None:
+    event = {"seq": 9, "t_ns": 1_011_800_000, "source": "supervisor", "event": "session_closed", "broker": 2}
+    fake.answers["timeline"] = lambda request: {**FAULT, "events": [event]}
+    assert "session_closed" not in cli("timeline").out
+    lines = cli("timeline --events").lines
+    assert "+11.8 ms" in next(line for line in lines if "session_closed" in line)
+    assert lines.index("") < next(n for n, line in enumerate(lines) if "DETECTED" in line), "the picture comes last"
+
+
+def test_events_and_timeline_work_after_down(home: Path, cli: Cli) -> None:
+    golden = Path(__file__).parent.parent / "observe" / "golden" / "kill_worker.ndjson"
+    place = state_dir.layout("gone")
+    place.prepare()
+    place.events.write_text(golden.read_text() + '{"half a line')
+    shown = cli("timeline")
+    assert 'cluster "gone" is not running' in shown.err
+    assert "recovered in 25.9 ms" in shown.out
+    assert cli("timeline --json").json["fault"] == "f9"
+    assert "Every partition has a leader again." in cli("timeline --html -").out
+    assert len(cli("events --json").lines) == len(golden.read_text().splitlines())
+    assert json.loads(cli("events --since last-fault --json").lines[0])["event"] == "fault_injected"
+    assert cli("timeline f1").code == 3
+    assert cli("status").code == 3
+
+
+def test_logs_of_one_member_of_an_ensemble(home: Path, cli: Cli) -> None:
+    place = state_dir.layout("gone")
+    place.prepare()
+    place.events.touch()
+    for number in (1, 2):
+        (place.state_dir / f"coordination-{number}.log").write_text(f'{{"event":"member {number}"}}\n')
+    assert [line.split()[1] for line in cli("logs coordination").lines] == ["coordination:1", "coordination:2"]
+    assert [line.split()[-1] for line in cli("logs coordination:2").lines] == ["2"]
+    ran = cli("logs coordination:3")
+    assert (ran.code, "coordination:1, coordination:2" in ran.err) == (3, True)
+
+
+def test_the_last_words_of_a_broker_are_the_last_line_of_its_log(home: Path, cli: Cli) -> None:
+    place = state_dir.layout("gone")
+    place.prepare()
+    place.events.touch()
+    directory = place.state_dir / "brokers" / "1"
+    directory.mkdir(parents=True)
+    (directory / "log.ndjson").write_text('{"event":"serving","time_ms":1}\n')
+    (directory / "stderr").write_text("error: the disk is full\n")
+    assert [line.split()[-1] for line in cli("logs 1").lines] == ["serving", "full"]

@@ -1,0 +1,89 @@
+"""Commands that cause faults, against a fake supervisor: what they ask, and how they show a recovery."""
+
+import pytest
+
+from brokerdemo.cli.kill import still_down_text
+from brokerdemo.observe import waterfall
+from tests.brokerdemo.cli.conftest import FAULT, Cli, Fake, Rejection
+
+
+def test_kill_json_is_the_contract(fake: Fake, cli: Cli) -> None:
+    printed = cli("kill controller --json").json
+    assert printed["schema"] == "brokerdemo.faults/1"
+    assert {**printed, "schema": ""} == {**FAULT, "schema": "", "faults": [FAULT]}
+
+
+def test_kill_works_on_a_cluster_of_the_first_release(fake: Fake, cli: Cli) -> None:
+    answer = fake.answers["kill"]
+    fake.answers["kill"] = lambda request: answer(request)["faults"][0]
+    assert cli("kill controller --json").json["faults"][0]["schema"] == "brokerdemo.fault/1"
+
+
+def test_kill_asks_and_waits(fake: Fake, cli: Cli) -> None:
+    assert cli("kill 1,3 controller -s TERM --within 2s").code == 0
+    asked = next(request for request in fake.requests if request["verb"] == "kill")
+    assert asked == {
+        "verb": "kill", "targets": ["1,3", "controller"], "signal": "TERM", "wait": True, "within_ms": 2000,
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(("line", "peers"), [("slow 1 2 50ms", {"peers": ["2"]}), ("slow 1 50ms", {})])
+def test_slow_takes_one_or_two_ends(line: str, peers: dict[str, list[str]], fake: Fake, cli: Cli) -> None:
+    fake.answers["slow"] = lambda request: {"faults": []}
+    assert cli(line).code == 0
+    assert fake.requests[-1] == {"verb": "slow", "targets": "1", "one_way": False, "delay_ms": 50, **peers}
+
+
+def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
+    out = cli("kill controller", COLUMNS="100").out
+    assert out.startswith("SIGKILL -> broker 2 (controller, leads demo/1, demo/4)")
+    for said in ("+11.8 ms  DETECTED", "by a death certificate", "broker 3, epoch 1 -> 2", "recovered in 36.0 ms"):
+        assert said in out
+    assert "session timeout (1500 ms)" in out  # never a number without it
+    assert "brokerdemo restart 2" in out
+    assert max(map(len, out.splitlines())) <= 100
+
+
+def test_kill_of_several_has_the_same_shape(fake: Fake, cli: Cli) -> None:
+    fake.answers["kill"] = lambda request: {"faults": [FAULT, {**FAULT, "fault": "f8", "target": 3}]}
+    assert [fault["fault"] for fault in cli("kill 2 3 --json").json["faults"]] == ["f7", "f8"]
+
+
+def test_a_deadline_missed_is_drawn_and_exit_5(fake: Fake, cli: Cli) -> None:
+    slow = {**FAULT, "recovered": False, "stages_ms": {**FAULT["stages_ms"], "serving": None}}
+
+    def late(request: object) -> object:
+        raise Rejection(
+            5, "not recovered within 50 ms", "waiting for SERVING", "brokerdemo timeline f7", {"faults": [slow]}
+        )
+
+    fake.answers["kill"] = late
+    ran = cli("kill 2 --within 50ms")
+    assert ran.code == 5
+    assert "not recovered yet" in ran.out
+    assert "?  SERVING" in ran.out
+    assert ran.err.startswith(
+        "error: not recovered within 50 ms.\n  waiting for SERVING\n  try: brokerdemo timeline f7"
+    )
+
+
+@pytest.mark.parametrize(
+    ("verb", "targets", "signal", "said"),
+    [
+        ("kill", ["1"], None, "1 is still down.   brokerdemo restart 1"),
+        ("kill", ["1", "2-3"], "KILL", "1, 2-3 is still down.   brokerdemo restart 1 2-3"),
+        ("kill", ["controller"], None, "controller is still down.   brokerdemo status"),
+        ("kill", ["2"], "STOP", "2 is still paused.   brokerdemo resume 2"),
+        ("pause", ["leader:demo/0"], None, "leader:demo/0 is still paused.   brokerdemo resume all"),
+    ],
+)
+def test_giving_up_waiting_says_what_stays_and_how_to_end_it(
+    verb: str, targets: list[str], signal: str | None, said: str
+) -> None:
+    assert still_down_text(verb, targets, signal).endswith(said)
+
+
+def test_a_pause_that_ends_by_itself_needs_no_command() -> None:
+    assert "brokerdemo" not in still_down_text("pause", ["2"], None, 3_000)
+    for_itself = {**FAULT, "kind": "pause", "signal": "STOP", "healed_ms": None, "for_ms": 3_000}
+    assert "resume" not in "\n".join(waterfall.render(for_itself, width=100, unicode=False))

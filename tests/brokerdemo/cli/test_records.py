@@ -1,0 +1,98 @@
+"""Commands that speak to brokers: the formats of records, wrong options, and an address where no broker is."""
+
+import json
+import socket
+
+import pytest
+
+from brokerdemo.cli.consume import Printed, kcat_json, parse_format
+from brokerdemo.cli.reassign import read_plan
+from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.kafka.record_batch import Record
+from tests.brokerdemo.cli.conftest import Cli
+
+
+@pytest.mark.parametrize(
+    ("form", "printed"),
+    [
+        ("%s\\n", b"paid\n"),
+        ("%t/%p@%o %T", b"orders/3@42 1700000000000"),
+        ("%k(%K) %s(%S)", b"(-1) paid(4)"),
+        ("%R%%\\x41\\t", b"\0\0\0\x04%A\t"),
+        ("%h", b"from=shell,empty=NULL"),
+    ],
+)
+def test_formats_of_kcat(form: str, printed: bytes) -> None:
+    record = Record(b"paid", None, 1_700_000_000_000, (("from", b"shell"), ("empty", None)), 42)
+    assert parse_format(form)(Printed("orders", 3, 1, record)) == printed
+
+
+def test_json_of_kcat() -> None:
+    record = Record(None, b"4711", 1_700_000_000_000, (("from", b"shell"),), 42)
+    assert json.loads(kcat_json(Printed("orders", 3, 1, record))) == {
+        "topic": "orders", "partition": 3, "offset": 42, "ts": 1_700_000_000_000, "broker": 1,
+        "headers": ["from", "shell"], "key": "4711", "payload": None,
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("line", "says"),
+    [
+        ("consume demo -f %q", "there is no %q"),
+        ("consume demo --from yesterday", "beginning, end, an offset"),
+        ("consume demo -c x", "--count 'x' is not a whole number"),
+        ("consume demo -b localhost", "'localhost' is not HOST:PORT"),
+        ("consume demo -b localhost:90920", "'localhost:90920' is not HOST:PORT"),
+        ("produce demo -p x", "--partition 'x' is not a whole number"),
+        ("produce demo -H x", "'x' is not KEY=VALUE"),
+        ("produce de:mo", "'de:mo' cannot be a topic's name"),
+        ("consume de:mo", "'de:mo' cannot be a topic's name"),
+    ],
+)
+def test_records_with_wrong_options(line: str, says: str, cli: Cli) -> None:
+    ran = cli(line)
+    assert ran.code == 2
+    assert says in ran.err
+
+
+@pytest.mark.parametrize("line", ["consume demo", "produce demo", "groups list", "reassign status", "elect"])
+def test_an_address_without_a_broker_is_told_at_once(line: str, cli: Cli) -> None:
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))  # it does not listen
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        ran = cli(f"{line} -b {address}")
+    assert (ran.code, f"no Kafka broker answers at {address}" in ran.err) == (3, True), ran.err
+
+
+def plan_of(*partitions: object) -> str:
+    return json.dumps({"version": 1, "partitions": partitions})
+
+
+FIRST = {"topic": "orders", "partition": 0, "replicas": [1, 2]}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_plan_is_read_as_editors_save_it(encoding: str) -> None:
+    found = read_plan(plan_of({**FIRST, "log_dirs": ["any", "any"]}).encode(encoding))
+    assert found == {("orders", 0): [1, 2]}
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("orders 1,2", "it is not JSON"),
+        ("[]", 'no list "partitions"'),
+        ('{"topics": [{"topic": "orders"}], "version": 1}', 'no list "partitions"'),
+        (plan_of(FIRST, {**FIRST, "replicas": [3]}), "orders/0 stands in it twice"),
+        (plan_of({"topic": "orders", "partition": 0}), "where something like"),
+        (plan_of({**FIRST, "replicas": "12"}), "where something like"),
+        (plan_of({**FIRST, "replicas": [1.5]}), "where something like"),
+        (plan_of({**FIRST, "partition": None}), "where something like"),
+        (plan_of("orders"), "where something like"),
+    ],
+)
+def test_what_is_no_plan_is_rejected_in_a_sentence(text: str, says: str) -> None:
+    with pytest.raises(ClusterError) as refused:
+        read_plan(text.encode())
+    assert refused.value.code == 2
+    assert says in refused.value.why

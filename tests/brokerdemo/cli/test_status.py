@@ -1,0 +1,83 @@
+"""`status` and `ps` against a fake supervisor: the table and the health check."""
+
+from typing import Any
+
+import pytest
+
+from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake
+
+
+def test_status_table(fake: Fake, cli: Cli) -> None:
+    ran = cli("status")
+    assert ran.code == 0
+    assert ran.err == ""
+    assert ran.lines[0] == "default   up 00:02:11   controller 2 (epoch 1)   3 live  0 suspect  0 dead"
+    assert ran.lines[1].startswith(
+        "partitions 6   under-replicated 0   offline 0   coordination embedded 127.0.0.1:12181"
+    )
+    assert ran.lines[3] == "ID  STATE  ROLE        LEADS  FOLLOWS    PID  ADDRESS          UPTIME"
+    assert ran.lines[5] == " 2  live   controller      2        4  48212  127.0.0.1:19093  00:02:10"
+    assert "\x1b" not in ran.out
+
+
+@pytest.mark.parametrize(
+    ("state", "broken", "command"),
+    [
+        ("dead", None, "brokerdemo restart 1"),
+        ("suspect", {"kind": "cut", "peers": [2], "direction": "both"}, "brokerdemo heal"),
+        (
+            "dead",
+            {"kind": "disk", "disk": {"kind": "full", "delay_ms": 0}},
+            "brokerdemo heal, then brokerdemo restart 1",
+        ),
+    ],
+)
+def test_status_says_how_a_lost_broker_returns(
+    state: str, broken: dict[str, Any] | None, command: str, fake: Fake, cli: Cli
+) -> None:
+    fake.answers["status"] = lambda request: (
+        STATUS
+        | {
+            "brokers": [{**STATUS["brokers"][0], "state": state}],
+            "faults": [{"fault": "f1", "target": 1, **broken}] if broken else [],
+            "replica_moves_due": [{"broker": 1, "in_ms": 5000, "reason": "broker_lost"}],
+        }
+    )
+    assert cli("status").lines[-1].endswith(f"unless it returns: {command}")
+
+
+def test_ps_shows_partitions(fake: Fake, cli: Cli) -> None:
+    assert "demo/5          3      0  1,2,3     1,2,3" in cli("ps").out
+
+
+@pytest.mark.parametrize(
+    ("change", "says"),
+    [
+        ({"controller": {"id": None, "epoch": None}}, "there is no controller"),
+        ({"brokers": [{**STATUS["brokers"][0], "state": "dead"}]}, "broker 1 is dead"),
+        (
+            {"coordination": {**STATUS["coordination"], "members": {"coordination:2": {"state": "dead"}}}},
+            "coordination:2 is dead",
+        ),
+        (
+            {"topics": [{"name": "t", "partitions": [
+                {"partition": 0, "leader": -1, "leader_epoch": 3, "replicas": [1], "isr": [1]}]}]},
+            "t/0 is offline",
+        ),
+        (
+            {"topics": [{"name": "t", "partitions": [
+                {"partition": 0, "leader": 1, "leader_epoch": 3, "replicas": [1, 2], "isr": [1]}]}]},
+            "t/0 is under-replicated: 2 not in sync",
+        ),
+    ],
+)  # fmt: skip
+def test_check_is_exit_6_and_says_what_is_wrong(change: dict[str, Any], says: str, fake: Fake, cli: Cli) -> None:
+    fake.answers["status"] = lambda request: STATUS | change
+    ran = cli("status --check")
+    assert ran.code == 6
+    assert says in ran.err
+    assert ran.out  # a partial answer while degraded
+
+
+def test_check_of_a_healthy_cluster_is_0(fake: Fake, cli: Cli) -> None:
+    assert cli("status --check").code == 0

@@ -1,0 +1,153 @@
+"""The fault table between the supervisor and its processes; threads stand for the processes."""
+
+import socket
+import threading
+from typing import Any
+
+import pytest
+import trio
+
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.processes.fault_table import FaultTable, follow, network_rows
+from coordination.faults.sockets import FOREVER, source
+from tests.brokerdemo.cluster.conftest import Cluster
+
+PORTS = {1: [9001], 2: [9002], "coordination": [2181]}
+
+
+class Process:
+    """What a process does with its row of the table."""
+
+    def __init__(self) -> None:
+        self.applied: list[Any] = []
+        self.goes_on = threading.Event()
+        self.goes_on.set()
+        self.paused = False
+
+    @classmethod
+    async def started(cls, table: FaultTable, name: int | str) -> "Process":
+        process, theirs = cls(), table.open(name)
+        await trio.to_thread.run_sync(follow, theirs.detach(), {"disk": process._apply})
+        table.forked(name, lambda: not process.paused)
+        return process
+
+    def _apply(self, faults: Any) -> None:
+        self.goes_on.wait()
+        self.applied.append(faults)
+
+
+async def test_a_fault_is_in_force_when_announce_returns(nursery: Any) -> None:
+    table = FaultTable(nursery)
+    one, two = await Process.started(table, 1), await Process.started(table, "coordination")
+    assert await table.announce("disk", {1: "full"}) == []
+    assert (one.applied, two.applied) == (["full"], [])
+    assert await table.announce("network", {1: "cut"}) == []  # another part, which these processes do not have
+    late = await Process.started(table, 3)
+    assert await table.announce("disk", {3: "slow"}) == []
+    assert (one.applied, two.applied, late.applied) == (["full", None], [], ["slow"])
+    again = await Process.started(table, 3)  # in place of the one before: it has the fault before it runs
+    assert again.applied == ["slow"]
+
+
+async def test_a_paused_process_goes_on_with_the_newest_table(nursery: Any) -> None:
+    table = FaultTable(nursery)
+    process = await Process.started(table, 1)
+    process.goes_on.clear()
+    process.paused = True
+    for fault in ("slow", "full", "failing"):
+        assert await table.announce("disk", {1: fault}) == []
+    process.paused = False
+    process.goes_on.set()
+    assert await table.announce("disk", {1: "slow"}) == []
+    assert process.applied[0] == "slow"
+    assert process.applied[-1] == "slow"
+    assert len(process.applied) <= 3  # the tables in between were replaced before they were sent
+
+
+async def test_a_table_larger_than_the_buffer_arrives_whole(nursery: Any) -> None:
+    """The buffer has 8 KiB on macOS; no system has one for this table."""
+    table = FaultTable(nursery)
+    process = await Process.started(table, 1)
+    links = "x" * 5_000_000
+    assert await table.announce("disk", {1: links}) == []
+    assert process.applied == [links]
+
+
+# --- which links have a fault in which process; and the same on real processes, seen by a client
+
+
+def fault(target: int | str, peers: list[int | str], direction: str = "both", **delay: int) -> dict[str, Any]:
+    return {"target": target, "peers": peers, "direction": direction, **delay}
+
+
+def link(process: int | str, send_s: float, receive_s: float, jitter_s: float = 0.0) -> dict[str, Any]:
+    peers = [""] if process == "clients" else [source(process), *PORTS[process]]
+    return {"peers": peers, "send_s": send_s, "receive_s": receive_s, "jitter_s": jitter_s}
+
+
+@pytest.mark.parametrize(
+    ("faults", "expected"),
+    [
+        ([fault(1, [2])], {1: [link(2, FOREVER, FOREVER)], 2: [link(1, FOREVER, FOREVER)]}),
+        ([fault(1, [2], "out")], {1: [link(2, FOREVER, 0)], 2: [link(1, 0, FOREVER)]}),
+        (
+            [fault(1, ["coordination"], "in", delay_ms=50, jitter_ms=10)],
+            {1: [link("coordination", 0, 0.05)], "coordination": [link(1, 0.05, 0, 0.01)]},
+        ),
+        # The broker delays its answers by both directions; the prober keeps from sending into a cut.
+        ([fault(1, ["clients"], delay_ms=50)], {1: [link("clients", 0.1, 0.05)]}),
+        ([fault(1, ["clients"], "in")], {1: [link("clients", 0, FOREVER)], "prober": [link(1, FOREVER, 0)]}),
+        # Two faults of one link: the worse one counts.
+        (
+            [fault(1, [2], delay_ms=50), fault(2, [1], "out")],
+            {1: [link(2, 0.05, FOREVER)], 2: [link(1, FOREVER, 0.05)]},
+        ),
+        ([], {}),
+    ],
+)
+def test_each_process_knows_its_own_links(faults: list[dict[str, Any]], expected: dict[int | str, Any]) -> None:
+    assert network_rows(faults, PORTS) == expected
+
+
+def test_a_fault_is_told_until_it_is_healed(cluster: Cluster) -> None:
+    (fault,) = cluster.call("cut", targets="coordination", peers=1, one_way=True)["faults"]
+    told = {"fault": fault["fault"], "kind": "cut", "target": 1, "peers": ["coordination"], "direction": "in"}
+    assert told.items() <= fault.items()
+    assert cluster.call("status")["faults"] == [told]
+    assert cluster.call("heal", faults=["last"]) == {"healed": [fault["fault"]]}
+    assert cluster.call("heal", faults=[fault["fault"]]) == {"healed": []}
+    assert cluster.call("status")["faults"] == []
+    assert cluster.call("timeline", fault=fault["fault"])["healed_ms"] > 0
+
+
+def test_a_fault_heals_after_its_time(cluster: Cluster) -> None:
+    (fault,) = cluster.call("slow", targets=1, peers="2,clients", delay_ms=5, for_ms=30)["faults"]
+    cluster.call("await", event={"event": "fault_healed", "fault": fault["fault"]}, since=0, within_ms=5_000)
+    assert cluster.call("status")["faults"] == []
+
+
+@pytest.mark.parametrize(
+    ("request_", "code", "what"),
+    [
+        ({"targets": 1, "peers": 1}, Code.USAGE, "there is no link between 1 and 1"),
+        ({"targets": "coordination", "peers": "clients"}, Code.USAGE, "there is no link"),
+        ({"targets": 1, "peers": 77}, Code.NOT_FOUND, "broker 77 does not exist"),
+    ],
+)
+def test_links_that_do_not_exist(cluster: Cluster, request_: dict[str, Any], code: Code, what: str) -> None:
+    with pytest.raises(ClusterError, match=what) as caught:
+        cluster.call("cut", **request_)
+    assert caught.value.code == code
+
+
+def test_a_broker_that_has_read_nothing_yet_sends_clients_to_another_one(cluster: Cluster) -> None:
+    """librdkafka forgets all brokers that an answer leaves out, and never connects again after an empty one."""
+    port = next(broker["port"] for broker in cluster.call("status")["brokers"] if broker["id"] == 2)
+    cluster.call("cut", targets=2, peers="coordination")
+    with pytest.raises(ClusterError, match="did not register"):
+        cluster.call("restart", targets=2, within_ms=500)
+    with socket.create_connection(("127.0.0.1", port), timeout=10) as connection:
+        connection.sendall(bytes.fromhex("0000000f 0003 0001 00000001 0001 78 ffffffff"))  # Metadata 1, all topics
+        assert connection.recv(4096) == b""
+    cluster.call("heal")
+    cluster.call("restart", targets=2)

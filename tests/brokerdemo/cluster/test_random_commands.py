@@ -1,0 +1,161 @@
+"""Random commands from several clients at once: the supervisor's view must match the processes that exist.
+
+A longer run: `RANDOM_COMMANDS=5000 RANDOM_SEED=3 pytest tests/brokerdemo/cluster/test_random_commands.py --timeout 0
+-s`.
+"""
+
+import os
+import random
+import signal
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.errors import ClusterError, Code
+from tests.brokerdemo.cluster.conftest import Cluster, Up
+
+COMMANDS = int(os.environ.get("RANDOM_COMMANDS", "60"))
+SEED = int(os.environ.get("RANDOM_SEED", "1"))
+CLIENTS = 6
+ROUND = 30
+"""Commands between two checks."""
+
+# What a command may answer while others change the same broker; any other error fails the test.
+EXPECTED_ERRORS = {Code.NOT_FOUND, Code.CONFLICT, Code.TIMED_OUT, Code.UNHEALTHY}
+
+
+def children_of(zygote: int) -> dict[int, str]:
+    """pid -> state (R, S, T ...) of the processes that the zygote has forked and that have not ended."""
+    found = {}
+    for directory in Path("/proc").glob("[0-9]*"):
+        try:
+            fields = (directory / "stat").read_text().rpartition(")")[2].split()
+        except OSError:
+            continue
+        if int(fields[1]) == zygote and fields[0] not in "ZX":
+            found[int(directory.name)] = fields[0]
+    return found
+
+
+def random_command(rng: random.Random) -> tuple[str, dict[str, Any]]:
+    target: Any = rng.choice([1, 2, 3, 1, 2, 3, "controller", "leader", "random", "all", "coordination"])
+    match rng.choice(["kill", "kill", "pause", "resume", "restart", "restart", "restart"]):
+        case "kill":
+            name = rng.choice(["KILL", "KILL", "TERM", "INT", "STOP"])
+            return "kill", {"targets": target, "signal": name, "wait": rng.random() < 0.3, "within_ms": 500}
+        case "pause":
+            return "pause", {"targets": target, "for_ms": rng.choice([None, 1, 50, 400])}
+        case "resume":
+            return "resume", {"targets": "all", "within_ms": 500}
+        case _:
+            return "restart", {"targets": target, "rolling": rng.random() < 0.3, "within_ms": 5_000}
+
+
+async def run_commands(client: AsyncControlClient, rng: random.Random, answers: Counter[str]) -> None:
+    left = ROUND
+
+    async def one_client() -> None:
+        nonlocal left
+        while left > 0:
+            left -= 1
+            command, arguments = random_command(rng)
+            # Some clients give up before the answer.
+            with trio.move_on_after(rng.choice([0.01, 0.2, 60, 60, 60])):
+                try:
+                    await client.call(command, **arguments)
+                except ClusterError as error:
+                    if error.code not in EXPECTED_ERRORS:
+                        raise
+                    answers[f"{command}: exit code {error.code}"] += 1
+                else:
+                    answers[f"{command}: ok"] += 1
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(CLIENTS):
+            nursery.start_soon(one_client)
+
+
+async def heal(client: AsyncControlClient) -> dict[str, Any]:
+    """Resume and restart what is down, until the status shows every broker live; that status."""
+    found: dict[str, Any] = {}
+    with trio.move_on_after(60):
+        while True:
+            since = (await client.call("events"))["last_seq"]
+            await client.call("resume", targets="all")
+            found = await client.call("status")
+            if dead := [broker["id"] for broker in found["brokers"] if broker["pid"] is None]:
+                try:
+                    await client.call("restart", targets=dead)
+                except ClusterError as error:
+                    if error.code not in EXPECTED_ERRORS:
+                        raise
+                continue
+            if found["coordination"]["pid"] and all(broker["state"] == "live" for broker in found["brokers"]):
+                return found
+            with trio.move_on_after(1):
+                async with client.request("events", follow=True, since=since) as events:
+                    await anext(events)
+    pytest.fail(f"the cluster does not recover: {found}")
+
+
+async def test_the_supervisor_knows_every_process(up: Up) -> None:
+    cluster: Cluster = await trio.to_thread.run_sync(lambda: up(brokers=3, session_timeout_ms=1_500, seed=SEED))
+    client = AsyncControlClient(cluster.place.socket_path)
+    rng, answers = random.Random(SEED), Counter[str]()
+    for _ in range(0, COMMANDS, ROUND):
+        await run_commands(client, rng, answers)
+        found = await heal(client)
+        exist = children_of(found["supervisor"]["zygote_pid"])
+        exist.pop(found["supervisor"]["pid"])
+        known = {broker["pid"] for broker in found["brokers"]} | {found["coordination"]["pid"]}
+        assert exist.keys() == known, f"{answers}\n{found}"
+        assert "T" not in exist.values()
+    print(dict(answers))
+    assert "Traceback" not in cluster.place.supervisor_log.read_text()
+    assert sum(n for answer, n in answers.items() if answer.endswith("ok")) > 0
+    since = cluster.call("events")["last_seq"]
+    assert cluster.call("kill", targets=2, wait=False)["faults"][0]["target"] == 2
+    cluster.call("await", event={"event": "process_exited", "broker": 2}, since=since)
+    assert len(children_of(found["supervisor"]["zygote_pid"])) == 4  # supervisor, coordination server, two brokers
+
+
+def test_two_restarts_of_one_broker_take_turns(up: Up) -> None:
+    cluster = up(brokers=2)
+
+    async def restart_both() -> list[int]:
+        pids: list[int] = []
+        client = AsyncControlClient(cluster.place.socket_path)
+
+        async def restart() -> None:
+            pids.append((await client.call("restart", targets=2))["restarted"][0]["pid"])
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(restart)
+        return pids
+
+    pids = trio.run(restart_both)
+    assert len(set(pids)) == 3
+    status = cluster.call("status")
+    assert status["brokers"][1]["pid"] == pids[-1]
+    assert set(children_of(status["supervisor"]["zygote_pid"])) >= {pids[-1]}
+    assert not set(children_of(status["supervisor"]["zygote_pid"])) & set(pids[:-1])
+
+
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="only the zygote, which stands still, could tell of the end")
+def test_a_broker_that_is_being_restarted_cannot_be_killed(up: Up) -> None:
+    """Its old process has ended and the new one is not there yet, because the zygote is stopped."""
+    cluster = up(brokers=2)
+    zygote = cluster.call("ping")["zygote_pid"]
+    os.kill(zygote, signal.SIGSTOP)
+    with cluster.client.request("restart", targets=2) as steps:
+        assert next(iter(steps))["step"]["name"] == "stopped"
+        with pytest.raises(ClusterError, match=r"broker 2 is being changed by another command \(restart\)") as caught:
+            cluster.call("kill", targets=2)
+        assert caught.value.code == Code.CONFLICT
+        os.kill(zygote, signal.SIGCONT)
+        assert steps.result["restarted"][0]["broker"] == 2

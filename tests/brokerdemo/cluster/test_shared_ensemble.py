@@ -1,0 +1,132 @@
+"""`--connect`: an external service, certificates on it, and two supervisors on one ensemble, as two hosts would be."""
+
+import os
+import re
+import signal
+import socket
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.up_options import TopicSpec
+from coordination.testing.server import Server, serve
+from tests.brokerdemo.cluster.conftest import Up
+
+LONG_TIMEOUT_MS = 20_000
+
+
+@pytest.fixture
+def service() -> Iterator[str]:
+    """The connect string of a coordination server that does not belong to the cluster."""
+    with serve() as server:
+        yield server.connect
+
+
+def test_two_hosts_one_cluster(up: Up, service: str) -> None:
+    topic = (TopicSpec(name="demo", partitions=4, rf=2),)
+    here = up(name="here", connect=service, broker_ids=(1, 2), topics=topic, session_timeout_ms=LONG_TIMEOUT_MS)
+    there = up(name="there", connect=service, broker_ids=(3, 4), topics=topic, session_timeout_ms=LONG_TIMEOUT_MS)
+    assert there.result["topics"][0]["existed"] is True
+    status = there.call("status")
+    assert [(b["id"], b["state"], b["local"]) for b in status["brokers"]] == [
+        (1, "live", False),
+        (2, "live", False),
+        (3, "live", True),
+        (4, "live", True),
+    ]
+    assert status["coordination"]["mode"] == "external"
+    assert status["controller"]["id"] in (1, 2)
+    with pytest.raises(ClusterError, match="runs on another host") as caught:
+        there.call("kill", targets="controller")
+    assert caught.value.code == Code.NOT_FOUND
+    with pytest.raises(ClusterError, match="external"):
+        here.call("kill", targets="coordination")
+
+    wide = there.call("topics_create", name="wide", partitions=8, rf=2)
+    assert {p["leader"] for p in wide["partitions"]} == {1, 2, 3, 4}
+
+    # A worker here dies, the controller there plans, a leader anywhere takes over.
+    (worker,) = there.call("kill", targets=3, within_ms=15_000)["faults"]
+    assert worker["detected_by"] == "certificate"
+    assert worker["recovered"] is True
+    # Both brokers of this host die, the controller among them: everything goes on elsewhere.
+    for fault in here.call("kill", targets="all", within_ms=15_000)["faults"]:
+        assert fault["detected_by"] == "certificate"
+        assert fault["new_controller"]["id"] == 4
+        offline = set(fault["offline"])  # demo's replicas were both here
+        assert {name for name in fault["led"] if name.startswith("demo/")} >= {
+            n for n in offline if n.startswith("demo/")
+        }
+    restarted = here.call("restart", targets="all")["restarted"]
+    assert {one["broker"] for one in restarted} == {1, 2}
+    assert {b["id"]: b["state"] for b in here.call("status")["brokers"]} == {
+        1: "live",
+        2: "live",
+        3: "dead",  # there, where nobody has restarted it
+        4: "live",
+    }
+
+
+def test_a_broker_id_taken_by_another_host_is_a_conflict(up: Up, service: str) -> None:
+    up(name="here", connect=service, broker_ids=(1,), topics=())
+    with pytest.raises(ClusterError) as caught:
+        up(name="there", connect=service, broker_ids=(1,), topics=())
+    assert caught.value.code == Code.CONFLICT
+    assert "broker 1 ended while starting" in caught.value.what
+
+
+@pytest.fixture
+def durable(tmp_path: Path) -> Iterator[Server]:
+    """One that can be killed and started again."""
+    with serve(tmp_path / "service") as server:
+        yield server
+
+
+def test_a_certificate_outlives_the_service_it_is_for(up: Up, durable: Server) -> None:
+    cluster = up(connect=durable.connect, session_timeout_ms=LONG_TIMEOUT_MS)
+    durable.kill()
+    cluster.call("await", event={"event": "coordination_suspended"}, since=0, within_ms=10_000)
+    before = cluster.call("events")["last_seq"]
+    cluster.call("kill", targets=3, wait=False)
+    cluster.call("await", event={"event": "process_exited", "broker": 3}, since=before, within_ms=10_000)
+    durable.serve()
+    lost = cluster.call("await", event={"event": "broker_lost", "broker": 3}, since=before, within_ms=15_000)
+    assert lost["event"]["by"] == "certificate"
+    closed = cluster.call("await", event={"event": "session_closed", "broker": 3}, since=before, within_ms=10_000)
+    assert closed["event"]["outcome"] == "closed"
+
+
+def test_the_session_timeout_told_is_the_one_granted(up: Up) -> None:
+    with serve(options=["--min-session-timeout", "4s"]) as server:
+        cluster = up(brokers=1, connect=server.connect, session_timeout_ms=500)
+        assert cluster.result["session_timeout_ms"] == 4_000
+        assert cluster.call("status")["session_timeout_ms"] == 4_000
+        cluster.call("down")
+
+
+def sessions(port: int) -> int:
+    """The number of sessions that the server knows."""
+    with socket.create_connection(("127.0.0.1", port)) as connection:
+        connection.sendall(b"mntr")
+        answer = connection.makefile().read()
+    return int(re.search(r"zk_global_sessions\s+(\d+)", answer)[1])  # type: ignore[index]
+
+
+def test_a_supervisor_survives_the_end_of_its_session(up: Up) -> None:
+    """As after a cut network: the service has ended the session before the supervisor is heard again."""
+    with serve(options=["--4lw", "mntr", "--min-session-timeout", "1s", "--max-session-timeout", "1s"]) as server:
+        cluster = up(brokers=1, connect=server.connect, topics=())
+        since = cluster.call("events")["last_seq"]
+        supervisor, _ = cluster.processes()["supervisor"]
+        os.kill(supervisor, signal.SIGSTOP)
+        before = sessions(server.port)
+        while sessions(server.port) == before:
+            time.sleep(0.05)  # the server has no event for the end of a session, only this count
+        os.kill(supervisor, signal.SIGCONT)
+        cluster.call("await", event={"event": "coordination_resumed"}, since=since)
+        cluster.call("topics_create", name="after", partitions=1, rf=1)
+        assert [broker["state"] for broker in cluster.call("status")["brokers"]] == ["live"]
+        cluster.call("down")

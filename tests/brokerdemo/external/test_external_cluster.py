@@ -1,0 +1,161 @@
+"""Scenarios and tests on a cluster that is known by its address and by commands only. Here it is one of our own."""
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from brokerdemo.__main__ import main
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.external import commands
+from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.scenario.declare import load_file, why_impossible
+from brokerdemo.scenario.runner import fresh_cluster
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN
+from tests.brokerdemo.scenario.pytest_in_project import run as run_pytest
+
+SCENARIOS = Path(__file__).parents[3] / "scenarios"
+
+
+@pytest.fixture(scope="module")
+def elsewhere(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ControlClient, dict[str, str]]]:
+    """A cluster, and the options that name it without their prefix."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
+        name = f"external-{os.getpid()}"
+        with fresh_cluster(UpOptions(name=name, brokers=3, topics=(TopicSpec(name="demo"),), base_port=0)):
+            client = ControlClient.find(name)
+            brokers = client.call("status")["brokers"]
+            command = f"{sys.executable} -m brokerdemo --cluster {name}"
+            yield (
+                client,
+                {
+                    "bootstrap": ",".join(f"{broker['host']}:{broker['port']}" for broker in brokers),
+                    "kill": f"{command} kill {{broker}}",
+                    "restart": f"{command} restart {{broker}}",
+                },
+            )
+
+
+def run(capsys: pytest.CaptureFixture[str], options: dict[str, str], *words: str) -> tuple[int, dict[str, Any]]:
+    where = [word for name, value in options.items() for word in (f"--{name}", value)]
+    code = main(["scenario", "run", *words, *where, "--json"])
+    return code, json.loads(capsys.readouterr().out)
+
+
+def test_scenarios(elsewhere: tuple[ControlClient, dict[str, str]], capsys: pytest.CaptureFixture[str]) -> None:
+    client, options = elsewhere
+    leaders = client.call("status")["topics"]
+    code, found = run(capsys, options, "kill_leader_under_load", "--repeat", "1")
+    assert (code, found["status"]) == (0, "passed"), found
+    assert {row["metric"] for row in found["thresholds"]} == {"acked_lost", "duplicates"}, "no limits on times"
+    (fault,) = found["runs"][0]["faults"]
+    assert fault["recovered"]
+    assert fault["acked"] > 0
+    assert fault["stages_ms"]["first_ack"] >= fault["stages_ms"]["serving"] > 0
+    assert "kill_leader_under_load" in (Path(found["directory"]) / "report.html").read_text()
+    left = client.call("status")
+    assert [topic["name"] for topic in left["topics"]] == ["demo"], "a topic that was there stays"
+    assert [[row["leader"] for row in topic["partitions"]] for topic in left["topics"]] == [
+        [row["leader"] for row in topic["partitions"]] for topic in leaders
+    ]
+    assert left["internal_topics"] == [], "the prober's topic does not"
+
+
+def test_what_is_impossible_is_told_before_the_first_fault(
+    elsewhere: tuple[ControlClient, dict[str, str]], capsys: pytest.CaptureFixture[str]
+) -> None:
+    client, options = elsewhere
+    before = client.call("status")["last_fault"]
+    for name, given, why in (
+        ("random_faults", options, "this needs faults of the network"),
+        ("kill_master", {**options, "restart": ""}, "this needs a command to restart a broker"),
+        ("kill_master", {**options, "bootstrap": "127.0.0.1:1"}, "no broker answers at 127.0.0.1:1"),
+    ):
+        code, found = run(capsys, given, name)
+        assert code == 11
+        assert found["trouble"]["message"].startswith(why)
+    assert client.call("status")["last_fault"] == before
+
+
+TESTS = """
+import pytest
+from confluent_kafka import Producer
+
+pytestmark = pytest.mark.brokers(topics={"orders": (1, 3)}, settings={"min.insync.replicas": "2"})
+
+
+def test_an_order_survives(brokers):
+    errors = []
+    producer = Producer(brokers.secure_settings)
+    assert brokers.recovered(brokers.kill("leader:orders/0")).serving_ms > 0
+    producer.produce("orders", b"paid", on_delivery=lambda error, _: errors.append(error))
+    producer.flush(20)
+    assert errors == [None]
+
+
+@pytest.mark.parametrize("again", range(2))
+def test_it_is_new(brokers, again):
+    assert [topic["name"] for topic in brokers.view().status["topics"]] == ["demo", "orders"]
+    assert brokers.view().not_steady() == []
+    brokers.topic("mine", exact=True)
+
+
+def test_a_cut(brokers):
+    with brokers.cut(1):
+        raise AssertionError("it ran")
+
+
+@pytest.fixture
+def stopped(brokers):
+    return brokers.terminate(1)
+
+
+def test_a_fixture(stopped):
+    raise AssertionError("it ran")
+
+
+@pytest.mark.brokers(n=5, topics={})
+def test_five(brokers):
+    raise AssertionError("it ran")
+"""
+
+
+def test_the_tests_of_a_user(elsewhere: tuple[ControlClient, dict[str, str]], tmp_path: Path) -> None:
+    client, options = elsewhere
+    (tmp_path / "pyproject.toml").write_text("")
+    (tmp_path / "test_shop.py").write_text(TESTS)
+    where = [f"--brokers-{name}={value}" for name, value in options.items()]
+    code, out = run_pytest(tmp_path, *PLAIN, "-rs", *where)
+    assert code == 0, out
+    assert "3 passed, 3 skipped" in out
+    assert "faults of the network" in out
+    assert "this test needs 5 brokers, and the cluster has 3" in out
+    left = client.call("status")
+    assert [topic["name"] for topic in left["topics"]] == ["demo"]
+    assert client.call("config_get", scope="cluster")["config"] == {}
+    assert [broker["state"] for broker in left["brokers"]] == ["live"] * 3
+
+
+def test_a_command_that_hangs_or_fails_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(commands, "COMMAND_WITHIN_S", 0.2)
+    options = ExternalOptions(bootstrap="a:1", kill="sleep 100; echo {broker}", restart="echo no {broker} >&2; exit 3")
+    with pytest.raises(ClusterError, match=r"'sleep 100; echo 2' has not ended after 0.2 s"):
+        trio.run(options.run, "kill", 2)
+    with pytest.raises(ClusterError, match=r"ended with exit code 3\n  no 2"):
+        trio.run(options.run, "restart", 2)
+
+
+def test_what_scenarios_need() -> None:
+    both = ExternalOptions(bootstrap="a:1", kill="k {broker}", restart="r {broker}")
+    possible = {path.stem for path in SCENARIOS.glob("*.py") if not why_impossible(load_file(path)[0].story, both)}
+    assert {"kill_master", "kill_worker", "kill_leader_under_load", "rolling_restart"} <= possible
+    assert not possible & {"random_faults", "full_disk", "slow_follower", "empty_disk_restart", "stale_read"}
+    assert "a command to pause" in str(why_impossible(load_file(SCENARIOS / "pause_master.py")[0].story, both))

@@ -1,0 +1,74 @@
+"""A failed test says why: in the report of pytest, and in a folder."""
+
+import re
+from pathlib import Path
+
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket.client import ControlClient
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+FAILS = """
+import pytest
+from confluent_kafka import Consumer, Producer
+
+pytestmark = pytest.mark.brokers(n=3, topics={"orders": (1, 3)}, settings={"min.insync.replicas": "2"})
+
+
+def test_before(brokers):
+    brokers.kill(1)
+
+
+def test_paid(brokers):
+    errors = []
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "delivery.timeout.ms": 1500, "client.id": "shop"})
+    brokers.kill("follower:orders/0")
+    brokers.kill("leader:orders/0")
+    producer.produce("orders", b"paid", on_delivery=lambda error, _: errors.append(error))
+    producer.flush(10)
+    assert errors == [None]
+
+
+def test_reads(brokers):
+    settings = {"bootstrap.servers": brokers.bootstrap, "client.id": "billing"}
+    producer = Producer(settings)
+    producer.produce("orders", b"paid")
+    producer.flush(10)
+    consumer = Consumer({**settings, "group.id": "billing"})
+    consumer.subscribe(["orders"])
+    brokers.until(lambda: consumer.poll(0.1) or consumer.assignment(), "the assignment")
+    assert consumer.consume(1, 3)
+
+
+def test_after(brokers):
+    assert brokers.view().not_steady() == []
+"""
+
+
+def test_a_failed_test_explains_itself(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(FAILS)
+    code, out = run(project, *PLAIN, "-p", "no:randomly", "--brokers-keep")
+    names = state_dir.running()
+    try:
+        assert code == 1, out
+        assert "2 failed, 2 passed" in out
+        assert "client billing wrote 1 record to orders" in out
+        assert "client billing read no records of orders, and began behind 1 record (auto.offset.reset)" in out
+        assert out.count("SIGKILL ->") == 2  # not the fault of the test before
+        assert re.search(r"orders/0 took no writes with acks=all: .* is 2, in sync was only broker \d", out)
+        assert re.search(r"client shop was rejected \d+ times: Produce of orders/0 got NOT_ENOUGH_REPLICAS", out)
+        assert "delivery.timeout.ms: 1 record was given up" in out
+        assert "next:" not in out
+        folder = project / "brokers-report" / "test_shop.py-test_paid"
+        assert {"report.html", "brokers.txt", "events.ndjson", "brokers"} <= {path.name for path in folder.iterdir()}
+        # The one that failed is as it was, and the next test had another one.
+        assert len(names) == 2
+        states = []
+        for name in names:
+            assert f"brokerdemo status --cluster {name}" in out
+            states.append(sorted(row["state"] for row in ControlClient.find(name).call("status")["brokers"]))
+        assert sorted(states) == [["dead", "dead", "live"], ["live", "live", "live"]]
+    finally:
+        for name in names:
+            ControlClient.find(name).call("down", force=True)
+            state_dir.wait_released(state_dir.layout(name))

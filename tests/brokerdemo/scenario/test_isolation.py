@@ -1,0 +1,230 @@
+"""Each test of a user finds a fresh cluster, and no cluster outlives its pytest process."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.cluster import state_dir
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+# Each test does damage, after it has checked that nothing is left of the others'. They run in both orders.
+DAMAGE = """
+import json
+import time
+
+import pytest
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+from kazoo.client import KazooClient
+
+pytestmark = pytest.mark.brokers(n=3, session_timeout="800ms", topics={"orders": (2, 3)})
+
+
+@pytest.fixture(autouse=True)
+def fresh(brokers):
+    admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
+    assert set(admin.list_topics(timeout=10).topics) == {"orders"}
+    assert len(admin.list_topics(timeout=10).topics["orders"].partitions) == 2
+    assert admin.list_consumer_groups().result().valid == []
+    zk = KazooClient(brokers.zookeeper)
+    zk.start()
+    assert json.loads(zk.get("/config/cluster")[0])["config"] == {}
+    for kind in ("brokers", "topics"):
+        assert not zk.exists(f"/config/{kind}") or zk.get_children(f"/config/{kind}") == []
+    zk.stop()
+    zk.close()
+    consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": "none"})
+    from confluent_kafka import TopicPartition
+    assert [consumer.get_watermark_offsets(TopicPartition("orders", n), timeout=10) for n in (0, 1)] == [(0, 0)] * 2
+    consumer.close()
+
+
+def produce(brokers, topic, **settings):
+    errors = []
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, **settings})
+    for number in range(10):
+        producer.produce(topic, b"%d" % number, b"key", on_delivery=lambda error, _: errors.append(error))
+    producer.flush(10)
+    assert errors == [None] * 10
+
+
+def test_settings(brokers):
+    brokers.configure("cluster", {"min.insync.replicas": "3"})
+    brokers.configure("broker:2", {"log.level": "debug"})
+    brokers.configure("topic:orders", {"max.message.bytes": "2000"})
+
+
+def test_a_setting_that_no_broker_can_read(brokers):
+    zk = KazooClient(brokers.zookeeper)
+    zk.start()
+    zk.set("/config/cluster", b"{")
+    zk.stop()
+    zk.close()
+
+
+def test_topics_with_the_names_of_the_service(brokers):
+    admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
+    for done in admin.create_topics([NewTopic("invoices", 1, 3, config={"cleanup.policy": "compact"})]).values():
+        done.result(10)
+    produce(brokers, "invoices", **{"enable.idempotence": True})
+    produce(brokers, "orders")
+
+
+def test_a_group_whose_member_stays(brokers):
+    global consumer
+    produce(brokers, "orders")
+    consumer = Consumer(
+        {"bootstrap.servers": brokers.bootstrap, "group.id": "shop", "auto.offset.reset": "earliest"}
+    )
+    consumer.subscribe(["orders"])
+    assert len(consumer.consume(10, 20)) == 10
+    consumer.commit(asynchronous=False)
+    consumer.unsubscribe()
+
+
+def test_a_topic_is_deleted(brokers):
+    admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
+    admin.delete_topics(["orders"])["orders"].result(10)
+
+
+def test_a_load_and_a_fault(brokers):
+    brokers.load()
+    fault = brokers.kill("random")
+    assert brokers.recovered(fault).acked_lost == 0
+    brokers.heal()
+    brokers.check()
+
+
+def test_the_coordination_service_stays_paused(brokers):
+    brokers.pause("coordination")
+
+
+def test_a_condition_of_the_application(brokers):
+    began = time.monotonic()
+    brokers.until(lambda: time.monotonic() > began + 0.5)
+    brokers.until(lambda view: time.monotonic() > began + 1, "a second")
+    brokers.until(lambda: brokers.leader("orders", 0) is not None, "a leader")
+    with pytest.raises(AssertionError, match="waited 200ms for the moon"):
+        brokers.until(lambda: False, "the moon", within="200ms")
+"""
+
+
+def test_each_test_finds_a_fresh_cluster(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    for order in ("forth", "back"):
+        (project / f"test_{order}.py").write_text(DAMAGE)
+    (project / "conftest.py").write_text(
+        "def pytest_collection_modifyitems(items):\n"
+        "    items.sort(key=lambda item: item.path.name)\n"
+        "    half = len(items) // 2\n"
+        "    items[:half] = items[:half][::-1]\n"
+    )
+    code, out = run(project, *PLAIN, "-p", "no:randomly")
+    assert code == 0, out
+
+
+SERVICE = """
+import pytest
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient
+
+
+@pytest.fixture(scope="session")
+def brokers_arguments():
+    return {"n": 3, "session_timeout": "800ms", "topics": {"orders": (1, 3)}}
+
+
+def read(brokers, group, count):
+    consumer = Consumer(
+        {"bootstrap.servers": brokers.bootstrap, "group.id": group, "auto.offset.reset": "earliest"}
+    )
+    consumer.subscribe(["orders"])
+    found = [message.value() for message in consumer.consume(count, 20)]
+    consumer.commit(asynchronous=False)
+    consumer.close()
+    return found
+
+
+@pytest.fixture(scope="session")
+def service(session_brokers):
+    \"\"\"It has a topic and a group, and lives as long as the session.\"\"\"
+    session_brokers.topic("of-the-service", partitions=1)
+    producer = Producer({"bootstrap.servers": session_brokers.bootstrap})
+    producer.produce("orders", b"first")
+    producer.flush(10)
+    assert read(session_brokers, "service", 1) == [b"first"]
+    return session_brokers
+
+
+@pytest.mark.parametrize("again", range(2))
+def test_only_the_service_stays(service, again):
+    admin = AdminClient({"bootstrap.servers": service.bootstrap})
+    topics = {name.partition("-")[0] for name in admin.list_topics(timeout=10).topics}
+    assert topics == {"__consumer_offsets", "orders", "of"}
+    assert [group.group_id for group in admin.list_consumer_groups().result().valid] == ["service"]
+    assert service.view().not_steady() == []
+    service.topic("mine", partitions=1)
+    assert read(service, "mine", 1) == [b"first"]
+    service.configure("cluster", {"min.insync.replicas": "3"})
+    service.kill("random")
+
+
+def test_it_is_the_same_cluster(service, brokers):
+    assert brokers is service
+    test_only_the_service_stays(service, 2)
+"""
+
+
+def test_a_fixture_of_the_session_keeps_what_is_its_own(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_service.py").write_text(SERVICE)
+    code, out = run(project, *PLAIN, "test_service.py")
+    assert code == 0, out
+
+
+HANGS = """
+import os
+import signal
+
+
+def test_hangs(brokers):
+    with open("name", "w") as file:
+        file.write(brokers.name)
+    if os.fork() == 0:  # a program of the test that outlives pytest
+        signal.alarm(100)
+    else:
+        os.write(1, b"running\\n")
+    signal.pause()
+"""
+
+
+@pytest.mark.parametrize("end", ["SIGTERM", "SIGKILL", "pytest-timeout"])
+def test_no_cluster_outlives_its_pytest(project: Path, end: str) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_hangs.py").write_text(HANGS)
+    limit = (
+        ["--timeout=1", "--timeout-method=thread", "-o", "timeout_func_only=true"] if end == "pytest-timeout" else []
+    )
+    child = subprocess.Popen(
+        [sys.executable, "-m", "pytest", "-s", "-q", "-p", "no:cacheprovider", *limit, "test_hangs.py"],
+        cwd=project, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True,
+    )  # fmt: skip
+    try:
+        assert child.stdout is not None
+        while b"running" not in (line := child.stdout.readline()):
+            assert line, "pytest ended before the test"
+        place = state_dir.layout((project / "name").read_text())
+        assert state_dir.is_running(place)
+        if not limit:
+            child.send_signal(getattr(signal, end))
+        assert child.wait(60) != 0
+        state_dir.wait_released(place)
+        assert not place.socket_path.exists()
+        assert not place.state_dir.exists()
+    finally:
+        os.killpg(child.pid, signal.SIGKILL)  # the program of the test
+        child.communicate()

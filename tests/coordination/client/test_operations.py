@@ -1,0 +1,109 @@
+"""Requests that cannot be sent or are not wanted any more, missing chroots, and sessions that end."""
+
+import ssl
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+import trustme
+
+import coordination
+from coordination import ConnectionState
+from tests.coordination.client.conftest import secure_server
+
+
+async def test_an_impossible_request_harms_nobody_else(zk: coordination.Client, root: str) -> None:
+    states = zk.states()
+    assert await anext(states) is ConnectionState.CONNECTED
+    for request in (
+        lambda: zk.set(root, b"", 2**32 + 5),
+        lambda: zk.delete(root, 2**32 + 5),
+        lambda: zk.set_acl(root, [("read", "world", "anyone")]),  # type: ignore[list-item]
+        lambda: zk.create(f"{root}/a", bytes(1 << 20)),
+        lambda: zk.multi([coordination.Set(root, bytes(600_000))] * 2),
+    ):
+        with pytest.raises(coordination.BadArgumentsError):
+            await request()
+    with pytest.raises(TypeError):
+        await zk.set(root, "text")  # type: ignore[arg-type]
+    await zk.create(f"{root}/a", bytes((1 << 20) - 1000))
+    with trio.move_on_after(0.1) as quiet:
+        await anext(states)
+    assert quiet.cancelled_caught
+
+
+async def test_a_write_cancelled_during_an_outage_is_never_sent(own: Any) -> None:
+    async with coordination.connect(own.connect, session_timeout_ms=20_000) as zk:
+        await trio.to_thread.run_sync(own.kill)
+        await zk.wait_for(ConnectionState.SUSPENDED)
+        with trio.move_on_after(0.1) as scope:
+            await zk.create("/late")
+        assert scope.cancelled_caught
+        await trio.to_thread.run_sync(own.restart)
+        await zk.create("/last")
+        assert await zk.exists("/late") is None
+
+
+async def test_a_missing_chroot_is_named_or_created(zk: coordination.Client, root: str) -> None:
+    async with coordination.connect(f"{zk.hosts}{root}/x/y/") as inside:
+        with pytest.raises(coordination.NoNodeError, match=f"the chroot {root}/x/y of"):
+            await inside.create("/a")
+        assert await inside.create("/a/b", makepath=True) == "/a/b"
+        with pytest.raises(coordination.NoNodeError, match="no such znode: /c"):
+            await inside.get("/c")
+    assert await zk.children(f"{root}/x/y") == ["a"]
+
+
+async def test_a_lost_session_is_replaced_once_however_late_a_task_asks(zk: coordination.Client) -> None:
+    sessions = set()
+
+    async def follow(later_s: float) -> None:
+        try:
+            async with zk.watch_data("/") as changes:
+                async for _ in changes:
+                    pass
+        except coordination.SessionExpiredError:
+            await trio.sleep(later_s)
+            await zk.new_session()
+            sessions.add(zk.session_id)
+
+    async with trio.open_nursery() as nursery:
+        for later_s in (0, 0, 0.1):
+            nursery.start_soon(follow, later_s)
+        await trio.testing.wait_all_tasks_blocked(0.05)
+        await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)
+    assert len(sessions) == 1
+
+
+async def test_watches_that_are_left_do_not_stay_at_the_server(
+    zk: coordination.Client, other: coordination.Client, root: str
+) -> None:
+    """The server tells a session once of each event, so an event that still comes shows a watch that stayed."""
+    for number in range(30):
+        with trio.move_on_after(0.0002 * (number % 5)):
+            async with zk.watch_tree(f"{root}/{number}") as tree, zk.watch_exists(f"{root}/{number}") as stat:
+                await anext(stat)
+                await anext(tree)
+    await zk.exists(root)
+    fired = []
+    zk._session.watches.fired = lambda _event, path: fired.append(path)  # type: ignore[method-assign]
+    for number in range(30):
+        await other.create(f"{root}/{number}")
+    await zk.sync(root)
+    assert fired == []
+
+
+async def test_tls_names_a_certificate_that_it_rejects(tmp_path: Path) -> None:
+    ours, theirs = trustme.CA(), trustme.CA()
+    trusting_ours, trusting_theirs = ssl.create_default_context(), ssl.create_default_context()
+    ours.configure_trust(trusting_ours)
+    theirs.configure_trust(trusting_theirs)
+    with secure_server(tmp_path, ours) as server:
+        async with coordination.connect(server.connect, tls=trusting_ours) as zk:
+            path = await zk.create("/tls-", b"x" * 500_000, sequence=True)
+            assert (await zk.get(path))[0] == b"x" * 500_000
+        with pytest.raises(coordination.NotConnectedError, match="certificate"):
+            async with coordination.connect(server.connect, tls=trusting_theirs):
+                pass

@@ -1,0 +1,155 @@
+"""One server for all recipes, ours or (with `-m peers`) Apache ZooKeeper, and a proxy that loses replies."""
+
+import re
+import struct
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+from uuid import uuid4
+
+import pytest
+import trio
+
+import coordination
+from coordination.recipes import Election, Lock, ReadWriteLock, Semaphore, SimpleLock
+from tests.coordination.client.conftest import RunningServer, shared
+
+__all__ = ["shared"]
+
+
+# Everything that one client holds at a time.
+GRANTS: dict[str, Callable[[coordination.Client, str], Any]] = {
+    "lock": Lock,
+    "simple-lock": SimpleLock,
+    "write": lambda zk, path: ReadWriteLock(zk, path).write(),
+    "semaphore": lambda zk, path: Semaphore(zk, path, 1),
+    "election": lambda zk, path: Election(zk, path, b"x"),
+}
+grants = pytest.mark.parametrize("make", GRANTS.values(), ids=GRANTS)
+
+
+@pytest.fixture(scope="session")
+def hosts(shared: RunningServer) -> str:
+    return shared.connect
+
+
+@pytest.fixture
+async def zk(hosts: str) -> AsyncIterator[coordination.Client]:
+    async with coordination.connect(hosts) as client:
+        yield client
+
+
+@pytest.fixture
+async def other(hosts: str) -> AsyncIterator[coordination.Client]:
+    async with coordination.connect(hosts) as client:
+        yield client
+
+
+@pytest.fixture
+def path(request: pytest.FixtureRequest) -> str:
+    """A path of the test's own; nothing is there."""
+    return "/" + re.sub(r"\W+", "-", request.node.name) + uuid4().hex[:8]
+
+
+MayPass = Callable[[bytes], bool]
+
+
+class FrameProxy:
+    """Forwards a client's connections. A frame that may not pass is lost, and the connection with it."""
+
+    def __init__(self, server_port: int, filters: Callable[[], tuple[MayPass, MayPass]]) -> None:
+        """`filters` gives each connection one for its requests and one for its replies."""
+        self._server_port = server_port
+        self._filters = filters
+
+    async def serve(self, task_status: trio.TaskStatus[str]) -> None:
+        """Starts with the address."""
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        task_status.started(f"127.0.0.1:{listeners[0].socket.getsockname()[1]}")
+        await trio.serve_listeners(self._forward, listeners)
+
+    async def _forward(self, client: trio.SocketStream) -> None:
+        upstream = await trio.open_tcp_stream("127.0.0.1", self._server_port)
+        request_may_pass, reply_may_pass = self._filters()
+
+        async def copy(source: trio.SocketStream, sink: trio.SocketStream, may_pass: MayPass) -> None:
+            await forward_frames(source, sink, may_pass)
+            nursery.cancel_scope.cancel()
+
+        try:
+            async with client, upstream, trio.open_nursery() as nursery:
+                nursery.start_soon(copy, client, upstream, request_may_pass)
+                nursery.start_soon(copy, upstream, client, reply_may_pass)
+        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+            pass
+
+
+async def forward_frames(source: trio.SocketStream, sink: trio.SocketStream, may_pass: MayPass) -> None:
+    """Returns at the end of the stream, or at the first frame that may not pass."""
+    buffer = bytearray()
+    async for data in source:
+        buffer += data
+        while len(buffer) >= 4 and len(buffer) >= 4 + (size := struct.unpack_from(">i", buffer)[0]):
+            if not may_pass(bytes(buffer[: 4 + size])):
+                return
+            await sink.send_all(bytes(buffer[: 4 + size]))
+            del buffer[: 4 + size]
+
+
+class FirstReplies:
+    """Loses the first reply to each request. The server has executed the request by then.
+
+    What the client sends again, or sends to find out, is a request like any other: the first reply to it is lost, too.
+    """
+
+    def __init__(self) -> None:
+        self.lost = 0
+        self._seen: set[bytes] = set()
+
+    def filters(self) -> tuple[MayPass, MayPass]:
+        to_lose: set[bytes] = set()  # xids
+
+        def note(request: bytes) -> bool:
+            if struct.unpack_from(">i", request, 4)[0] > 0 and request[8:] not in self._seen:
+                self._seen.add(request[8:])
+                to_lose.add(request[4:8])
+            return True
+
+        def may_pass(reply: bytes) -> bool:
+            self.lost += reply[4:8] in to_lose
+            return reply[4:8] not in to_lose
+
+        return note, may_pass
+
+
+@pytest.fixture
+async def unlucky(hosts: str) -> AsyncIterator[coordination.Client]:
+    """A client that loses the connection between each request and its reply, once for each request."""
+    replies = FirstReplies()
+    async with trio.open_nursery() as nursery:
+        address = await nursery.start(FrameProxy(int(hosts.rpartition(":")[2]), replies.filters).serve)
+        async with coordination.connect(address) as zk:
+            yield zk
+        nursery.cancel_scope.cancel()
+    assert replies.lost >= 3
+
+
+async def ends_with_the_session(zk: coordination.Client, grant: AbstractAsyncContextManager[object]) -> None:
+    """Closes the session from outside while the grant is held, and sees the block cancelled."""
+
+    async def hold() -> None:
+        async with grant:
+            await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)
+            await trio.sleep_forever()
+
+    with trio.fail_after(10), pytest.raises(coordination.SessionExpiredError):
+        await hold()
+
+
+async def until_children(zk: coordination.Client, path: str, count: int) -> None:
+    """Returns when the znode has so many children."""
+    with trio.fail_after(20):
+        async with zk.watch_children(path) as changes:
+            async for names in changes:
+                if len(names or ()) == count:
+                    return

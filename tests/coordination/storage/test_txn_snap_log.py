@@ -1,0 +1,243 @@
+"""Log and snapshots together: restore, retention, and files of a later release."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from coordination.storage import DirectoryLockedError, LogDamagedError, NewerFormatError, StorageError, TxnSnapLog
+from coordination.storage.purge import purge
+from coordination.storage.snapshot import (
+    END_OF_NODES,
+    HEADER_BYTES,
+    OPEN_ACL_ID,
+    SnapshotNode,
+    encode_head,
+    encode_nodes,
+)
+from coordination.tools import doctor, log_command
+from tests.coordination.storage.conftest import payload
+
+ROOT: list[SnapshotNode] = [("/", b"", OPEN_ACL_ID, (0,) * 9)]
+
+
+class Store:
+    """A store that can be filled and opened again."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.store = TxnSnapLog.open(directory, prealloc_bytes=4096)
+        self.store.restore().__exit__()
+
+    def txns(self, *zxids: int) -> "Store":
+        self.store.log.append([payload(zxid) for zxid in zxids])
+        self.store.log.sync()
+        return self
+
+    def snapshot(self, zxid: int) -> "Store":
+        self.store.log.roll()
+        self.store.begin_snapshot(zxid, {zxid: 1}, {}, ROOT).write_all()
+        return self
+
+    def reopen(self) -> "Store":
+        self.store.close()
+        self.store = TxnSnapLog.open(self.directory, prealloc_bytes=4096)
+        return self
+
+    def restored(self) -> tuple[int | None, list[int]]:
+        """Return the zxid of the snapshot, and the zxids that are replayed."""
+        with self.store.restore() as found:
+            return found.snapshot.zxid if found.snapshot else None, [zxid for zxid, _ in found.txns()]
+
+    def damage(self, name: str) -> "Store":
+        path = self.directory / "version-2" / name
+        data = bytearray(path.read_bytes())
+        data[20] ^= 1
+        path.write_bytes(data)
+        return self
+
+    def names(self) -> list[str]:
+        return sorted(path.name for path in (self.directory / "version-2").iterdir())
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    made = Store(tmp_path)
+    yield made
+    made.store.close()
+
+
+def test_fresh(store: Store) -> None:
+    assert store.store.restore().fresh
+    assert store.reopen().restored() == (None, [])
+
+
+def test_newest_snapshot_and_what_came_after_it(store: Store) -> None:
+    store.snapshot(0).txns(1, 2, 3).snapshot(3).txns(4, 5)
+    assert store.reopen().restored() == (3, [4, 5])
+
+
+def test_a_fuzzy_snapshot_is_replayed_from_where_it_began(store: Store) -> None:
+    store.snapshot(0).txns(1, 2)
+    writer = store.store.begin_snapshot(2, {}, {}, ROOT)
+    store.txns(3, 4)
+    writer.write_all()
+    assert store.txns(5).reopen().restored() == (2, [3, 4, 5])
+
+
+def test_a_damaged_snapshot_falls_back_to_the_older_one(store: Store) -> None:
+    store.snapshot(0).txns(1, 2).snapshot(2).txns(3).snapshot(3).txns(4).damage("snapshot.3").reopen()
+    with store.store.restore() as found:
+        assert found.snapshot is not None
+        assert (found.snapshot.zxid, [zxid for zxid, _ in found.txns()]) == (2, [3, 4])
+        assert "checksum" in str(found.passed_over[0])
+        assert found.passed_over[0].path.name == "snapshot.3"
+
+
+def test_all_snapshots_damaged_but_the_log_reaches_back(store: Store) -> None:
+    store.txns(1, 2).snapshot(2).txns(3).damage("snapshot.2")
+    assert store.reopen().restored() == (None, [1, 2, 3])
+
+
+def test_a_fallback_that_would_leave_a_hole_is_rejected(store: Store) -> None:
+    store.snapshot(0).txns(1, 2).snapshot(2).txns(3, 4).damage("snapshot.2").reopen()
+    (store.directory / "version-2" / "log.1").unlink()
+    with pytest.raises(LogDamagedError, match=r"newest good snapshot ends at 0x0: the txns in between"):
+        store.restored()
+
+
+def test_no_snapshot_and_a_log_that_begins_late_is_rejected(store: Store) -> None:
+    """ZooKeeper: "No snapshot found, but there are log entries. Something is broken!" """
+    store.txns(5)
+    with pytest.raises(LogDamagedError, match="there is no good snapshot"):
+        store.reopen().restored()
+
+
+def test_writes_that_only_a_damaged_snapshot_holds_are_not_forgotten(store: Store) -> None:
+    """Starting from the older snapshot would use the zxids 4 to 9 twice."""
+    store.snapshot(0).txns(1, 2, 3).snapshot(9).damage("snapshot.9").reopen()
+    with pytest.raises(StorageError, match=r"writes up to 0x9 are only in it.*move snapshot\.9 away"):
+        store.restored()
+
+
+def test_a_snapshot_newer_than_the_log(store: Store) -> None:
+    """ZOOKEEPER-582: continuing at the end of the log would use zxids that the snapshot already contains."""
+    store.snapshot(0).txns(1, 2, 3).snapshot(9)
+    assert store.reopen().restored() == (9, [])
+    assert store.store.log.last_zxid == 9
+    with pytest.raises(AssertionError):
+        store.txns(4)
+    assert store.txns(10, 11).reopen().restored() == (9, [10, 11])
+    assert store.store.log.last_zxid == 11
+
+
+def test_retention_keeps_three_snapshots_and_the_logs_they_need(store: Store) -> None:
+    store.snapshot(0)
+    for zxid in range(1, 41):
+        store.txns(zxid)
+        if zxid % 10 == 0:
+            store.snapshot(zxid)
+            purge(store.store)
+    assert store.names() == ["log.15", "log.1f", "log.b", "snapshot.14", "snapshot.1e", "snapshot.28"]
+    assert store.reopen().restored() == (40, [])
+    store.damage("snapshot.28").damage("snapshot.1e")
+    assert store.reopen().restored() == (20, list(range(21, 41)))
+
+
+def test_retention_does_not_count_a_torn_snapshot(store: Store) -> None:
+    for zxid in (1, 2, 3, 4):
+        store.txns(zxid).snapshot(zxid)
+    torn = store.directory / "version-2" / "snapshot.3"
+    torn.write_bytes(torn.read_bytes()[:-1])
+    purge(store.store)
+    assert [name for name in store.names() if name.startswith("snapshot")] == [f"snapshot.{z}" for z in (1, 2, 3, 4)]
+
+
+def test_retention_keeps_what_a_start_found_whole(store: Store) -> None:
+    for zxid in (1, 2, 3, 4):
+        store.txns(zxid).snapshot(zxid)
+    for zxid in (2, 3, 4):
+        store.damage(f"snapshot.{zxid}")
+    assert store.reopen().restored() == (1, [2, 3, 4])
+    assert purge(store.store) == []
+    assert store.reopen().restored() == (1, [2, 3, 4])
+    store.snapshot(4)  # in the place of a damaged one
+    for zxid in (5, 6):
+        store.txns(zxid).snapshot(zxid)
+    purge(store.store)
+    assert [name for name in store.names() if name.startswith("snapshot")] == [f"snapshot.{z}" for z in (4, 5, 6)]
+
+
+def test_a_snapshot_from_a_leader_takes_the_place_of_everything(store: Store) -> None:
+    """Also of a newer one, which came from a leader that died before a quorum had its history."""
+    store.txns(1, 2).snapshot(9).txns(10)
+    head, closed_acl = encode_head({}, {})
+    content = head[len(HEADER_BYTES) :] + encode_nodes(iter(ROOT), {-1}, closed_acl) + END_OF_NODES
+    store.store.install_snapshot(5, content)
+    assert store.reopen().restored() == (5, [])
+
+
+def test_one_server_per_directory(store: Store) -> None:
+    with pytest.raises(DirectoryLockedError, match="in use by process"):
+        TxnSnapLog.open(store.directory)
+
+
+def test_a_log_directory_of_its_own(tmp_path: Path) -> None:
+    data, logs = tmp_path / "data", tmp_path / "logs"
+    store = TxnSnapLog.open(data, logs)
+    store.log.append([payload(1)])
+    store.begin_snapshot(1, {}, {}, ROOT).write_all()
+    with pytest.raises(DirectoryLockedError):
+        TxnSnapLog.open(tmp_path / "other", logs)
+    store.close()
+    assert (logs / "version-2" / "log.1").exists()
+    assert (data / "version-2" / "snapshot.1").exists()
+    with pytest.raises(StorageError, match=r"holds log.1, a log, which belongs into dataLogDir"):
+        TxnSnapLog.open(logs, data)
+    TxnSnapLog.open(data, logs).close()  # the rejection kept no lock
+
+
+@pytest.mark.parametrize("name", ["snapshot.fffffffffffffff6", "snapshot.8000000000000000.gz", "log.fffffffffffffff6"])
+def test_a_file_with_a_negative_zxid_is_rejected(store: Store, name: str) -> None:
+    """ZooKeeper and its clients read a zxid as a signed number."""
+    store.txns(1, 2).snapshot(2)
+    store.store.close()
+    stray = store.directory / "version-2" / name
+    stray.write_bytes((store.directory / "version-2" / "snapshot.2").read_bytes())
+    with pytest.raises(StorageError, match=rf"{name} cannot be used: .* is negative .* Move the file out"):
+        TxnSnapLog.open(store.directory, prealloc_bytes=4096)
+    stray.unlink()
+    assert store.reopen().restored() == (2, [])
+
+
+def digests(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in (directory / "version-2").iterdir()}
+
+
+@pytest.fixture(params=["log.6", "snapshot.5"])
+def newer(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """A data directory whose newest log or snapshot has the version 3. Older files are in today's format."""
+    Store(tmp_path).txns(1, 2, 3).snapshot(3).txns(4, 5).snapshot(5).txns(6).store.close()
+    path = tmp_path / "version-2" / request.param
+    data = bytearray(path.read_bytes())
+    assert data[4:8] == b"\0\0\0\2"
+    data[7] = 3
+    path.write_bytes(data)
+    return path
+
+
+def test_a_server_rejects_them_and_changes_nothing(newer: Path) -> None:
+    before = digests(newer.parent.parent)
+    with pytest.raises(NewerFormatError, match=rf"{newer} has the format version 3, .* reads up to version 2\."):
+        TxnSnapLog.open(newer.parent.parent, prealloc_bytes=4096).restore()
+    assert digests(newer.parent.parent) == before
+
+
+def test_no_tool_calls_them_damaged_or_cuts_them(newer: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    before = digests(newer.parent.parent)
+    last = list(doctor.examine(newer.parent.parent))[-1]
+    assert (last.level, last.hint) == (doctor.FAIL, "")
+    assert "format version 3" in last.text
+    assert log_command.run(["truncate", "--after", "1", "--yes", str(newer.parent.parent)]) != 0
+    assert "format version 3" in capsys.readouterr().err
+    assert digests(newer.parent.parent) == before

@@ -1,5 +1,0 @@
-"""The server, clients and paths of the recipes' tests."""
-
-from tests.recipes.conftest import hosts, other, path, shared, unlucky, zk
-
-__all__ = ["hosts", "other", "path", "shared", "unlucky", "zk"]
