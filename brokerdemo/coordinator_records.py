@@ -16,7 +16,7 @@ from brokerdemo.kafka.record_batch import NO_PRODUCER_ID, BatchHeader, Buffer, R
 
 _VERSION = struct.Struct(">h")
 # A record header that Kafka does not have. Old segments are replaced by copies of the records that count. The copy of a
-# record says where that one stood, if a transaction that is still open wrote something behind it.
+# record says where that one stood, if a transaction that is still open wrote something after it.
 _PLACE = "log.offset"
 _OFFSET = struct.Struct(">q")
 
@@ -110,7 +110,7 @@ class StoredState:
                 self._removed[key] = record.offset
 
     def _is_latest(self, key: bytes, record: Record) -> bool:
-        """Whether no other record with the key stands behind this one."""
+        """Whether no other record with the key stands after this one."""
         known = self.latest.get(key)
         return _place_of(record) >= max(-1 if known is None else known.offset, self._removed.get(key, -1))
 

@@ -1,6 +1,6 @@
 """The version of this copy. It rises with every commit, so `pip install -U` always replaces an older one.
 
-It is the release series, the UTC time of the commit and, behind a plus sign, the commit itself. The build of a package
+It is the release series, the UTC time of the commit and, after a plus sign, the commit itself. The build of a package
 runs this module, too (`tool.hatch.version` in pyproject.toml).
 """
 

@@ -51,7 +51,7 @@ PERSISTENT_PARENTS = (
 )  # fmt: skip
 
 NO_LEADER = -1
-# Kafka's rule (Topic.java): the name becomes a directory name with "-<partition>" behind it.
+# Kafka's rule (Topic.java): the name becomes a directory name with "-<partition>" after it.
 TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 

@@ -1,7 +1,7 @@
 """Durations as people write them: `250ms`, `1.5s`, `1 s`, `1m30s`. Text in, milliseconds out.
 
-A number without a unit is one of milliseconds, as in the settings of ZooKeeper and Kafka. Below 100 it is rejected:
-who writes 3 means seconds, and a timeout that is wrong by a factor of 1000 looks like a broken cluster.
+A number without a unit means milliseconds, as in the settings of ZooKeeper and Kafka. Below 100 it is rejected:
+3 probably means seconds, and a timeout that is wrong by a factor of 1000 looks like a broken cluster.
 """
 
 import re

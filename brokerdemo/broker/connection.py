@@ -47,7 +47,7 @@ class PendingResponse:
         self.request = request
         self.frame: list[Chunk] | None = None
         self.end_wait: Callable[[], None] | None = None
-        """Ends a wait because another request arrived behind it."""
+        """Ends a wait because another request arrived after it."""
 
     @property
     def client_host(self) -> str:

@@ -21,7 +21,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.membership import UNKNOWN
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.controller.model import Broker, ControllerView, Create, Delete, Operation, Set, TopicView
 from brokerdemo.znodes import (
     DeletedTopics,
@@ -296,7 +296,7 @@ class LostBrokers:
             if rejected.index == 0:
                 return False
             # It was there, or gone, already: an answer was lost.
-        except UNKNOWN:
+        except OUTCOME_UNKNOWN:
             await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
             return True
         self._written ^= {broker}

@@ -26,7 +26,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.controller_context import ControllerContext, LostBrokers
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.membership import UNKNOWN, Fence
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN, Fence
 from brokerdemo.broker.settings import controller_settings
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.controller.controller import Controller
@@ -41,7 +41,7 @@ PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 5.0
 
 
-class Candidate:
+class ControllerLoop:
     """This broker as a candidate for controller, and as the controller, for one session."""
 
     def __init__(
@@ -146,7 +146,7 @@ class Candidate:
         except coordination.MultiError as rejected:
             # /master exists: another broker was quicker, and the watch reports it. Any other error: read and try again.
             return None, not isinstance(rejected.error, coordination.NodeExistsError)
-        except UNKNOWN:
+        except OUTCOME_UNKNOWN:
             await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
             return None, True
         written = results[-1]
@@ -205,7 +205,7 @@ class Candidate:
                 await self._zk.set(znodes.MASTER_EPOCH, value.encode(), version)
         except (coordination.NodeExistsError, coordination.NoNodeError, coordination.BadVersionError):
             pass
-        except UNKNOWN:
+        except OUTCOME_UNKNOWN:
             await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
 
     def _owner_of(self, value: bytes) -> str | None:
@@ -220,7 +220,7 @@ class Candidate:
 
         /master may be all that still tells this controller's epoch, so /master_epoch is repaired first.
         """
-        with suppress(coordination.NoNodeError, coordination.BadVersionError, *UNKNOWN):  # _elect looks again
+        with suppress(coordination.NoNodeError, coordination.BadVersionError, *OUTCOME_UNKNOWN):  # _elect looks again
             stat = await self._zk.exists(znodes.MASTER)
             if stat is not None and stat.ephemeral_owner == self._zk.session_id:
                 async with self._zk.watch_data(znodes.MASTER_EPOCH) as changes:
@@ -385,7 +385,7 @@ class Candidate:
                 self._channel.log("info", "plan_refused", index=rejected.index, error=str(rejected.error))
                 self._unread.add(context.read_everything)
             return False
-        except UNKNOWN:
+        except OUTCOME_UNKNOWN:
             self._unread.add(context.read_everything)
             return False
         zxid = max((r.mzxid for r in results if isinstance(r, coordination.Stat)), default=None)

@@ -179,7 +179,7 @@ class StateLog(Generic[State]):
         self._compacting = False
 
     def _latest_in_batches(self, size_bytes_max: int) -> Iterator[list[Record]]:
-        """What is written or removed between two batches has a newer record behind the first of them anyway."""
+        """What is written or removed between two batches has a newer record after the first of them anyway."""
         latest = self.state.latest
         batch: list[Record] = []
         size_bytes = 0

@@ -1,4 +1,7 @@
-"""What the handlers of all requests work with. Kafka counterpart: KafkaApis."""
+"""What the handlers of all requests work with. Kafka counterpart: the fields of KafkaApis.
+
+`Connection._handle` calls the handlers, which are in `request_handlers/`.
+"""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Iterator
@@ -11,7 +14,7 @@ import coordination
 from brokerdemo.broker.connection import PendingResponse
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
-from brokerdemo.broker.membership import UNKNOWN
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_manager import ReplicaManager
@@ -37,7 +40,7 @@ def errors_in(result: Any) -> Iterator[None]:
         yield
     except KafkaError as error:
         result.error_code, result.error_message = error.code, str(error)
-    except (BusyZnodeError, *UNKNOWN) as error:
+    except (BusyZnodeError, *OUTCOME_UNKNOWN) as error:
         result.error_code, result.error_message = ErrorCode.REQUEST_TIMED_OUT, str(error)
 
 

@@ -111,9 +111,9 @@ class LogCleaner:
 class Cleaner:
     """One pass over `log`, from where the last one ended to the committed offset `up_to_offset`.
 
-    A pass has two parts. It first reads the dirty part of the log, behind the last pass, and notes the newest offset of
+    A pass has two parts. It first reads the dirty part of the log, after the last pass, and notes the newest offset of
     each key. Then it writes the segments from the start of the log again, without the records that are replaced by
-    those. The last segment that holds records is never touched, and nothing behind the last stable offset: a record
+    those. The last segment that holds records is never touched, and nothing after the last stable offset: a record
     that a transaction may still abort replaces nothing.
 
     A tombstone, a record without a value, deletes its key. Consumers need time to read it, so the first pass that finds

@@ -26,11 +26,11 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker import listener
-from brokerdemo.broker.controller_loop import Candidate
+from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.kafka_apis import KafkaApis
-from brokerdemo.broker.membership import UNKNOWN, Fence, IdTakenError, register, watch_clock, watch_registration
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN, Fence, IdTakenError, register, watch_clock, watch_registration
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.metadata_watch import MetadataWatch
 from brokerdemo.broker.replica_manager import ReplicaManager
@@ -150,7 +150,7 @@ class Broker:
             lambda reason: channel.emit("broker_fenced", reason=reason), is_off=not start_settings.fences
         )
         channel.before_emit = self._fence.check
-        self._candidate: Candidate | None = None
+        self._controller_loop: ControllerLoop | None = None
         self._disk_failure = ""
         self.metadata = MetadataCache()
         self._topics = CurrentTopics(self.metadata)
@@ -246,8 +246,8 @@ class Broker:
         await self._stop.wait()
         self._channel.emit("broker_stopping")
         await self._hand_over()
-        if self._candidate is not None:
-            self._candidate.reason_to_end = "stopping"
+        if self._controller_loop is not None:
+            self._controller_loop.reason_to_end = "stopping"
         self._fence.detach()
         everything.cancel()
 
@@ -310,7 +310,7 @@ class Broker:
 
     async def _registered(self, zk: "coordination.Client", epoch: int) -> None:
         """Run everything that depends on one registration. Returns when the broker has to register again."""
-        self._candidate = candidate = Candidate(
+        self._controller_loop = controller_loop = ControllerLoop(
             zk,
             broker_id=self._id,
             worker=self._worker,
@@ -319,7 +319,7 @@ class Broker:
             live=self._live,
             known=self.metadata.partitions_of,
         )
-        metadata = MetadataWatch(zk, self.metadata, self.replicas, self._channel, candidate.state_read)
+        metadata = MetadataWatch(zk, self.metadata, self.replicas, self._channel, controller_loop.state_read)
         config = ConfigWatch(zk, self._live, self._channel, partial(self._apply_settings, zk))
         path = znodes.worker_path(self._id)
 
@@ -330,15 +330,15 @@ class Broker:
         self._apis.session = self._topics.session = zk
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._candidate.run)
+                nursery.start_soon(self._controller_loop.run)
                 nursery.start_soon(metadata.run)
                 nursery.start_soon(self.replicas.isr_writer.run, zk)
                 nursery.start_soon(config.run)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)
-                self._candidate.reason_to_end = "its registration is gone"
+                self._controller_loop.reason_to_end = "its registration is gone"
                 nursery.cancel_scope.cancel()
         finally:
-            self._candidate = self._apis.session = self._topics.session = None
+            self._controller_loop = self._apis.session = self._topics.session = None
 
     async def _hand_over(self) -> None:
         """Hand over this broker's leaderships before it stops. Kafka counterpart: ControlledShutdown.
@@ -378,7 +378,7 @@ class Broker:
                 await zk.set_session_timeout(new.get(SESSION_TIMEOUT_MS))
                 # The server may grant another timeout than it was asked for.
                 self._channel.emit("session_timeout_changed", session_timeout_ms=zk.session_timeout_ms)
-            except UNKNOWN as error:
+            except OUTCOME_UNKNOWN as error:
                 # The client asks for it again whenever the connection comes back.
                 self._channel.log("warning", "setting_applied_late", reason=str(error))
         if new.get(BROKER_RACK) != old.get(BROKER_RACK):
@@ -395,7 +395,7 @@ class Broker:
                 return
             except (coordination.NoNodeError, coordination.BadVersionError):
                 return
-            except UNKNOWN:
+            except OUTCOME_UNKNOWN:
                 await zk.wait_for(coordination.ConnectionState.CONNECTED)
 
 

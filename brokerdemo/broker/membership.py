@@ -31,7 +31,7 @@ TICK_MAX_S = 0.05
 
 
 # A write that ended with one of these errors may have been executed. The caller reads before it writes again.
-UNKNOWN = (coordination.ConnectionLossError, coordination.OperationTimeoutError)
+OUTCOME_UNKNOWN = (coordination.ConnectionLossError, coordination.OperationTimeoutError)
 
 
 class IdTakenError(Exception):
@@ -64,7 +64,7 @@ async def register(zk: "coordination.Client", broker_id: int, worker: Worker, *,
         except coordination.NoNodeError:
             await zk.ensure_path(znodes.WORKERS)  # deleted by hand
             continue
-        except UNKNOWN:
+        except OUTCOME_UNKNOWN:
             await zk.wait_for(coordination.ConnectionState.CONNECTED)  # it may be there now; look
         try:
             value, stat = await zk.get(path)
@@ -84,7 +84,7 @@ async def _replace(zk: "coordination.Client", path: str, worker: Worker, version
         await zk.multi([coordination.Delete(path, version), coordination.Create(path, worker.encode(), ephemeral=True)])
     except coordination.MultiError:
         pass  # it changed meanwhile; look again
-    except UNKNOWN:
+    except OUTCOME_UNKNOWN:
         await zk.wait_for(coordination.ConnectionState.CONNECTED)
 
 

@@ -171,12 +171,12 @@ class MetadataWatch:
                 nursery.start_soon(self._read_brokers, present - seen)
                 self._changes_seen += len(present ^ seen)
                 seen = present
-                look.cancel()  # where many brokers start at once, one look behind the last of them is enough
+                look.cancel()  # where many brokers start at once, one look after the last of them is enough
                 look = trio.CancelScope()
                 nursery.start_soon(self._recheck, present, look)
 
     async def _read_brokers(self, broker_ids: set[int]) -> None:
-        """Begins with the ids behind this broker's, so that each broker stays connected with others."""
+        """Begins with the ids after this broker's, so that each broker stays connected with others."""
         own_id = self._replicas.broker_id
         for broker_id in sorted(broker_ids, key=lambda other: (other <= own_id, other)):
             await self._read_broker(broker_id)

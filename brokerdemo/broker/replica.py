@@ -7,7 +7,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.membership import UNKNOWN
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.replication.fetch_session import Key, WaitingFetch
 from brokerdemo.replication.partition import IsrChange, Partition
@@ -123,7 +123,7 @@ class IsrWriter:
         checked = coordination.Check(znodes.topic_path(replica.topic), assignment_version)
         try:
             _, stat = await zk.multi([checked, coordination.Set(path, change.state.encode(), change.version)])
-        except (coordination.MultiError, *UNKNOWN):
+        except (coordination.MultiError, *OUTCOME_UNKNOWN):
             await self._recheck(zk, replica, path)
             return
         assert isinstance(stat, coordination.Stat)
@@ -148,7 +148,7 @@ class IsrWriter:
                 value, stat = await zk.get(path)
                 state = PartitionState.decode(value, path)
                 break
-            except UNKNOWN:
+            except OUTCOME_UNKNOWN:
                 continue
             except (coordination.NoNodeError, znodes.ZnodeValueError):
                 return

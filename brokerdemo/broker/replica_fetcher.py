@@ -2,7 +2,7 @@
 
 One connection with one fetch session and, as a rule, one request: it names the partitions of which this broker asks
 something new, and the leader answers when there is something new in any partition. A partition that comes in is asked
-for at once, by a second request: a request that arrives behind a waiting fetch ends its wait.
+for at once, by a second request: a request that arrives after a waiting fetch ends its wait.
 
 Kafka counterpart: ReplicaFetcherThread.
 """
@@ -33,7 +33,7 @@ RETRY_MAX_S = 0.5
 
 
 def question(replica: Replica) -> FetchPartition:
-    """What a follower asks of its partition: the records behind the ones it has."""
+    """What a follower asks of its partition: the records after the ones it has."""
     log = replica.log
     return FetchPartition(
         partition=replica.number,

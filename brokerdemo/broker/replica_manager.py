@@ -69,7 +69,7 @@ class ReplicaManager:
         self.disk_failed: Callable[[str], None] = lambda reason: None
         """Told of each read or write that failed."""
         self.may_serve: Callable[[], bool] = lambda: True
-        """Asked before each append, and before each acknowledgement."""
+        """Asked before each append, and before each acknowledgement. `main.py` sets it: false while fenced."""
         self.data_dir = data_dir
         self._live = live
         self._nursery = nursery
@@ -239,6 +239,7 @@ class ReplicaManager:
         """A leader has appended. Without an `await` since `check_append`, it still leads.
 
         With acks=all, `acknowledge` is called when every in-sync replica has the records, perhaps during this call.
+        Otherwise that happens in `follower_fetched`, when the last of them asks for the records after these.
         """
         replica.partition.appended(replica.log.log_end_offset)
         if acknowledge is not None:

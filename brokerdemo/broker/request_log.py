@@ -138,7 +138,7 @@ def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Field
 
 
 def _fetched(metadata: MetadataCache, body: FetchRequest, response: FetchResponse) -> list[Fields]:
-    """For each partition the offset asked for, and the one behind the last whole batch of the response."""
+    """For each partition the offset asked for, and the one after the last whole batch of the response."""
     offsets = {
         (topic.topic, topic.topic_id, asked.partition): asked.fetch_offset
         for topic in body.topics

@@ -54,7 +54,7 @@ class TlsSocket(TcpSocket):
         self._unsent = b""
         self._taken = 0  # how much of the caller's data `_unsent` stands for
         self.may_have_more = True
-        """Whether there may be input that the kernel has delivered already, as behind a handshake."""
+        """Whether there may be input that the kernel has delivered already, as after a handshake."""
 
     def shake_hands(self) -> bool:
         """Go on with the handshake; True when it is done, False when input has to come. OSError when it fails."""

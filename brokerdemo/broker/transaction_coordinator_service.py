@@ -16,7 +16,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.coordinator_runtime import CoordinatorRuntime
-from brokerdemo.broker.membership import UNKNOWN
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.replica import Replica, Replicas
 from brokerdemo.broker.replica_manager import ReplicaManager
@@ -154,7 +154,7 @@ class ProducerIds:
             self._block = range(first, first + BLOCK_SIZE)
         except (coordination.BadVersionError, coordination.NodeExistsError):
             return  # another broker was quicker
-        except UNKNOWN as error:
+        except OUTCOME_UNKNOWN as error:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
 
 
@@ -285,7 +285,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
 class TransactionVerifier:
     """Whether a transaction is open, before a partition takes the first records of it.
 
-    A batch may arrive late: behind the marker of its transaction, which the producer aborted meanwhile. In the log it
+    A batch may arrive late: after the marker of its transaction, which the producer aborted meanwhile. In the log it
     would begin a transaction that nobody ends, and consumers of committed records would wait there for ever; or it
     would become a part of the producer's next transaction. The log cannot tell, so the leader asks the transaction's
     coordinator, once for each transaction and partition.

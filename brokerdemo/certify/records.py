@@ -9,7 +9,7 @@ stored it, and the program went on without it or ended. It is stored twice if it
 
 A record is skipped if a member of a consumer group asked for later ones, or committed past it, and no fetch ever
 returned it. The first offset that the program asks for is its own choice. It is read twice if a fetch returned it after
-the program had asked for records behind it. A client that reads far ahead, as librdkafka does, may have thrown it away
+the program had asked for records after it. A client that reads far ahead, as librdkafka does, may have thrown it away
 in between.
 """
 
@@ -279,7 +279,7 @@ class Reads:
         return written[at][1] if at < len(written) else None
 
     def _end(self, partition: TopicPartition) -> int:
-        """The offset behind the last record that was read, or the first one that was asked for."""
+        """The offset after the last record that was read, or the first one that was asked for."""
         return max([self._start.get(partition, 0), *(end for _, end in self._read[partition])])
 
     def fetched(self, partition: TopicPartition, fetched: Mapping[str, Any]) -> tuple[int, int]:
@@ -308,7 +308,7 @@ class Reads:
         return any(self._end(partition) > offset for partition, offset in self._committed.items())
 
     def done_ns(self, partition: TopicPartition, offset: int) -> float | None:
-        """When the program was done with a record: when it had committed it. None: it is not, or has begun behind it.
+        """When the program was done with a record: when it had committed it. None: it is not, or has begun after it.
 
         It is infinite if that has no time of its own: for commits that are part of a transaction, and for programs
         without commits, which are done with a record when they ask for later ones.

@@ -185,7 +185,7 @@ class Seen:
     @property
     def _known(self) -> Findings:
         if self._findings is None:
-            raise RuntimeError("what clients did is known at the end of the block: assert it behind `with`")
+            raise RuntimeError("what clients did is known at the end of the block: assert it after `with`")
         return self._findings
 
     @property

@@ -125,7 +125,7 @@ class _Run:
     def _print(self, broker: int, found: Iterator[tuple[int, Record]]) -> None:
         write, terminal = sys.stdout.buffer.write, sys.stdout.isatty()  # a pipe gets the bytes of the records
         try:
-            # A record that is taken counts as read: the group goes on behind it.
+            # A record that is taken counts as read: the group goes on after it.
             for partition, record in islice(found, self._left):
                 printed = self._format(Printed(self._topic, partition, broker, record))
                 write(visible_lines(printed.decode(errors="backslashreplace")).encode() if terminal else printed)

@@ -133,7 +133,7 @@ def _write(name: str, text: str, do: str) -> None:
 
 def _recorded_fault(name: str, events: list[dict[str, Any]]) -> dict[str, Any]:
     """The same answer as the supervisor's, from the events of a cluster that was stopped."""
-    from brokerdemo.observe.recovery import faults_in
+    from brokerdemo.observe.recovery_stages import faults_in
 
     recorded = faults_in(events)
     found = next(reversed(recorded.values()), None) if name == "last" else recorded.get(name)

@@ -50,7 +50,7 @@ def kill(
         raise opt.usage(
             f"{signal!r} is not a signal for kill; use KILL, TERM, INT or STOP", "brokerdemo kill 3 -s TERM"
         )
-    _recover("kill", within, as_json, targets=targets, signal=signal, wait=not no_wait)
+    _inject_and_report("kill", within, as_json, targets=targets, signal=signal, wait=not no_wait)
 
 
 def pause(
@@ -61,11 +61,16 @@ def pause(
     as_json: opt.Json = False,
 ) -> None:
     """Pause brokers (SIGSTOP). They keep their sockets and do not answer."""
-    _recover("pause", within, as_json, targets=targets, for_ms=opt.duration_ms(for_, "--for"), wait=not no_wait)
+    _inject_and_report(
+        "pause", within, as_json, targets=targets, for_ms=opt.duration_ms(for_, "--for"), wait=not no_wait
+    )
 
 
-def _recover(verb: str, within: str, as_json: bool, **args: Any) -> None:
-    """Cause a fault and print the recovery. If that takes too long, print the stages so far and exit with 5."""
+def _inject_and_report(verb: str, within: str, as_json: bool, **args: Any) -> None:
+    """Cause a fault and print the recovery. If that takes too long, print the stages so far and exit with 5.
+
+    The supervisor's process does the work, in the function of the verb's name in `cluster/operations/faults.py`.
+    """
     within_ms = opt.duration_ms(within, "--within")
     late: PrintedError | None = None
     try:

@@ -100,7 +100,7 @@ def _lines(place: state_dir.StateDir, targets: list[str]) -> Iterator[_Line]:
                 time_ns = int(record["t_ns"]) + offset_ns
             elif "time_ms" in record:
                 time_ns = int(record["time_ms"]) * 1_000_000
-            # A line without a time, as of a traceback, stays behind the one before it.
+            # A line without a time, as of a traceback, stays after the one before it.
             yield _Line(time_ns, process, record, raw)
 
 

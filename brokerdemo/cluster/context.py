@@ -26,10 +26,10 @@ from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.fault_registry import FaultRegistry
+from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.host import start_time
-from brokerdemo.cluster.processes.local_brokers import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import ELECTION_S, Candidates, Target, VacantRoleError
@@ -80,7 +80,7 @@ class ClusterContext:
             self.fault_registry, self.brokers, self.coordination_servers, self.from_events, self.prober, nursery,
             session_timeout_ms=options.session_timeout_ms,
         )  # fmt: skip
-        self.brokers.begin_exit = self.faults.begin_exit
+        self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [
             self.from_events.listen,
             self.rejected_settings.listen,

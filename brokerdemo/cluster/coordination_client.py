@@ -16,7 +16,7 @@ from brokerdemo import znodes
 from brokerdemo.cluster import cluster_state
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.processes.local_brokers import LocalBrokers
+from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.observe.events import Event, partition_name
 
 # Within what a stock ensemble grants.

@@ -20,10 +20,10 @@ import trio
 from brokerdemo.cluster.cluster_state import ClusterState, StateFromEvents
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.fault_registry import FaultRegistry, describe, healed
+from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers, being_changed
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.fault_table import network_rows
-from brokerdemo.cluster.processes.local_brokers import LocalBroker, LocalBrokers, being_changed
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.targets import COORDINATION, Target
 from brokerdemo.observe.events import Event
@@ -102,7 +102,7 @@ class FaultInjector:
             times.append(time.monotonic_ns() if t0_ns is None else t0_ns)
             if signum is not None:
                 # What follows begins where the end of the process is noticed: in `_watch_end` of
-                # processes/local_brokers.py, or of processes/coordination_server.py.
+                # processes/broker_processes.py, or of processes/coordination_server.py.
                 self._child(target).send(signum)
         started = []
         for event, t_ns in zip(events, times, strict=True):
@@ -162,7 +162,7 @@ class FaultInjector:
 
     # --- processes that end without a command
 
-    def begin_exit(self, broker: LocalBroker, child: Child, ended_ns: int) -> None:
+    def note_unexpected_exit(self, broker: LocalBroker, child: Child, ended_ns: int) -> None:
         """Begin a fault of the kind `exit`, unless another fault or a command has ended this process."""
         if not self._is_explained(child):
             self._begin_exit(broker, ended_ns, {})
@@ -211,7 +211,10 @@ class FaultInjector:
     async def wait(
         self, faults: Sequence[FaultTimeline], within_ms: float, on_progress: Callable[[], None] = lambda: None
     ) -> bool:
-        """Wait until these faults are settled; False when `within_ms` is over first."""
+        """Wait until these faults are settled; False when `within_ms` is over first.
+
+        The events of the brokers settle them: each one reaches `follow_recoveries`, a listener of the event log.
+        """
         with trio.move_on_after(within_ms / 1000):
             while not all(fault.settled and fault.fault not in self._registry.unchecked for fault in faults):
                 on_progress()

@@ -13,7 +13,7 @@ from brokerdemo.cluster.targets import COORDINATION, Target, brokers_among
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import DETAILS, kind_of
-from brokerdemo.observe.recovery import timeline_of
+from brokerdemo.observe.recovery_stages import timeline_of
 from brokerdemo.observe.timeline import FaultTimeline
 
 KEPT_MAX = 1_000

@@ -21,8 +21,8 @@ from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.operations import load, topics
 from brokerdemo.cluster.operations.brokers import wait_registered
 from brokerdemo.cluster.processes import host, security_files
+from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
-from brokerdemo.cluster.processes.local_brokers import LocalBroker
 from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, TopicSpec
 
@@ -262,7 +262,7 @@ class Startup:
                     raise
                 existed.add(topic.name)  # the data was kept, or another host has created the topic
         if self._options.load_per_s:
-            # Its topic is placed behind those of the user, and gets its leaders beside them.
+            # Its topic is placed after those of the user, and gets its leaders beside them.
             self._context.nursery.start_soon(self._start_load)
         made: list[dict[str, Any]] = []
         for topic in wanted:

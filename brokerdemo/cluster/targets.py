@@ -141,7 +141,7 @@ def _unreadable(piece: str) -> ClusterError:
         f"{piece!r} is not a target" + (f"; did you mean {near[0]}?" if near else ""),
         "a target is 3, 1-3, controller, leader, leader:TOPIC/0, follower:TOPIC/0,"
         " coordinator:GROUP, random, coordination or all;"
-        " !controller behind it excludes one",
+        " !controller after it excludes one",
         "brokerdemo kill controller",
     )
 

@@ -150,7 +150,7 @@ class UpOptions:
     )
     observers: int = _option(0, _whole, "observers", "N", "More coordination servers, without a vote (DEFAULT).")
     topics: tuple[TopicSpec, ...] | None = _option(
-        None, _topics, "topic", "NAME:PARTS:RF", "A topic (demo:6:3), or none. Repeat."
+        None, _topics, "topic", "NAME:PARTS:RF", "A topic (demo:6:3), or none. Repeatable."
     )
     load_per_s: int = _option(
         0, parse_load, "load", "N/s", "Writes per second of the prober (DEFAULT), or 0.", text="20/s"

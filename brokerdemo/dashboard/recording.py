@@ -16,7 +16,7 @@ from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.replay import steps
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_chart import chart_of
-from brokerdemo.observe.recovery import timeline_of
+from brokerdemo.observe.recovery_stages import timeline_of
 from brokerdemo.observe.visible_text import visible_line
 
 FAULTS_MAX: Final = 200

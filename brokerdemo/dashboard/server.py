@@ -6,7 +6,7 @@ Buttons that kill processes must obey the user alone, and not another web page i
 
 (1) The server listens on loopback, and answers only requests for a loopback name. So no other site can reach it under
     a name of its own (DNS rebinding).
-(2) A command needs the token. It is in the link that the command line prints, behind the `#` that browsers do not send.
+(2) A command needs the token. It is in the link that the command line prints, after the `#` that browsers do not send.
 (3) A command from a page of another origin is rejected. No response permits CORS, and no GET has an effect.
 (4) Commands are a closed list, and name brokers by number.
 (5) An address that is shared with others shows the page, and takes no command, whoever has the token.
@@ -298,7 +298,7 @@ class Link:
 
     @property
     def url(self) -> str:
-        """The address with the token behind `#`, which browsers do not send."""
+        """The address with the token after `#`, which browsers do not send."""
         return f"http://127.0.0.1:{self.port}/#t={self.token}"
 
 

@@ -39,6 +39,7 @@ class Programs:
         self._nursery = nursery
         self._processes: dict[str, Process] = {}
         self._paused: set[str] = set()
+        self._starting: set[str] = set()
         self._asked = trio.Event()
         self._service_error = ""
         """The last error of the coordination service that the program did not handle."""
@@ -61,6 +62,7 @@ class Programs:
         process.start(pass_fds=[there.fileno()])
         there.close()
         self._processes[name] = process
+        self._starting.add(name)
         self._nursery.start_soon(self._serve, name, process, trio.SocketStream(trio.socket.from_stdlib_socket(here)))
 
     def pause(self, name: str) -> None:
@@ -72,6 +74,7 @@ class Programs:
         self._processes[name].resume()
 
     def kill(self, name: str) -> None:
+        self._starting.discard(name)
         self._processes.pop(name).kill()
 
     def stop(self) -> None:
@@ -79,7 +82,12 @@ class Programs:
             process.kill()
 
     async def until(self, holds: Callable[[], object], verdict: str, **values: object) -> None:
-        """Wait for what the processes do next; Failed with the verdict if it does not come."""
+        """Wait for what the processes do next; Failed with the verdict if it does not come.
+
+        The time that Python takes to start does not count, because it says nothing about the program.
+        """
+        while self._starting - self._paused and not holds():
+            await self._asked.wait()
         with trio.move_on_after(WITHIN_S):
             while not holds():
                 await self._asked.wait()
@@ -116,7 +124,9 @@ class Programs:
                     for line in lines:
                         verb, *args = json.loads(line)
                         answer = None
-                        if verb == "reached":
+                        if verb == "started":
+                            self._starting.discard(name)
+                        elif verb == "reached":
                             self._reached.append((args[0], args[1]))
                         else:
                             answer = await self._answer(name, verb, args)

@@ -186,6 +186,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX))
     try:
         check = load(args.check)
+        ask.notify("started")
         program = load_with(other_clocks(args.clock_ahead_s), args.file)
         trio.run(
             run, function_of(program, check.FUNCTION, is_async=getattr(check, "IS_ASYNC", True)), check, args.hosts, ask

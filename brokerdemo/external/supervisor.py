@@ -50,7 +50,7 @@ class NotRestored(ClusterError):
 @contextmanager
 def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> Iterator[StateDir]:
     """Supervise the cluster for the time of a block. ClusterError says why it cannot take faults; `NotRestored`, what
-    is still wrong behind the block."""
+    is still wrong after the block."""
     place = state_dir.layout(name)
     with state_dir.own(place):
         process = subprocess.Popen(

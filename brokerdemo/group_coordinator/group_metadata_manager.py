@@ -124,7 +124,7 @@ class GroupMetadataManager(StoredState):
                 offsets.pop((key.topic, key.partition), None)
             if not offsets:
                 self.offsets.pop(key.group, None)
-            # A member may have joined since the tombstone was appended, and a commit may stand behind it.
+            # A member may have joined since the tombstone was appended, and a commit may stand after it.
             if not isinstance(key, OffsetKey) and not offsets and self._is_idle(key.group):
                 self.groups.pop(key.group, None)
 

@@ -77,7 +77,7 @@ class FrameBuffer:
         self._start, self._end = 0, len(begun)
 
     def received(self, count: int) -> Iterator[memoryview]:
-        """The frames that are complete once `count` more bytes lie in `space()`; ProtocolError behind the last one."""
+        """The frames that are complete once `count` more bytes lie in `space()`; ProtocolError after the last one."""
         self._end += count
         while self._end - self._start >= SIZE.size:
             begin = self._start + SIZE.size
@@ -119,7 +119,7 @@ def _is_viewed(memory: bytearray) -> bool:
 def framed(header: bytes, chunks: list[Chunk], slices: list[int]) -> list[Chunk]:
     """The frame of a header and a message's chunks: one piece of bytes, unless log slices lie between them.
 
-    `slices` names those chunks, as a compiled writer returns them. No piece is empty: the sender announces more behind
+    `slices` names those chunks, as a compiled writer returns them. No piece is empty: the sender announces more after
     each piece but the last, and the kernel holds back a piece for 200 ms if nothing follows.
     """
     size = SIZE.pack(len(header) + sum(map(len, chunks)))
@@ -140,7 +140,7 @@ def _joined(chunks: list[Chunk]) -> bytes:
 
 
 def read_unsigned_varint(data: memoryview, position: int) -> tuple[int, int]:
-    """The number at `position`, and the position behind it. It raises IndexError where the data ends."""
+    """The number at `position`, and the position after it. It raises IndexError where the data ends."""
     byte = data[position]
     value = byte & 0x7F
     shift = 7
@@ -166,7 +166,7 @@ def unsigned_varint(value: int) -> bytes:
 
 
 def skip_tagged_fields(data: memoryview, position: int) -> int:
-    """The position behind a section of tagged fields, none of which this side knows."""
+    """The position after a section of tagged fields, none of which this side knows."""
     if data[position] == 0:
         return position + 1
     count, position = read_unsigned_varint(data, position)
@@ -183,7 +183,7 @@ def put_varint(out: bytearray, number: int) -> None:
 
 
 def read_varint(data: bytes | bytearray | memoryview, position: int) -> tuple[int, int]:
-    """The signed number at `position`, and the position behind it. It raises IndexError where the data ends."""
+    """The signed number at `position`, and the position after it. It raises IndexError where the data ends."""
     byte = data[position]
     position += 1
     number = byte & 0x7F

@@ -33,7 +33,7 @@ NO_LEADER_EPOCH = -1
 _HEADER = struct.Struct(">qiibIhiqqqhii")
 _PREFIX = struct.Struct(">qii")
 HEADER_BYTES = _HEADER.size
-# `batch_length` counts the bytes behind itself.
+# `batch_length` counts the bytes after itself.
 LENGTH_OVERHEAD_BYTES = 12
 MAGIC_AT = 16
 _CRC_AT = 17
@@ -368,7 +368,7 @@ def _put_bytes(out: bytearray, content: bytes | None) -> None:
 
 
 def _bytes(body: bytes, at: int) -> tuple[bytes | None, int]:
-    """(content or None for null, position behind it)."""
+    """(content or None for null, position after it)."""
     size, at = read_varint(body, at)
     if size < 0:
         return None, at

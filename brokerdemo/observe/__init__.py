@@ -2,7 +2,7 @@
 
     events.py, fault_kinds.py   the catalogues of events and of faults
     timeline.py                 a fault from its signal to its recovery
-    recovery.py                 its stages, for brokers and for coordination servers
+    recovery_stages.py          its stages, for brokers and for coordination servers
     client_impact.py            how long clients waited, and whether they lost records
     metrics.py                  the numbers of a run
     event_line.py               an event as a line of text

@@ -215,7 +215,7 @@ CATALOGUE: Final[dict[str, Kind]] = {
         ("check", "fault", "problems", "end_offsets", "acks", "waiting_ms", "prober_ns"),
         "everything was read back, or all but `unreadable` records; `unavailable_ms`: the longest time that a write "
         "had to wait since the fault; `waiting_ms`: a write still waits, so another event follows; `end_offsets`: the "
-        "offset behind the last acknowledged record, by partition; `acks`: what was acknowledged since the fault, by "
+        "offset after the last acknowledged record, by partition; `acks`: what was acknowledged since the fault, by "
         "partition, as [due_ms, acked_ms, records]; `prober_ns`: when this prober began",
     ),
     # --- the scenario runner

@@ -34,7 +34,7 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "detect_ms": Metric("ms", "the signal", "the controller knows that the broker is gone", _REPLACED),
     "elect_ms": Metric("ms", "detection", "a controller acts: at once if the old one lived", _REPLACED),
     "reassign_ms": Metric("ms", "detection or election", "the last new leader is written", _REPLACED),
-    "serve_ms": Metric("ms", "the last new leader's being written", "the last one is at work", _REPLACED),
+    "serve_ms": Metric("ms", "the write of the last new leader", "the last one is at work", _REPLACED),
     "recovery_ms": Metric("ms", "the signal", "the last affected partition is served again", _REPLACED),
     "first_ack_ms": Metric(
         "ms", "the signal", "the last new leader has acknowledged a write", f"there is no load, or {_REPLACED}"

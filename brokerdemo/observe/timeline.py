@@ -12,7 +12,7 @@ host share. The same code answers `kill` while it waits and `timeline` from a re
     first_ack   a client's write to the last of them is acknowledged by the new leader    prober
 
 A second act follows when the target stays away: its replicas move to other brokers. This module has what brokers and
-coordination servers have in common; `recovery` finds the stages of each, and `timeline_of` there begins a timeline.
+coordination servers have in common; `recovery_stages` finds the stages of each, and its `timeline_of` begins one.
 
 (1) A stage that was not seen, or did not happen, is None. `recovered` is true once every affected partition is led.
 (2) A fault is `settled` when there is nothing left to wait for: it is recovered, or what is missing is offline until a
@@ -84,7 +84,7 @@ class FaultTimeline(ABC):
             return False
         if self._replica_moves.feed(event):
             return True
-        # The methods `on_<event>` are below and in `recovery`, one for each event that matters.
+        # The methods `on_<event>` are below and in `recovery_stages`, one for each event that matters.
         handler = getattr(self, f"on_{name}", None)
         if handler is None or (self.settled and self.recovered):
             return False

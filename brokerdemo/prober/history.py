@@ -60,7 +60,7 @@ class AckedBatches:
         self._reported: set[int] = set()
         """Offsets of the batches that were counted as duplicates or as reordered."""
         self.end_offset = 0
-        """The offset behind the record that was acknowledged last. The log has come that far, and may have been longer
+        """The offset after the record that was acknowledged last. The log has come that far, and may have been longer
         before."""
         self.newest_ns = 0
         """When that was."""
@@ -116,7 +116,7 @@ class Reading:
         if header.last_offset < self.next_offset or offset >= self.end_offset:
             return
         if offset != self.next_offset:
-            verdict.note(f"{name}: the batch behind offset {self.next_offset - 1} begins at {offset}")
+            verdict.note(f"{name}: the batch after offset {self.next_offset - 1} begins at {offset}")
         self.next_offset = header.last_offset + 1
         self._find(offset, header)
         # Single writes of clients without a producer id, and the markers of transactions, have no sequence.
@@ -136,7 +136,7 @@ class Reading:
         elif sequence < newest:
             if is_news:
                 verdict.reordered += header.record_count
-                verdict.note(f"{name}: offset {offset} has sequence number {sequence}, behind {newest}")
+                verdict.note(f"{name}: offset {offset} has sequence number {sequence}, after {newest}")
             self._history._reported.add(offset)
         self._seen.add((*producer, sequence))
         self._newest[producer] = max(newest, sequence)
@@ -144,7 +144,7 @@ class Reading:
     def _find(self, offset: int, header: BatchHeader) -> None:
         offsets, checksums = self._history._offsets, self._history._checksums
         while self._at < len(offsets) and offsets[self._at] < offset:
-            self._lose("the log goes on behind it")
+            self._lose("the log goes on after it")
         found = False
         # A broker that has broken its promise may have acknowledged two batches at one offset.
         while self._at < len(offsets) and offsets[self._at] == offset:

@@ -153,7 +153,7 @@ class FetchSessionHandler:
 
 
 def next_epoch(epoch: int) -> int:
-    """The epoch of the request behind one with this epoch."""
+    """The epoch of the request after one with this epoch."""
     return epoch % EPOCH_MAX + 1
 
 

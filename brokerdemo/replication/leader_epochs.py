@@ -42,19 +42,19 @@ class LeaderEpochs:
         self.entries.append((epoch, start_offset))
 
     def end_offset_for(self, epoch: int, log_end_offset: int) -> tuple[int, int]:
-        """(the largest epoch up to `epoch`, the offset behind its last record), as OffsetForLeaderEpoch answers.
+        """(the largest epoch up to `epoch`, the offset after its last record), as OffsetForLeaderEpoch answers.
 
         (-1, -1) for an epoch above the latest one, which this log cannot know. For an epoch before the first one, the
         offset at which the log's first epoch begins.
         """
         if epoch == NO_EPOCH or epoch > self.latest:
             return NO_EPOCH, NO_OFFSET
-        behind = bisect_right(self.entries, epoch, key=lambda entry: entry[0])
-        end_offset = self.entries[behind][1] if behind < len(self.entries) else log_end_offset
-        return (self.entries[behind - 1][0] if behind else epoch), end_offset
+        place = bisect_right(self.entries, epoch, key=lambda entry: entry[0])
+        end_offset = self.entries[place][1] if place < len(self.entries) else log_end_offset
+        return (self.entries[place - 1][0] if place else epoch), end_offset
 
     def truncate_to(self, end_offset: int) -> bool:
-        """Forget the epochs that begin at `end_offset` or behind it. True if there were any."""
+        """Forget the epochs that begin at `end_offset` or after it. True if there were any."""
         before = len(self.entries)
         while self.entries and self.entries[-1][1] >= end_offset:
             self.entries.pop()
@@ -62,15 +62,15 @@ class LeaderEpochs:
 
     def advance_start_to(self, log_start_offset: int) -> bool:
         """The records before `log_start_offset` were deleted: forget their epochs. True if an entry changed."""
-        behind = bisect_right(self.entries, log_start_offset, key=lambda entry: entry[1])
-        if behind == 0 or (behind == 1 and self.entries[0][1] == log_start_offset):
+        place = bisect_right(self.entries, log_start_offset, key=lambda entry: entry[1])
+        if place == 0 or (place == 1 and self.entries[0][1] == log_start_offset):
             return False
-        self.entries[:behind] = [(self.entries[behind - 1][0], log_start_offset)]
+        self.entries[:place] = [(self.entries[place - 1][0], log_start_offset)]
         return True
 
 
 class EpochEnd(NamedTuple):
-    """A leader epoch and the offset behind its last record. Epoch -1: the log holds no such epoch."""
+    """A leader epoch and the offset after its last record. Epoch -1: the log holds no such epoch."""
 
     epoch: int
     end_offset: int

@@ -184,7 +184,7 @@ class Partition:
         return ErrorCode.NONE
 
     def latest_offset(self) -> int | None:
-        """The offset behind the last committed record; None until a new leader has committed what it began with.
+        """The offset after the last committed record; None until a new leader has committed what it began with.
 
         Until then the old leader may have told consumers a higher one, and offsets must not go back (KIP-207).
         """
@@ -287,7 +287,7 @@ class Partition:
             self.acknowledgements.append((heappop(self._unacknowledged)[2], error))
 
     def fail_unacknowledged(self, behind_offset: int = -1) -> None:
-        """Give up the records that end behind an offset."""
+        """Give up the records that end after an offset."""
         appends = sorted(self._unacknowledged)
         kept = sum(end_offset <= behind_offset for end_offset, _, _ in appends)
         self._unacknowledged = appends[:kept]  # sorted, and so still a heap

@@ -1,7 +1,7 @@
 """What a log knows of its idempotent and transactional producers: the last five batches of each, and open transactions.
 
 A producer numbers its records per partition. A log that knows the last numbers recognises a batch that was sent again
-because its acknowledgement got lost, and answers it with the offset of the first copy. It rejects a batch behind a gap,
+because its acknowledgement got lost, and answers it with the offset of the first copy. It rejects a batch after a gap,
 so that a lost batch is never followed by a later one. Every replica derives the same state from the batches of its log,
 so a new leader goes on where the old one ended.
 
@@ -33,7 +33,7 @@ from brokerdemo.kafka.record_batch import (
 
 # As many requests as a client keeps in flight at most with idempotence (max.in.flight.requests.per.connection).
 BATCHES_KEPT = 5
-SEQUENCES = 2**31  # behind the last number comes 0
+SEQUENCES = 2**31  # after the last number comes 0
 # After this time a rejected batch is not on its way any more: the producer has given it up.
 KEPT_MS = 5_000
 _NO_OFFSET = -1
@@ -243,7 +243,7 @@ class RejectedBatches:
     producer epoch, and writes again what may be in the log already. Where the log does not know the producer yet, Kafka
     even takes the second batch, and can never take the first one again.
 
-    So a batch behind a rejected one is rejected for the same reason, and the producer sends both again, in order.
+    So a batch after a rejected one is rejected for the same reason, and the producer sends both again, in order.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:

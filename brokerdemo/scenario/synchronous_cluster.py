@@ -60,7 +60,7 @@ class TestedCluster(Cluster):
         self._place = place
 
     def watch(self, expect: Mapping[str, str] | None = None) -> Watch:
-        """Judge what all clients do inside the block; `Seen` tells it behind the block.
+        """Judge what all clients do inside the block; `Seen` tells it after the block.
 
         `expect={"invoices": "orders"}`: each record of `orders` that was read must have a copy in `invoices`.
         """

@@ -43,7 +43,7 @@ class _Index:
     def read(self, limit: int = NO_LIMIT) -> None:
         """Take the entries of the file whose values lie below `limit`.
 
-        A broker of Apache Kafka that was killed leaves zeros behind the last entry; they go as well.
+        A broker of Apache Kafka that was killed leaves zeros after the last entry; they go as well.
         """
         entries = list(self._entry.iter_unpack(_read_whole(self.path, self._entry.size)))
         while entries and not (entries[-1][0] > 0 and entries[-1][1] < limit):
@@ -76,13 +76,13 @@ class OffsetIndex(_Index):
 
     def position_before(self, offset: int) -> int:
         """Where to look for the batch that holds `offset`: the position of that batch, or of one before it."""
-        behind = bisect_right(self._keys, offset)
-        return self._values[behind - 1] if behind else 0
+        place = bisect_right(self._keys, offset)
+        return self._values[place - 1] if place else 0
 
     def last_position(self, limit: int) -> int:
         """The last position up to `limit`; 0, where the first batch begins, if there is none."""
-        behind = bisect_right(self._values, limit)
-        return self._values[behind - 1] if behind else 0
+        place = bisect_right(self._values, limit)
+        return self._values[place - 1] if place else 0
 
 
 class TimeIndex(_Index):
@@ -107,13 +107,13 @@ class TimeIndex(_Index):
 
     def offset_before(self, timestamp_ms: int) -> int:
         """A relative offset before which every timestamp is lower than `timestamp_ms`."""
-        behind = bisect_left(self._keys, timestamp_ms)
-        return self._values[behind - 1] if behind else 0
+        place = bisect_left(self._keys, timestamp_ms)
+        return self._values[place - 1] if place else 0
 
     def entry_before(self, offset: int) -> tuple[int, int]:
         """(timestamp, relative offset) of the last entry before the relative `offset`, or (-1, 0)."""
-        behind = bisect_left(self._values, offset)
-        return (self._keys[behind - 1], self._values[behind - 1]) if behind else (-1, 0)
+        place = bisect_left(self._values, offset)
+        return (self._keys[place - 1], self._values[place - 1]) if place else (-1, 0)
 
 
 def _read_whole(path: str, entry_bytes: int) -> bytes:

@@ -16,7 +16,7 @@ from brokerdemo.storage.segments import Segments, finish_replacement
 
 
 class LoadedLog(NamedTuple):
-    """`cut_bytes` were removed behind the last whole batch. No snapshot holds the last `unsaved_batches`."""
+    """`cut_bytes` were removed after the last whole batch. No snapshot holds the last `unsaved_batches`."""
 
     segments: Segments
     producers: StoredProducers
@@ -85,7 +85,7 @@ def _check_topic_id(directory: str, topic_id: bytes) -> None:
 
 
 def _resume(segments: Segments, producers: StoredProducers) -> None:
-    """Find the newest snapshot up to which the last segment can be trusted; what comes behind it is read again."""
+    """Find the newest snapshot up to which the last segment can be trusted; what comes after it is read again."""
     last = segments.last
     file_bytes = last.size_bytes
     for offset in reversed(producers.offsets):

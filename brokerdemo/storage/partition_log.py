@@ -1,7 +1,7 @@
 """The log of one replica: segments of record batches, leader epochs and producers, in Kafka's files.
 
     <data directory>/<topic>-<partition>/
-        00000000000000000000.log        record batches, one behind the other
+        00000000000000000000.log        record batches, one after the other
         00000000000000000000.index      offset -> position        \\  caches: what is missing there
         00000000000000000000.timeindex  timestamp -> offset        |  is read from the .log files
         00000000000000000000.snapshot   producers before an offset |
@@ -68,7 +68,7 @@ class Appended(NamedTuple):
 class PartitionLog:
     """Made by `open`. `leader_epochs` and `producers` are replaced when the log is cut: take them from here each time.
 
-    `cut_bytes` is what `open` removed behind the last whole batch; the broker logs it.
+    `cut_bytes` is what `open` removed after the last whole batch; the broker logs it.
     """
 
     def __init__(self, directory: str, topic: str, partition: int, topic_id: bytes, settings: LogSettings) -> None:
@@ -101,7 +101,7 @@ class PartitionLog:
 
     @property
     def log_start_offset(self) -> int:
-        """The first offset that consumers may read: behind `first_offset` where records were deleted on request."""
+        """The first offset that consumers may read: above `first_offset` where records were deleted on request."""
         return max(self.first_offset, min(self._deleted_before, self.log_end_offset))
 
     @property
@@ -183,7 +183,7 @@ class PartitionLog:
         Raises `KafkaError`: CORRUPT_MESSAGE for a batch that is damaged or does not continue this log. The log may have
         taken the batches before it.
 
-        A leader that compacts its log sends no batch for some offsets. An epoch that begins behind such a gap is noted
+        A leader that compacts its log sends no batch for some offsets. An epoch that begins after such a gap is noted
         with the gap: too early, a follower of this log copies a few records again; too late, it would keep some that
         its leader does not have.
         """
@@ -272,7 +272,7 @@ class PartitionLog:
         """The batches from the one that holds `offset` on, as far as one segment, `up_to_offset` and `max_bytes` allow.
 
         None if there are none. With `at_least_one` the first batch may exceed `max_bytes`. Raises
-        `KafkaError` OFFSET_OUT_OF_RANGE for an offset before the log's first or behind its last.
+        `KafkaError` OFFSET_OUT_OF_RANGE for an offset before the log's first or after its last.
         """
         log_end_offset = self._segments.end_offset
         if not self.first_offset <= offset <= log_end_offset:
@@ -322,7 +322,7 @@ class PartitionLog:
     # --- removing records
 
     def truncate_to(self, offset: int) -> None:
-        """Remove the records at `offset` and behind it: a leader has others there, or none.
+        """Remove the records at `offset` and after it: a leader has others there, or none.
 
         A batch that holds `offset` goes as a whole, so the log may end before it. The next append goes to a new file: a
         slice that was handed out before never reads other records than it was made for.
@@ -405,7 +405,7 @@ class PartitionLog:
     # --- compaction
 
     def cleanable_segments(self, up_to_offset: int, now_ms: int) -> list[tuple[Segment, int]]:
-        """The segments that compaction may write again, each with the offset behind its last record.
+        """The segments that compaction may write again, each with the offset after its last record.
 
         They lie before `up_to_offset`, and `min.compaction.lag.ms` is over for their records. The last segment with
         records never changes, so the log always ends with the record that came last.

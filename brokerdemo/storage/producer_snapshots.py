@@ -32,7 +32,7 @@ _SNAPSHOT_VERSION = 1
 _COUNT_AT = 6
 # producer id, epoch, last sequence, last offset, records - 1, timestamp, coordinator epoch, offset of the transaction
 _BATCH = struct.Struct(">qhiqiqiq")
-# A truncation goes back by a few batches, as a rule: behind the last snapshot or the one before it.
+# A truncation goes back by a few batches, as a rule: after the last snapshot or the one before it.
 _KEPT = 2
 
 _ABORTED = struct.Struct(">hqqqq")
@@ -65,7 +65,7 @@ class StoredProducers:
         return True
 
     def replay(self, segments: Segments) -> None:
-        """Derive the producers from the newest snapshot and the batches behind it."""
+        """Derive the producers from the newest snapshot and the batches after it."""
         self.aborted.truncate_to(segments.end_offset)
         begin = segments.start_offset
         self.state = ProducerStateManager()
@@ -147,7 +147,7 @@ class TransactionIndex:
 
     A fetch for committed records names the aborted transactions among them. The entries of the whole log live in
     memory: an abort is rare. Each segment has a file with those whose marker it holds, and none without an abort. A
-    file is written before a snapshot of the producers: what is missing in it lies behind that snapshot, and is read
+    file is written before a snapshot of the producers: what is missing in it lies after that snapshot, and is read
     from the log again.
 
         int16 version | int64 producer id | int64 first offset | int64 offset of the marker | int64 last stable offset
@@ -180,7 +180,7 @@ class TransactionIndex:
                 self._changed_from = entry.last_offset
 
     def truncate_to(self, end_offset: int) -> None:
-        """Forget the markers at `end_offset` and behind it."""
+        """Forget the markers at `end_offset` and after it."""
         keep = self._behind(end_offset)
         if keep < len(self.entries):
             del self.entries[keep:]
@@ -191,7 +191,7 @@ class TransactionIndex:
         del self.entries[: self._behind(log_start_offset)]
 
     def write(self, segments: Iterable[tuple[int, int]]) -> None:
-        """Bring the files up to date. `segments` are the first offset of each segment, and the one behind its last."""
+        """Bring the files up to date. `segments` are the first offset of each segment, and the one after its last."""
         if self._changed_from is None:
             return
         for base_offset, end_offset in segments:

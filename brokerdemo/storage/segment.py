@@ -88,7 +88,7 @@ class LogSlice:
 
 
 class Segment:
-    """`size_bytes` is the length of the .log file. `end_offset`, behind the last record, holds for a growing one."""
+    """`size_bytes` is the length of the .log file. `end_offset`, after the last record, holds for a growing one."""
 
     def __init__(self, directory: str, base_offset: int, size_bytes: int = 0) -> None:
         stem = f"{directory}/{base_offset:020d}"
@@ -202,7 +202,7 @@ class Segment:
     def resume_at(self, offset: int) -> bool:
         """Open a segment that grew in an earlier process: take what is before `offset` from its indexes.
 
-        `recover` reads what is behind it. False if the indexes do not lead to a batch that begins or ends at `offset`.
+        `recover` reads what is after it. False if the indexes do not lead to a batch that begins or ends at `offset`.
         """
         self._indexes_loaded = True
         if offset == self.base_offset:
@@ -241,7 +241,7 @@ class Segment:
             self.note(header)
 
     def recover(self) -> Iterator[tuple[BatchHeader, TxnMarker | None]]:
-        """Each batch behind the present end, which moves on, up to a batch that is torn or damaged."""
+        """Each batch after the present end, which moves on, up to a batch that is torn or damaged."""
         file = self.create()
         wanted = _BATCHES_WINDOW_BYTES
         while True:
@@ -264,7 +264,7 @@ class Segment:
                 return
 
     def cut_behind_end(self) -> int:
-        """Remove what the file holds behind the present end. Returns the number of bytes."""
+        """Remove what the file holds after the present end. Returns the number of bytes."""
         fd = (self._file or self.create()).fd
         cut_bytes = os.fstat(fd).st_size - self.size_bytes
         if cut_bytes > MAGIC_AT:
@@ -304,7 +304,7 @@ class Segment:
             yield header, self.open().read(header.size_bytes, position)
 
     def position_of(self, offset: int) -> int:
-        """The position of the batch that holds `offset`; the end of the file for an offset behind all records."""
+        """The position of the batch that holds `offset`; the end of the file for an offset after all records."""
         position = self._recent.get(offset)
         if position is not None:
             return position
@@ -317,7 +317,7 @@ class Segment:
         return self.size_bytes
 
     def end_of_batches(self, begin: int, limit: int) -> int:
-        """The position behind the last whole batch between `begin`, where one begins, and `limit`, within the file.
+        """The position after the last whole batch between `begin`, where one begins, and `limit`, within the file.
 
         A reader that goes on there finds its batch without the index.
         """
@@ -370,7 +370,7 @@ class Segment:
             self.write_indexes()
 
     def _index_is_whole(self) -> bool:
-        """Whether the last entry leads to its batch, and no further entry is due behind it."""
+        """Whether the last entry leads to its batch, and no further entry is due after it."""
         last, begin = self._offset_index.last
         try:
             for position, header in self.headers(begin, self.size_bytes):

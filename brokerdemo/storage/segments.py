@@ -39,13 +39,13 @@ class Segments:
         return sum(segment.size_bytes for segment in self._segments)
 
     def __iter__(self) -> Iterator[tuple[Segment, int]]:
-        """Each segment with the offset behind its last record."""
+        """Each segment with the offset after its last record."""
         ends = [segment.base_offset for segment in self._segments[1:]]
         return zip(self._segments, [*ends, self.end_offset], strict=True)
 
     @property
     def ends(self) -> list[tuple[int, int]]:
-        """The first offset of each segment, and the offset behind its last record."""
+        """The first offset of each segment, and the offset after its last record."""
         return [(segment.base_offset, end_offset) for segment, end_offset in self]
 
     def cleanable(self, up_to_offset: int, now_ms: int, lag_ms: int) -> list[tuple[Segment, int]]:
@@ -59,11 +59,11 @@ class Segments:
         return segments
 
     def holding(self, offset: int) -> tuple[Segment, int]:
-        """The segment that holds `offset`, and the offset behind its last record."""
+        """The segment that holds `offset`, and the offset after its last record."""
         if offset >= self.last.base_offset:
             return self.last, self.end_offset
-        behind = bisect_right(self._segments, offset, key=lambda segment: segment.base_offset)
-        return self._segments[behind - 1], self._segments[behind].base_offset
+        place = bisect_right(self._segments, offset, key=lambda segment: segment.base_offset)
+        return self._segments[place - 1], self._segments[place].base_offset
 
     def headers(self, begin_offset: int, end_offset: int) -> Iterator[tuple[BatchHeader, TxnMarker | None]]:
         """The headers of the batches from the one that holds `begin_offset` to `end_offset`, and what markers say."""
@@ -92,7 +92,7 @@ class Segments:
             _discard(self._segments.pop(0))
 
     def truncate(self, segment: Segment, position: int) -> None:
-        """Remove what is behind `position` of `segment`. At position 0 the segment goes, too; it is not the first."""
+        """Remove what is after `position` of `segment`. At position 0 the segment goes, too; it is not the first."""
         while self._segments[-1] is not segment:
             _discard(self._segments.pop())
         if position == 0:
@@ -106,7 +106,7 @@ class Segments:
     def replace(self, old: list[Segment], new: Segment) -> bool:
         """Put `new`, which compaction has made of `old`, in their place. False if one of them is no longer here.
 
-        A kill before the first rename changes nothing. A kill behind it leaves a .swap file, which holds all that is
+        A kill before the first rename changes nothing. A kill after it leaves a .swap file, which holds all that is
         to stay of the others: `finish_replacement` goes on from there.
         """
         if not set(old) <= set(self._segments):

@@ -206,7 +206,7 @@ def _enforced(properties: Mapping[str, str], schemes: Mapping[str, Scheme]) -> f
 class Verdict(NamedTuple):
     """The outcome of an authentication request.
 
-    `code` and `token` (sasl only) go into the reply. `close`: end the connection behind the reply. `why` is for the
+    `code` and `token` (sasl only) go into the reply. `close`: end the connection after the reply. `why` is for the
     log. Not `answered`: end the connection without a reply.
     """
 

@@ -2,7 +2,7 @@
 
 ZooKeeper counterpart: ServerCnxn.
 
-(1) While a write of this connection is in flight, `waiting` begins with its proposal. The requests behind it follow,
+(1) While a write of this connection is in flight, `waiting` begins with its proposal. The requests after it follow,
     and the replies that must not overtake it. Otherwise `waiting` is empty.
 (2) `out` holds complete frames, in the order in which the client must get them.
 (3) When `closing` is set nothing more is read. The frames in `out` are still sent.
@@ -44,7 +44,7 @@ class Connection:
         self.waiting: deque[Any] = deque()
         self.closing = False
         self.last_reply_queued = False
-        """The last reply is in `waiting`: requests behind the one that it answers are ignored."""
+        """The last reply is in `waiting`: requests after the one that it answers are ignored."""
         self.stalled = False
         """Requests go to `deferred`: while the output is full, or the session is revalidated."""
         self.deferred: list[Event] = []
@@ -160,7 +160,7 @@ class Responses:
     def close_now(self, connection: Connection, encoded: bytes = b"") -> None:
         """Send a last reply whose turn has come, then close.
 
-        Writes behind it take effect and are not answered, as in ZooKeeper.
+        Writes after it take effect and are not answered, as in ZooKeeper.
         """
         if encoded:
             self.send(connection, encoded)

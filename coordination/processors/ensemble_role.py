@@ -118,7 +118,7 @@ class EnsembleRole:
     # --- roles
 
     def lead(self, zxid: int) -> None:
-        """Decide writes from now on: the next txn has the zxid behind this one."""
+        """Decide writes from now on: the next txn has the zxid after this one."""
         self._begin(LEADER, zxid)
         self._context.sessions.touch_all(self._context.now_ms)
 

@@ -112,8 +112,8 @@ class Grant(Block):
 
 
 def lock_prefix(session_id: int) -> str:
-    """A name that other libraries order like their own: ZooKeeper's WriteLock by the number behind the last hyphen,
-    Curator's InterProcessMutex by the one behind `lock-`.
+    """A name that other libraries order like their own: ZooKeeper's WriteLock by the number after the last hyphen,
+    Curator's InterProcessMutex by the one after `lock-`.
     """
     return f"x-{session_id}-lock-"
 

@@ -3,7 +3,7 @@
 ZooKeeper counterpart: NIOServerCnxnFactory and NIOServerCnxn.
 
 The server loop (`server_loop`) calls `receive` with the sockets that are ready, and `send` with the connections that
-have output. One task serves all sockets; there is no task per connection (`poller` says why).
+have output. One task serves all sockets; there is no task per connection (docs/decisions.md says why).
 
 (1) The bytes of a connection's output leave in order. What a full socket does not take waits in `SendBuffers`.
 (2) A client that does not read is not read from either. If too much output piles up for it, it is disconnected.

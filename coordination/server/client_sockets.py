@@ -1,6 +1,6 @@
 """Client sockets: their poller, output that waits, sending to many at once, and a close that loses no reply.
 
-ZooKeeper counterpart: NIOServerCnxn.
+These are the parts of `client_port`, which reads the requests.
 """
 
 import os
@@ -192,7 +192,7 @@ class SendBuffers:
         self._deadlines: dict[Client, int] = {}  # of clients whose connection is closing, the earliest first
 
     def keep(self, client: Client, rest: bytes, now_ms: int) -> None:
-        """Keep `rest`, which the socket did not take, and the connection's output behind it."""
+        """Keep `rest`, which the socket did not take, and the connection's output after it."""
         out = client.connection.out
         if out:
             client.unsent_next += b"".join(out)

@@ -296,14 +296,14 @@ def _split(text: str, separator: str) -> list[str]:
 
 
 def _host_and_ports(key: str, value: str, text: str) -> list[str]:
-    """The parts between colons; a host in brackets is one of them, and the character behind it is not looked at."""
+    """The parts between colons; a host in brackets is one of them, and the character after it is not looked at."""
     if not text.startswith("["):
         return _split(text, ":")
     host, bracket, rest = text[1:].partition("]")
     if not bracket:
         raise _rejection(key, value, "has a [ without its ]")
     if len(rest) == 1:
-        raise _rejection(key, value, "has no port behind its last colon")
+        raise _rejection(key, value, "has no port after its last colon")
     return [host, *_split(rest[1:], ":")] if rest else [host]
 
 

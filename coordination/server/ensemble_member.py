@@ -335,7 +335,7 @@ class MemberPipeline:
     write, and applies what the leader has committed. This class does no I/O, so whole ensembles with clients can be
     simulated.
 
-    (1) Everything goes on in the order in which it came: a `sync` is answered between the txns before and behind it.
+    (1) Everything goes on in the order in which it came: a `sync` is answered between the txns before and after it.
     (2) What belongs to a role ends with it.
     """
 

@@ -63,7 +63,7 @@ class MemberSocket:
         sockets.add(self)
 
     def send(self, data: bytes) -> None:
-        """Send these bytes behind those before them."""
+        """Send these bytes after those before them."""
         self._unsent.append(data)
         if len(self._unsent) == 1 and self._source is None:
             self._send()

@@ -228,7 +228,7 @@ def _with_clients(config: Config, reader: ConfigReader, options: Mapping[str, An
             handshakes_max=reader.integer("netty.server.outstandingHandshake.limit", -1, at_least=-1),
             keep_alive=reader.flag("clientTcpKeepAlive", False),
         ),
-        # In ZooKeeper these limit two queues, one behind the other. Here both pause the reading from clients.
+        # In ZooKeeper these limit two queues, one after the other. Here both pause the reading from clients.
         outstanding_max=min(reader.integer("globalOutstandingLimit", 10_000, at_least=1), requests_max),
         words=_words(whitelist if given_words is None else given_words, read_only_mode=read_only_mode),
     )

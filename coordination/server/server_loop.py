@@ -175,7 +175,7 @@ class ServerLoop:
 
     def _replicate_and_send(self) -> list[Connection]:
         pipeline = self._pipeline
-        self._replication.replicate(pipeline.take_txns())
+        self._replication.replicate(pipeline.take_txns())  # writes and syncs the log, in `group_commit.py`
         if self._snapshotter is not None:
             self._snapshotter.start_if_due()
         output = pipeline.take()

@@ -121,7 +121,7 @@ class ServerStats:
 
     @property
     def mode(self) -> str:
-        """The word behind `Mode:`; empty while a member of an ensemble serves no clients."""
+        """The word after `Mode:`; empty while a member of an ensemble serves no clients."""
         peer = self.peer
         if peer is None:
             return "standalone"

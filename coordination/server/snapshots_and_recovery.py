@@ -335,7 +335,7 @@ LEARNER_SLICE_NODES = 300
 
 
 def snapshot_for_learner(pipeline: Pipeline) -> Iterator[bytes]:
-    """The tree as another member of the ensemble gets it, in slices. What changes meanwhile comes behind it as txns."""
+    """The tree as another member of the ensemble gets it, in slices. What changes meanwhile comes after it as txns."""
     tree = pipeline.tree
     sessions = {session.id: session.timeout_ms for session in pipeline.sessions.by_id.values()}
     acls = tree.acl_table()

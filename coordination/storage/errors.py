@@ -22,10 +22,10 @@ class LogWriteError(StorageError):
 
 
 class LogDamagedError(StorageError):
-    """A log file is damaged in the middle: behind the damage are records that may have been acknowledged.
+    """A log file is damaged in the middle: after the damage are records that may have been acknowledged.
 
     `path` and `offset` are the place of the damage. `zxid_before` is the last good txn before it, and `zxid_after` the
-    first good one behind it; 0 if there is none.
+    first good one after it; 0 if there is none.
     """
 
     def __init__(self, message: str, path: Path, offset: int, zxid_before: int, zxid_after: int) -> None:

@@ -58,7 +58,7 @@ class End:
 
 
 def records(buffer: Buffer, start: int, size: int, end: list[End]) -> Iterator[tuple[int, bytes, int]]:
-    """Yield (zxid, payload, offset behind it) for each good record from `start` on, then append one `End` to `end`.
+    """Yield (zxid, payload, offset after it) for each good record from `start` on, then append one `End` to `end`.
 
     `end` is a parameter and not a return value, because this is the inner loop of recovery: a `for` loop over a
     generator has no access to its return value.
@@ -100,7 +100,7 @@ def records(buffer: Buffer, start: int, size: int, end: list[End]) -> Iterator[t
 
 
 def may_follow(zxid: int, following: int, payload: bytes) -> bool:
-    """Tell whether a record with zxid `following` may stand behind one with `zxid`.
+    """Tell whether a record with zxid `following` may stand after one with `zxid`.
 
     It may if its zxid is higher, or if it is an error txn that repeats the zxid (source:
     PrepRequestProcessor.pRequestHelper, where the request has no header yet).
@@ -128,10 +128,10 @@ def was_whole(buffer: Buffer, start: int, stop: int) -> bool:
 
 
 def find_record(buffer: Buffer, start: int, stop: int, above_zxid: int) -> tuple[int, int] | None:
-    """Return (offset, zxid) of the first good record behind `start` with a zxid above the given one, or at `start` with
+    """Return (offset, zxid) of the first good record after `start` with a zxid above the given one, or at `start` with
     any.
 
-    This tells a torn tail, with nothing good behind it, from damage in the middle. The search looks at every byte, also
+    This tells a torn tail, with nothing good after it, from damage in the middle. The search looks at every byte, also
     inside a bad record, because the length of that record may be what is damaged. A client's value that contains a
     whole log record can therefore make a torn tail look like damage, which is the safer mistake.
     """
@@ -169,7 +169,7 @@ def log_files(directory: Path) -> list[tuple[int, Path]]:
 
 
 def sound_to(path: Path, last_zxid: int) -> int:
-    """Return the zxid up to which the log is good, if `path` is bad behind `last_zxid` (0: from its first record on).
+    """Return the zxid up to which the log is good, if `path` is bad after `last_zxid` (0: from its first record on).
 
     The files before it contain everything older than its name.
     """
@@ -178,7 +178,7 @@ def sound_to(path: Path, last_zxid: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Missing zxids inside a log file, behind the snapshot that the log is read from.
+    """Missing zxids inside a log file, after the snapshot that the log is read from.
 
     This is a warning and not an error. A follower that its leader brought up to date with a snapshot continues in the
     same file. And before version 3.9 a multi with a null path used up a zxid without a record.
@@ -200,7 +200,7 @@ class Gap:
 class Repair:
     """A change that opening the log has made.
 
-    It never concerns an acknowledged txn, and belongs into the server log.
+    It never concerns an acknowledged txn, and belongs in the server log.
     """
 
     path: Path
@@ -251,7 +251,7 @@ def newest_end(buffer: Buffer, path: Path) -> End:
 
 
 def last_used(path: Path, buffer: Buffer, start: int) -> int:
-    """Return the offset behind the last byte from `start` on that is not zero, or `start`.
+    """Return the offset after the last byte from `start` on that is not zero, or `start`.
 
     The file system is asked which parts of the file were ever written. Reading 64 MiB of preallocated zeros would take
     most of a cold start.
@@ -302,8 +302,8 @@ def check_inner_end(
     """
     if end.fault is None or (following is not None and following <= max(end.last_zxid, after_zxid) + 1):
         return
-    behind = find_record(buffer, end.offset, len(buffer), end.last_zxid)
-    raise damaged(path, end, behind or (0, following or 0), data_dir)
+    next_good = find_record(buffer, end.offset, len(buffer), end.last_zxid)
+    raise damaged(path, end, next_good or (0, following or 0), data_dir)
 
 
 def zxid_missing(zxid: int, following: int) -> bool:
@@ -317,16 +317,16 @@ def zxid_missing(zxid: int, following: int) -> bool:
 # --- damage
 
 
-def damaged(path: Path, end: End, behind: tuple[int, int] | None, data_dir: Path) -> LogDamagedError:
+def damaged(path: Path, end: End, next_good: tuple[int, int] | None, data_dir: Path) -> LogDamagedError:
     """The error for a damaged log file.
 
-    `behind`: offset and zxid of the next good record, with offset 0 if it is in the next file. None: there is none, but
-    the bad record was complete when it was written.
+    `next_good`: offset and zxid of the next good record, with offset 0 if it is in the next file. None: there is none,
+    but the bad record was complete when it was written.
     """
-    offset, zxid = behind or (0, 0)
+    offset, zxid = next_good or (0, 0)
     last_zxid = sound_to(path, end.last_zxid)
     fault = end.fault or "zeros end the log, but records follow them"
-    if behind is None:
+    if next_good is None:
         where = "no crash leaves a record so: it was written whole and has changed since"
     elif offset:
         where = f"a good record with zxid 0x{zxid:x} follows at offset {offset}"

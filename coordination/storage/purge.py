@@ -10,7 +10,7 @@ from coordination.storage.txn_snap_log import TxnSnapLog
 
 
 def purge(store: TxnSnapLog) -> list[Path]:
-    """Keep the newest `retain_count` complete snapshots and the logs behind them; return the paths of what is removed.
+    """Keep the newest `retain_count` complete snapshots and the logs after them; return the paths of what is removed.
 
     Snapshots that `restore` has skipped do not count, because otherwise the one that the server started from could be
     removed. Older snapshots are judged by their names and last bytes and not read in full, as in ZooKeeper. A damaged

@@ -194,7 +194,7 @@ def decode_nodes(buffer: Buffer, offset: int) -> Generator[SnapshotNode, None, i
 
 
 def decode_digest(buffer: Buffer, seal_at: int) -> ZxidDigest | None:
-    """Return the digest behind the first seal, or None if there is none of a known method."""
+    """Return the digest after the first seal, or None if there is none of a known method."""
     offset = seal_at + SEAL_BYTES
     if len(buffer) - offset not in _DIGEST_TAILS:
         return None

@@ -341,16 +341,16 @@ class TxnLog:
         self._allocated = target
 
     def _recover(self) -> None:
-        """Find the last good record, cut off a torn tail behind it, and continue there."""
+        """Find the last good record, cut off a torn tail after it, and continue there."""
         for _, path in reversed(self.files()):
             with mapped(path) as buffer:
                 end = newest_end(buffer, path)
                 left = last_used(path, buffer, end.offset)
                 if left > end.offset:
-                    behind = find_record(buffer, end.offset, left, end.last_zxid)
-                    if behind is not None or was_whole(buffer, end.offset, left):
-                        raise damaged(path, end, behind, self._data_dir)
-                    what = f"torn tail ({end.fault or 'something lies behind the zeros that end the log'})"
+                    next_good = find_record(buffer, end.offset, left, end.last_zxid)
+                    if next_good is not None or was_whole(buffer, end.offset, left):
+                        raise damaged(path, end, next_good, self._data_dir)
+                    what = f"torn tail ({end.fault or 'something lies after the zeros that end the log'})"
                     self.repairs.append(Repair(path, end.offset, left - end.offset, end.last_zxid, what))
                 whole = len(buffer)
             if not end.last_zxid:

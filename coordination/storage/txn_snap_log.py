@@ -240,7 +240,7 @@ def _check_kinds(snap_directory: Path, log_directory: Path) -> None:
         found = next((path for path in directory.glob(f"{kind}.*")), None) if directory.is_dir() else None
         if found:
             raise StorageError(
-                f"{directory} holds {found.name}, a {kind}, which belongs into {other}. "
+                f"{directory} holds {found.name}, a {kind}, which belongs in {other}. "
                 "Check dataDir and dataLogDir in the configuration, or move the file there."
             )
 

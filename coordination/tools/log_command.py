@@ -297,7 +297,7 @@ class _Plan:
         first = next((report.first_zxid for report in logs if report.last_zxid > base), 0)
         if not self.nothing and not self.fault and after > base and (log_scan.begins_late(first, base) or not logs):
             self.fault = (
-                f"no sound snapshot without changes behind 0x{after:x} reaches the log, which begins at 0x{first:x}: "
+                f"no sound snapshot without changes after 0x{after:x} reaches the log, which begins at 0x{first:x}: "
                 "a server could not start from the rest"
             )
 
@@ -309,10 +309,10 @@ class _Plan:
             else:
                 keep, last = stop, zxid
         damaged = report.end == log_scan.DAMAGED
-        # The records behind the damage may be older than those before it: repeated, or out of order.
+        # The records after the damage may be older than those before it: repeated, or out of order.
         if damaged and report.resumes_zxid and self.after >= max(report.resumes_zxid, report.last_zxid + 1):
             self.fault = (
-                f"{report.path.name} is damaged behind zxid 0x{report.last_zxid:x}: nothing behind it can be kept. "
+                f"{report.path.name} is damaged after zxid 0x{report.last_zxid:x}: nothing after it can be kept. "
                 f"The largest zxid to truncate after is 0x{report.last_zxid:x}"
             )
         elif last < report.last_zxid or report.end != log_scan.CLEAN:
@@ -330,7 +330,7 @@ class _Plan:
 
     def text(self) -> str:
         if self.nothing:
-            return f"nothing to do: no txn behind 0x{self.after:x} in {self.directory}"
+            return f"nothing to do: no txn after 0x{self.after:x} in {self.directory}"
         lines = [f"truncating {self.directory} after zxid 0x{self.after:x} removes {self.txns} readable txns:"]
         if self.cut is not None:
             lines.append(f"  {self.cut.name} is cut at offset {self.cut_at} ({self.cut_bytes} bytes go)")

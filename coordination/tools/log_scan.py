@@ -3,7 +3,7 @@
 It does not use `TxnLog`, which repairs what it opens. Nothing is written, locked or created.
 
 The end of a log file is clean (followed by zeros or the end of the file), torn (an incomplete record with nothing good
-behind it), or damaged (a bad record with good ones behind it).
+after it), or damaged (a bad record with good ones after it).
 """
 
 import os
@@ -52,7 +52,7 @@ class LogReport:
     repeats: bool = False
     """The first txn is an error, which may repeat the zxid at the end of the file before."""
     resumes_zxid: int = 0
-    """The first good txn behind the damage, or 0."""
+    """The first good txn after the damage, or 0."""
     size_bytes: int = 0
     undecodable: list[str] = field(default_factory=list)
     gaps: list[tuple[int, int]] = field(default_factory=list)
@@ -137,7 +137,7 @@ def snapshots_in(given: Path) -> list[Path]:
 def contents(path: Path) -> Iterator[Buffer]:
     """Map a log file up to its last byte that is not zero.
 
-    A server that uses the file may write behind that byte, and may cut off the zeros that it had preallocated. A
+    A server that uses the file may write after that byte, and may cut off the zeros that it had preallocated. A
     mapping of the whole file would then end this process with SIGBUS.
     """
     with path.open("rb") as file:
@@ -150,7 +150,7 @@ def contents(path: Path) -> Iterator[Buffer]:
 
 
 def _used_bytes(fd: int) -> int:
-    """Return the offset behind the last byte that is not zero, and at least the size of a header if
+    """Return the offset after the last byte that is not zero, and at least the size of a header if
     the file has one.
     """
     size = os.fstat(fd).st_size
@@ -164,7 +164,7 @@ def _used_bytes(fd: int) -> int:
 
 
 def payloads(path: Path) -> Iterator[tuple[int, bytes, int]]:
-    """Yield (zxid, payload, offset behind it) of every record up to the first bad one.
+    """Yield (zxid, payload, offset after it) of every record up to the first bad one.
 
     A file whose header never reached the disk has no records. StorageError: the file is not a log.
     """
@@ -207,15 +207,15 @@ def scan_log(path: Path) -> LogReport:
 
 def _judge_end(report: LogReport, buffer: Buffer, end: End) -> None:
     used = len(buffer)
-    behind = find_record(buffer, end.offset, used, end.last_zxid)
-    if behind is not None:
-        report.end, report.resumes_zxid = DAMAGED, behind[1]
+    next_good = find_record(buffer, end.offset, used, end.last_zxid)
+    if next_good is not None:
+        report.end, report.resumes_zxid = DAMAGED, next_good[1]
         report.fault = end.fault or "zeros end the log, but records follow them"
     elif was_whole(buffer, end.offset, used):
         report.end, report.fault = DAMAGED, f"{end.fault}, though it was written whole"
     elif end.fault or used > end.offset:
         report.end = TORN
-        report.fault = end.fault or "something lies behind the zeros that end the log"
+        report.fault = end.fault or "something lies after the zeros that end the log"
 
 
 def scan_snapshot(path: Path) -> SnapshotReport:

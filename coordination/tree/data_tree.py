@@ -133,7 +133,10 @@ class DataTree:
     # --- applying
 
     def apply(self, header: TxnHeader, body: TxnBody, changes: list[Change]) -> PartResult | list[PartResult]:
-        """Apply a txn, and append its changes to `changes`. A multi returns a list with one result per part."""
+        """Apply a txn, and append its changes to `changes`. A multi returns a list with one result per part.
+
+        For speed, `Final.commit` applies a single setData directly, without this method.
+        """
         result: PartResult | list[PartResult]
         if type(body) is MultiTxn:
             failed = any(type_ == opcodes.ERROR for type_, _ in body.parts)

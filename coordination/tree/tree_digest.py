@@ -1,4 +1,4 @@
-"""Tree digest: a checksum of all znodes, written behind each txn to detect corruption.
+"""Tree digest: a checksum of all znodes, written after each txn to detect corruption.
 
 ZooKeeper counterpart: DigestCalculator, AdHash, and the digests that PrepRequestProcessor calculates in advance.
 
@@ -151,7 +151,7 @@ class TreeDigest:
             self.precalculate(header, body)
 
     def after_replay(self, zxid: int, logged: TxnDigest | None) -> None:
-        """Call this after a txn from the log was applied. `logged` is the digest behind the txn in the log."""
+        """Call this after a txn from the log was applied. `logged` is the digest after the txn in the log."""
         if self._expected is not None:
             self._check_snapshot(zxid)
             if self._expected is not None:
@@ -211,7 +211,7 @@ class TreeDigest:
     # --- serving
 
     def precalculate(self, header: TxnHeader, body: TxnBody) -> bytes:
-        """Return the TxnDigest to write behind this txn. An error txn has none, as in ZooKeeper."""
+        """Return the TxnDigest to write after this txn. An error txn has none, as in ZooKeeper."""
         kind = type(body)
         if kind is SetDataTxn:
             self._set_data(header, body)  # type: ignore[arg-type]

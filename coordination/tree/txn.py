@@ -222,7 +222,7 @@ def encode(header: TxnHeader, body: TxnBody) -> bytes:
 
 
 def decode_entry(payload: bytes) -> tuple[TxnHeader, TxnBody, TxnDigest | None]:
-    """Decode the payload of a log entry; the digest is None if there is none behind the body.
+    """Decode the payload of a log entry; the digest is None if there is none after the body.
 
     Raises `RemoteProtocolError` (source: SerializeUtils).
     """

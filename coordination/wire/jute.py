@@ -1,8 +1,8 @@
-"""Jute, ZooKeeper's serialization: big-endian numbers; buffers, strings and vectors behind their lengths; frames.
+"""Jute, ZooKeeper's serialization: big-endian numbers; buffers, strings and vectors after their lengths; frames.
 
 ZooKeeper counterparts: BinaryInputArchive, BinaryOutputArchive.
 
-A reader takes a buffer, a position and the end of the record, and returns the value and the position behind it. A
+A reader takes a buffer, a position and the end of the record, and returns the value and the position after it. A
 record may lie in the middle of a larger buffer, so that nothing is copied to read it.
 
 (1) A length or count is compared with the rest of the record before memory is allocated for it. Every item of a vector

@@ -182,7 +182,7 @@ def decode_connect_response(buf: bytes, pos: int, end: int) -> ConnectResponse:
 class Field(NamedTuple):
     """One kind of field.
 
-    `get(buf, pos, end)` returns a value and the position behind it; `put(value)` returns its bytes.
+    `get(buf, pos, end)` returns a value and the position after it; `put(value)` returns its bytes.
     """
 
     get: Callable[[bytes, int, int], tuple[Any, int]]
@@ -235,13 +235,13 @@ def _names(record: type) -> tuple[str, ...]:
 
 
 def put_fields(record: Record) -> bytes:
-    """Encode the fields of a record: everything behind xid and opcode."""
+    """Encode the fields of a record: everything after xid and opcode."""
     names = _names(type(record))
     return b"".join([field.put(getattr(record, name)) for name, field in zip(names, record.layout, strict=False)])
 
 
 def get_fields(layout: Layout, buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
-    """Decode fields, and return their values and the position behind them."""
+    """Decode fields, and return their values and the position after them."""
     values: list[Any] = []
     for field in layout:
         value, pos = field.get(buf, pos, end)

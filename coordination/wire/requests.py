@@ -3,7 +3,7 @@
 Source: zookeeper.jute (org.apache.zookeeper.proto) and MultiOperationRecord.
 
 (1) A record states its fields once: as a dataclass with Python types, and as a `layout` with their kinds on the wire.
-(2) A record that is cut off or has a wrong length raises RemoteProtocolError. Bytes behind a record are ignored, as in
+(2) A record that is cut off or has a wrong length raises RemoteProtocolError. Bytes after a record are ignored, as in
     ZooKeeper.
 (3) The repr of a record contains no credential.
 (4) In a write, version -1 matches any version.
@@ -268,7 +268,7 @@ def _put_scheme(scheme: str) -> bytes:
     return pack_int(0) + put_string(scheme)
 
 
-SCHEME = Field(_get_scheme, _put_scheme)  # behind AuthPacket's `type`, which servers ignore
+SCHEME = Field(_get_scheme, _put_scheme)  # after AuthPacket's `type`, which servers ignore
 
 
 @dataclass(slots=True)

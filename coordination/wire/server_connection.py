@@ -161,7 +161,7 @@ class ServerConnection:
     __slots__ = ("_awaits_trace_mask", "_buffer", "phase")
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX, *, awaits_trace_mask: bool = True) -> None:
-        """`awaits_trace_mask`: wait for the eight bytes behind stmk. A server that rejects stmk need not wait."""
+        """`awaits_trace_mask`: wait for the eight bytes after stmk. A server that rejects stmk need not wait."""
         self._buffer = FrameBuffer(frame_bytes_max)
         self._awaits_trace_mask = awaits_trace_mask
         self.phase = FIRST

@@ -238,7 +238,7 @@ class Leader:
     # --- broadcast
 
     def propose(self, payloads: list[bytes]) -> None:
-        """Txns with the zxids behind `last_zxid`, in order."""
+        """Txns with the zxids after `last_zxid`, in order."""
         first = self.last_zxid + 1
         self.last_zxid += len(payloads)
         sizes = list(map(len, payloads))

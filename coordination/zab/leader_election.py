@@ -95,7 +95,7 @@ def decode_notification(body: bytes) -> Notification:
 
 
 class NotificationReader:
-    """Turns the bytes of an election connection, behind the opening, into notifications."""
+    """Turns the bytes of an election connection, after the opening, into notifications."""
 
     def __init__(self) -> None:
         self._kept = b""

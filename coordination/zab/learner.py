@@ -254,7 +254,7 @@ class Learner:
             else:
                 self.proposals_received += len(txns)
             if txns[0][0] <= self._out.last_zxid:
-                raise RemoteProtocolError(f"the txn 0x{txns[0][0]:x} came behind 0x{self._out.last_zxid:x}")
+                raise RemoteProtocolError(f"the txn 0x{txns[0][0]:x} came after 0x{self._out.last_zxid:x}")
             self._out.write(AppendTxns(txns))
             zxids = [zxid for zxid, _ in txns]
             self._out.once_persisted(lambda: self._ack(zxids))

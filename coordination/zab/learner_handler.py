@@ -79,7 +79,7 @@ class CommittedLog:
         """Further committed txns: (zxid, payload), in order."""
         kept, last_zxid = self._txns, self.last_zxid
         for zxid, payload in txns:
-            assert zxid > last_zxid, f"0x{zxid:x} was committed behind 0x{last_zxid:x}"
+            assert zxid > last_zxid, f"0x{zxid:x} was committed after 0x{last_zxid:x}"
             last_zxid = zxid
             kept.append((zxid, payload))
             self._bytes += len(payload)
@@ -93,7 +93,7 @@ class CommittedLog:
             self.extend([(zxid, payload)])
 
     def truncate(self, after_zxid: int) -> None:
-        """Forget the txns behind `after_zxid`."""
+        """Forget the txns after `after_zxid`."""
         while self._txns and self._txns[-1][0] > after_zxid:
             self._bytes -= len(self._txns.pop()[1])
         self.last_zxid = min(self.last_zxid, after_zxid)
@@ -105,7 +105,7 @@ class CommittedLog:
         self.last_zxid = last_zxid
 
     def after(self, zxid: int) -> Iterator[tuple[int, bytes]]:
-        """(zxid, payload) of each txn behind `zxid`."""
+        """(zxid, payload) of each txn after `zxid`."""
         count = 0
         for found, _ in reversed(self._txns):
             if found <= zxid:
@@ -114,7 +114,7 @@ class CommittedLog:
         return islice(self._txns, len(self._txns) - count, None)
 
     def last_at_or_before(self, zxid: int) -> int | None:
-        """The zxid of the newest txn that is not behind `zxid`; None: it is older than what is kept."""
+        """The zxid of the newest txn that is not after `zxid`; None: it is older than what is kept."""
         return next((found for found, _ in reversed(self._txns) if found <= zxid), None)
 
 

@@ -189,7 +189,7 @@ def parse_configuration(text: str) -> Configuration:
 
 
 def parse_member(id_: int, value: str) -> Member:
-    """What stands behind `server.N=`. ValueError says what is wrong. Of several addresses the first one counts."""
+    """What stands after `server.N=`. ValueError says what is wrong. Of several addresses the first one counts."""
     ensemble, _, client = value.partition(";")
     fields = _split_address(ensemble.partition("|")[0])
     if not 3 <= len(fields) <= 4:

@@ -34,7 +34,7 @@ class SnapshotScanner:
         next(self._scan)
 
     def feed(self, data: bytes) -> bytes | None:
-        """The bytes behind the snapshot, once it is whole; None: it is not. RemoteProtocolError: it is malformed."""
+        """The bytes after the snapshot, once it is whole; None: it is not. RemoteProtocolError: it is malformed."""
         self._bytes += data
         try:
             next(self._scan)
@@ -250,7 +250,7 @@ class PacketReader:
 
 
 def _decode_authinfo(data: bytes, pos: int) -> tuple[AuthInfo, int] | None:
-    """The identities and the position behind them; None: they are not whole yet."""
+    """The identities and the position after them; None: they are not whole yet."""
     size = len(data)
     (count,) = unpack_int(data, pos)
     if not 0 <= count <= 10_000:

@@ -20,7 +20,7 @@ Txn = tuple[int, bytes]
 
 
 class AppendTxns(NamedTuple):
-    """Write these behind the log's end."""
+    """Write these after the log's end."""
 
     txns: list[Txn]
 
@@ -34,7 +34,7 @@ class SaveCurrentEpoch(NamedTuple):
 
 
 class TruncateLog(NamedTuple):
-    """Cut the log behind this txn, and load the tree again up to there."""
+    """Cut the log after this txn, and load the tree again up to there."""
 
     zxid: int
 
@@ -53,7 +53,7 @@ Write = AppendTxns | SaveAcceptedEpoch | SaveCurrentEpoch | TruncateLog | Instal
 
 
 class Leading(NamedTuple):
-    """This member leads: its next txn has the zxid behind `epoch` << 32."""
+    """This member leads: its next txn has the zxid after `epoch` << 32."""
 
     epoch: int
 

@@ -2,7 +2,7 @@
 
     python tests/upgrade/surface.py > tests/upgrade/surface.txt
 
-writes down what this version offers. That belongs into each release, so that the next one is compared with it.
+writes down what this version offers. That belongs in each release, so that the next one is compared with it.
 """
 
 import dataclasses

@@ -13,7 +13,7 @@ import trio
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
-from brokerdemo.broker.membership import UNKNOWN
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.setting_types import BROKER, CLUSTER, TOPIC, Setting, Settings, Values, as_text
 from brokerdemo.broker.settings import REASSIGN_DELAY_MS, SETTINGS
 from brokerdemo.broker.settings_watch import change_config, read_config
@@ -110,7 +110,7 @@ def check_config(scope: str, config: Mapping[str, str]) -> Values:
 async def topic_exists(apis: KafkaApis, name: str) -> bool:
     """Whether there is a topic. A client may have created it through another broker, before this one heard of it."""
     if name not in apis.metadata.topics and apis.session is not None:
-        with suppress(*UNKNOWN):
+        with suppress(*OUTCOME_UNKNOWN):
             if await apis.session.exists(znodes.topic_path(name)) is not None:
                 await apis.metadata.until(lambda: name in apis.metadata.topics, TOPIC_WITHIN_S)
     return name in apis.metadata.topics
@@ -124,7 +124,7 @@ async def settings_applied(apis: KafkaApis, scope: str, znode: str, config: Mapp
 
 async def _refresh(apis: KafkaApis, scope: str, znode: str) -> None:
     if apis.session is not None:
-        with suppress(*UNKNOWN):
+        with suppress(*OUTCOME_UNKNOWN):
             config, _ = await read_config(apis.session, znode)
             await settings_applied(apis, scope, znode, config.config)
 

@@ -3,7 +3,7 @@
 Consumers that read committed records only get them up to the last stable offset, where the first open transaction
 begins, and with them a list of aborted transactions whose records they skip.
 
-A fetch that finds less than it asks for waits until there is more, its time is over, or another request arrives behind
+A fetch that finds less than it asks for waits until there is more, its time is over, or another request arrives after
 it. A follower names what changed, and is told what changed (`brokerdemo/replication/fetch_session.py`). Consumers are
 declined a session, which every client accepts: each of their requests names all partitions.
 

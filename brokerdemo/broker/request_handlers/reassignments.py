@@ -15,7 +15,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
-from brokerdemo.broker.membership import UNKNOWN
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.request_handlers.topics import change_topic, check_replicas
 from brokerdemo.controller import replica_moves
 from brokerdemo.kafka.api.reassignments import (
@@ -197,6 +197,6 @@ async def _elect(
                             if stat is None:
                                 break
             await apis.metadata.until(elected, timeout_s)
-        except (KafkaError, *UNKNOWN) as error:
+        except (KafkaError, *OUTCOME_UNKNOWN) as error:
             reason = str(error)
     return {where: KafkaError(ErrorCode.REQUEST_TIMED_OUT, reason) for where in left}

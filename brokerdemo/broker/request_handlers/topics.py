@@ -16,7 +16,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
-from brokerdemo.broker.membership import UNKNOWN
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.request_handlers.configs import check_config, describe_topic, settings_applied, topic_exists
 from brokerdemo.broker.setting_types import TOPIC
@@ -159,7 +159,7 @@ async def create_topic(
         if not isinstance(rejected.error, coordination.NodeExistsError):
             raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected
         raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists") from None
-    except UNKNOWN:
+    except OUTCOME_UNKNOWN:
         pass  # it may be there; the wait tells
     if not await apis.metadata.until(
         lambda: name in apis.metadata.topics and apis.metadata.topics[name].led, timeout_s
@@ -187,7 +187,7 @@ async def change_topic(apis: KafkaApis, name: str, change: Callable[[Topic], Top
             pass
         except coordination.NoNodeError:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}") from None
-        except UNKNOWN as error:
+        except OUTCOME_UNKNOWN as error:
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, str(error)) from error
         except ZnodeValueError as error:
             raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error)) from error
@@ -279,7 +279,7 @@ async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: Deletabl
         zk = apis.session_for_writes()
         if not await topic_exists(apis, name):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
-        with suppress(coordination.NodeExistsError, *UNKNOWN):
+        with suppress(coordination.NodeExistsError, *OUTCOME_UNKNOWN):
             await zk.create(znodes.delete_topic_path(name), b"")
         if not await apis.metadata.until(lambda: name not in apis.metadata.topics, timeout_s):
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} is still there after {timeout_s:g} s")

@@ -203,7 +203,7 @@ class ControlServer:
 
 
 async def _watch_client(stream: trio.SocketStream, watching: trio.CancelScope, request: trio.CancelScope) -> None:
-    """Cancel the request when the client closes its connection. Bytes behind the request are ignored."""
+    """Cancel the request when the client closes its connection. Bytes after the request are ignored."""
     with watching:
         try:
             while await stream.receive_some(4096):

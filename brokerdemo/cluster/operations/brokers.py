@@ -20,9 +20,9 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import overdue
+from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
-from brokerdemo.cluster.processes.local_brokers import LocalBroker, start_failed
 from brokerdemo.cluster.targets import brokers_among
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.controller.placement import plan_moves

@@ -19,8 +19,8 @@ from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS, overdue
 from brokerdemo.cluster.operations.brokers import wait_back
 from brokerdemo.cluster.operations.status import as_served
+from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
-from brokerdemo.cluster.processes.local_brokers import LocalBroker
 from brokerdemo.cluster.targets import Target, brokers_among
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import KINDS

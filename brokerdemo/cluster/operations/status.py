@@ -10,9 +10,9 @@ from typing import Any
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
-from brokerdemo.cluster.processes.local_brokers import LocalBroker
 from brokerdemo.cluster.processes.prober import TOPIC
 
 STATUS_SCHEMA = "brokerdemo.status/1"

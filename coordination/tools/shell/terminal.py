@@ -2,7 +2,7 @@
 
 ZooKeeper counterparts: zkCli.sh, the options and the JLine part of ZooKeeperMain.
 
-(1) Options stand before the verb; `--json` may also stand behind it.
+(1) Options stand before the verb; `--json` may also stand after it.
 (2) A line with a credential (addauth) is not written to the history file.
 (3) Ctrl-C cancels a line, and Ctrl-D ends the shell.
 """

@@ -57,7 +57,7 @@ class Options:
 class _Parser:
     """Parses the words of a verb like Apache Commons CLI, which zkCli uses (source: DefaultParser).
 
-    (1) Options may stand before, between and behind the arguments. `--` ends them.
+    (1) Options may stand before, between and after the arguments. `--` ends them.
     (2) Single letters can be joined (`-sw`), and the last one may have its value attached (`-v3`, `-v=3`).
     (3) A word that begins with `-` and is not an option is an error, unless it is the value of an option.
     """
@@ -279,7 +279,7 @@ class Call:
 class Verb:
     name: str
     usage: str
-    """The usage behind the name, as zkCli prints it."""
+    """The usage after the name, as zkCli prints it."""
     run: Callable[[Call], None]
     options: Options = field(default_factory=Options)
     arguments_min: int = 0

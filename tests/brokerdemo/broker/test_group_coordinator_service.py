@@ -198,6 +198,6 @@ async def test_a_group_of_the_consumer_protocol_goes_on_at_its_next_coordinator(
     events: list[dict[str, object]] = []
     broker.replicas.channel.listeners.append(events.append)
     for _ in range(2):
-        broker.groups.heard(successor, "g")
+        broker.groups.member_served(successor, "g")
     assert [(e["event"], e["protocol"], e["members"]) for e in events] == [("group_resumed", "consumer", 1)]
     assert successor.groups["g"].members == group.members

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.controller_loop import Candidate
+from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import Fence
 from brokerdemo.broker.metadata_cache import MetadataCache
@@ -51,7 +51,7 @@ class Cluster:
         live.put(znodes.CONFIG_CLUSTER, self.config)
         self.live[broker_id] = live
         channel.listeners.append(lambda event: self.events.append({**event, "at_s": trio.current_time()}))
-        candidate = Candidate(
+        controller_loop = ControllerLoop(
             client,  # type: ignore[arg-type]
             broker_id=broker_id, worker=worker, channel=channel,
             fence=Fence(lambda _: None, now_s=trio.current_time), live=live, known=MetadataCache().partitions_of,
@@ -59,7 +59,7 @@ class Cluster:
 
         async def run() -> None:
             with scope:
-                await candidate.run()
+                await controller_loop.run()
 
         self.nursery.start_soon(run)
         self.running[broker_id] = (scope, client.session_id)

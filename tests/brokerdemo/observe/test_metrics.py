@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo.observe import metrics
-from brokerdemo.observe.recovery import timeline_of
+from brokerdemo.observe.recovery_stages import timeline_of
 
 MS = 1_000_000
 KILLED: dict[str, Any] = {

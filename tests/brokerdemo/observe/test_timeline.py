@@ -9,7 +9,7 @@ import pytest
 
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import problems
-from brokerdemo.observe.recovery import faults_in, timeline_of
+from brokerdemo.observe.recovery_stages import faults_in, timeline_of
 from brokerdemo.observe.timeline import FaultTimeline
 from brokerdemo.scenario.view import Recovery
 

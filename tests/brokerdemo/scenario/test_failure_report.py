@@ -53,7 +53,7 @@ def test_a_failed_test_explains_itself(project: Path) -> None:
         assert code == 1, out
         assert "2 failed, 2 passed" in out
         assert "client billing wrote 1 record to orders" in out
-        assert "client billing read no records of orders, and began behind 1 record (auto.offset.reset)" in out
+        assert "client billing read no records of orders, and started after 1 record (auto.offset.reset)" in out
         assert out.count("SIGKILL ->") == 2  # not the fault of the test before
         assert re.search(r"orders/0 took no writes with acks=all: .* is 2, in sync was only broker \d", out)
         assert re.search(r"client shop was rejected \d+ times: Produce of orders/0 got NOT_ENOUGH_REPLICAS", out)

@@ -63,7 +63,7 @@ LINES: dict[str, str | None] = {
     "server.9223372036854775808=localhost:2888:3888": "the id in its name",
     "server.1=[::1:2888:3888": "has a . without its .",
     "server.1=[::1]": "is not of the form",
-    "server.1=[::1]:": "no port behind its last colon",
+    "server.1=[::1]:": "no port after its last colon",
     "server.1=::1:2888:3888": "is not of the form",
     f"{GOOD};x": "a port .'x'. is not",
     f"{GOOD}; 2181": "a port .' 2181'. is not",

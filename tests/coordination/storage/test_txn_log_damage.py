@@ -67,7 +67,7 @@ def test_garbage_behind_the_end_is_cut(make_log: MakeLog) -> None:
     path = directory / "version-2" / "log.1"
     path.write_bytes(path.read_bytes() + bytes(100) + b"leftover")
     log = TxnLog.open(directory, prealloc_bytes=0)
-    assert "behind the zeros" in str(log.repairs[0])
+    assert "after the zeros" in str(log.repairs[0])
     log.close()
     assert path.stat().st_size == 61
 

@@ -192,7 +192,7 @@ def test_a_log_directory_of_its_own(tmp_path: Path) -> None:
     store.close()
     assert (logs / "version-2" / "log.1").exists()
     assert (data / "version-2" / "snapshot.1").exists()
-    with pytest.raises(StorageError, match=r"holds log.1, a log, which belongs into dataLogDir"):
+    with pytest.raises(StorageError, match=r"holds log.1, a log, which belongs in dataLogDir"):
         TxnSnapLog.open(logs, data)
     TxnSnapLog.open(data, logs).close()  # the rejection kept no lock
 

@@ -37,7 +37,7 @@ WRITES: dict[type[Write], str] = {
     AppendTxns: "logs",
     SaveAcceptedEpoch: "saves the accepted epoch",
     SaveCurrentEpoch: "saves the current epoch",
-    TruncateLog: "cuts its log behind",
+    TruncateLog: "cuts its log after",
     InstallSnapshot: "installs a snapshot of",
 }
 

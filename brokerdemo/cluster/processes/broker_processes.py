@@ -128,7 +128,7 @@ class LocalBroker(Process):
 
     async def _watch_end(self, run: _Run, nursery: trio.Nursery) -> None:
         ended_ns = await run.child.wait_ended()
-        self._brokers.begin_exit(self, run.child, ended_ns)
+        self._brokers.note_unexpected_exit(self, run.child, ended_ns)
         nursery.start_soon(self._report_end, run.child)
         # In this task, which the pidfd woke: the time until the session is closed is the time of the failover.
         await self._close_session(run)
@@ -241,8 +241,8 @@ class LocalBrokers:
         self.by_id: dict[int, LocalBroker] = {}
         self.stopping = False
         """The cluster is being stopped: no process may be started any more."""
-        self.begin_exit: Callable[[LocalBroker, Child, int], None]
-        """`FaultInjector.begin_exit`. The fault must be known before a controller reports the loss of the broker."""
+        self.note_unexpected_exit: Callable[[LocalBroker, Child, int], None]
+        """Set by the context. The fault must be known before a controller reports the loss of the broker."""
         self.service_up = trio.Event()
 
     def check_not_stopping(self) -> None:
