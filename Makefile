@@ -26,8 +26,9 @@ test: $(STAMP)  ## the whole suite: units, real processes, scenarios
 	$(PYTEST) -n $(WORKERS) --dist worksteal
 	$(PYTEST) scenarios/ -n 2
 
-unit: $(STAMP)  ## the cores, which do no I/O: half a minute
-	$(PYTEST) -n $(WORKERS) $(addprefix tests/coordination/,wire processors tree zab storage) \
+unit: $(STAMP)  ## the cores, which do no I/O, without their long random histories: half a minute
+	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
+	  $(addprefix tests/coordination/,wire processors tree zab storage) \
 	  $(addprefix tests/brokerdemo/,kafka client storage replication controller group_coordinator transaction_coordinator)
 
 check: $(STAMP)  ## the one gate: lint, format, types
