@@ -99,9 +99,9 @@ Reply = Callable[[ErrorCode, Producer], None]
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """For the request that came with this `reply`."""
+    """For the request that came with this `respond`."""
 
-    reply: Reply
+    respond: Reply
     error: ErrorCode
     producer: Producer = NO_PRODUCER
 
@@ -119,7 +119,7 @@ class Wait:
     """A request that is looked at `again` when the present change is over, or rejected at `deadline_ms`."""
 
     deadline_ms: int
-    reply: Reply
+    respond: Reply
     again: Callable[[int], None]
 
 
@@ -144,82 +144,82 @@ class Transaction:
 
     # --- requests
 
-    def init_producer(self, asked: Producer, timeout_ms: int, unused_id: int, reply: Reply, now_ms: int) -> None:
+    def init_producer(self, asked: Producer, timeout_ms: int, unused_id: int, respond: Reply, now_ms: int) -> None:
         """A producer begins, or goes on after an error with a new epoch; then it says what it was (KIP-360).
 
         The transaction that an earlier instance left open is aborted first.
         """
         stored = self.stored
         if not 0 < timeout_ms <= TIMEOUT_MS_MAX:
-            self._answer(reply, ErrorCode.INVALID_TRANSACTION_TIMEOUT)
+            self._answer(respond, ErrorCode.INVALID_TRANSACTION_TIMEOUT)
         elif self._is_busy:
-            self._wait(partial(self.init_producer, asked, timeout_ms, unused_id, reply), reply, now_ms)
+            self._wait(partial(self.init_producer, asked, timeout_ms, unused_id, respond), respond, now_ms)
         elif stored is None:
-            self._begin(Stored(Producer(unused_id, 0), timeout_ms), reply, now_ms)
+            self._begin(Stored(Producer(unused_id, 0), timeout_ms), respond, now_ms)
         elif asked not in (NO_PRODUCER, stored.producer, stored.previous):
-            self._answer(reply, ErrorCode.PRODUCER_FENCED)
+            self._answer(respond, ErrorCode.PRODUCER_FENCED)
         elif stored.state is State.ONGOING:
             fenced = stored.producer.successor
             asked = NO_PRODUCER if asked == NO_PRODUCER else fenced
-            again = partial(self.init_producer, asked, timeout_ms, unused_id, reply)
+            again = partial(self.init_producer, asked, timeout_ms, unused_id, respond)
 
             def aborted(error: ErrorCode) -> None:
                 if error is ErrorCode.NONE:
-                    self._wait(again, reply, now_ms)
+                    self._wait(again, respond, now_ms)
                 else:
-                    self._answer(reply, error)
+                    self._answer(respond, error)
 
             self._decide(False, fenced, now_ms, aborted)
         elif asked != NO_PRODUCER and asked == stored.previous:
-            self._answer(reply, ErrorCode.NONE, stored.producer)  # the last answer was lost
+            self._answer(respond, ErrorCode.NONE, stored.producer)  # the last answer was lost
         else:
             producer = stored.producer.successor
             if producer.epoch >= EPOCH_MAX:
                 producer = Producer(unused_id, 0)
-            self._begin(Stored(producer, timeout_ms, previous=asked), reply, now_ms)
+            self._begin(Stored(producer, timeout_ms, previous=asked), respond, now_ms)
 
-    def _begin(self, value: Stored, reply: Reply, now_ms: int) -> None:
-        self._store(value, now_ms, lambda error: self._answer(reply, error, value.producer))
+    def _begin(self, value: Stored, respond: Reply, now_ms: int) -> None:
+        self._store(value, now_ms, lambda error: self._answer(respond, error, value.producer))
 
     def add_partitions(
-        self, producer: Producer, partitions: frozenset[tuple[str, int]], reply: Reply, now_ms: int
+        self, producer: Producer, partitions: frozenset[tuple[str, int]], respond: Reply, now_ms: int
     ) -> None:
         """The producer is about to write to these partitions. The first ones begin a transaction."""
-        stored = self._stored_for(producer, reply)
+        stored = self._stored_for(producer, respond)
         if stored is None:
             return
         if self._is_busy:
-            self._wait(partial(self.add_partitions, producer, partitions, reply), reply, now_ms)
+            self._wait(partial(self.add_partitions, producer, partitions, respond), respond, now_ms)
             return
         if stored.state is not State.ONGOING:
             stored = stored._replace(state=State.ONGOING, partitions=frozenset(), started_ms=now_ms)
         if partitions <= stored.partitions:
-            self._answer(reply, ErrorCode.NONE)
+            self._answer(respond, ErrorCode.NONE)
             return
         value = stored._replace(partitions=stored.partitions | partitions, previous=NO_PRODUCER)
-        self._store(value, now_ms, lambda error: self._answer(reply, error))
+        self._store(value, now_ms, lambda error: self._answer(respond, error))
 
-    def end(self, producer: Producer, committed: bool, reply: Reply, now_ms: int) -> None:
+    def end(self, producer: Producer, committed: bool, respond: Reply, now_ms: int) -> None:
         """The producer decides. It is answered when the decision is stored; the markers follow."""
-        stored = self._stored_for(producer, reply)
+        stored = self._stored_for(producer, respond)
         if stored is None:
             return
         if self._is_busy:
-            self._wait(partial(self.end, producer, committed, reply), reply, now_ms)
+            self._wait(partial(self.end, producer, committed, respond), respond, now_ms)
         elif stored.state is State.ONGOING:
-            self._decide(committed, producer, now_ms, lambda error: self._answer(reply, error))
+            self._decide(committed, producer, now_ms, lambda error: self._answer(respond, error))
         else:
             # The answer to the same request was lost, or there is nothing to end.
             ended = stored.state is (State.COMPLETE_COMMIT if committed else State.COMPLETE_ABORT)
-            self._answer(reply, ErrorCode.NONE if ended else ErrorCode.INVALID_TXN_STATE)
+            self._answer(respond, ErrorCode.NONE if ended else ErrorCode.INVALID_TXN_STATE)
 
-    def _stored_for(self, producer: Producer, reply: Reply) -> Stored | None:
+    def _stored_for(self, producer: Producer, respond: Reply) -> Stored | None:
         """None: the producer was rejected."""
         stored = self.stored
         if stored is None or stored.producer.id != producer.id:
-            self._answer(reply, ErrorCode.INVALID_PRODUCER_ID_MAPPING)
+            self._answer(respond, ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         elif stored.producer.epoch != producer.epoch:
-            self._answer(reply, ErrorCode.PRODUCER_FENCED)
+            self._answer(respond, ErrorCode.PRODUCER_FENCED)
         else:
             return stored
         return None
@@ -276,21 +276,21 @@ class Transaction:
 
         self.writes.append(Write(value._replace(changed_ms=now_ms), stored))
 
-    def _wait(self, again: Callable[[int], None], reply: Reply, now_ms: int) -> None:
-        self._waiting.append(Wait(now_ms + WAIT_MS, reply, again))
+    def _wait(self, again: Callable[[int], None], respond: Reply, now_ms: int) -> None:
+        self._waiting.append(Wait(now_ms + WAIT_MS, respond, again))
 
     def _go_on(self, now_ms: int) -> None:
         """Serve the requests that wait, in their order."""
         while self._waiting and not self._is_busy:
             self._waiting.pop(0).again(now_ms)
 
-    def _answer(self, reply: Reply, error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
-        self.answers.append(Answer(reply, error, NO_PRODUCER if error else producer))
+    def _answer(self, respond: Reply, error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
+        self.answers.append(Answer(respond, error, NO_PRODUCER if error else producer))
 
     def stand_down(self, error: ErrorCode) -> None:
         """Another broker coordinates the transactional id from now on."""
         waiting, self._waiting = self._waiting, []
-        self.answers += [Answer(wait.reply, error) for wait in waiting]
+        self.answers += [Answer(wait.respond, error) for wait in waiting]
 
     # --- time
 
@@ -298,7 +298,7 @@ class Transaction:
         """Time passes: a transaction takes too long, or a request has waited for long enough."""
         late = [wait for wait in self._waiting if wait.deadline_ms <= now_ms]
         self._waiting = [wait for wait in self._waiting if wait.deadline_ms > now_ms]
-        self.answers += [Answer(wait.reply, ErrorCode.CONCURRENT_TRANSACTIONS) for wait in late]
+        self.answers += [Answer(wait.respond, ErrorCode.CONCURRENT_TRANSACTIONS) for wait in late]
         if self._due_ms() <= now_ms and self.stored is not None:
             if self._marked:
                 self.marked(now_ms)

@@ -90,7 +90,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         """Send the group's answers, store its changes, and see to it that time passes for it."""
         while group.answers:
             answer = group.answers.pop(0)
-            answer.reply(answer.response)
+            answer.respond(answer.response)
         while group.writes:
             write = group.writes.pop(0)
             group.changed_ms = wall_ms()

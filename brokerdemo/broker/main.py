@@ -72,30 +72,30 @@ HAND_OVER_LOOK_S = 0.1
 TELL_CLIENTS_S = 0.3
 
 
-def run(start_settings: StartSettings, log_level: str | None = None) -> int:
+def run(start: StartSettings, log_level: str | None = None) -> int:
     """Run one broker in this process until it is stopped; the exit code. Callable in a forked child.
 
     Without a file for its log and a level, the caller has set up the logging.
     """
     if log_level is not None:
-        logs.set_up(process=f"broker {start_settings.broker_id}", level=logs.LEVELS[log_level])
-    elif start_settings.log_file is not None:
-        logs.set_up(process=f"broker {start_settings.broker_id}", file=start_settings.log_file)
-    channel = Channel(start_settings.broker_id, start_settings.channel_fd)
+        logs.set_up(process=f"broker {start.broker_id}", level=logs.LEVELS[log_level])
+    elif start.log_file is not None:
+        logs.set_up(process=f"broker {start.broker_id}", file=start.log_file)
+    channel = Channel(start.broker_id, start.channel_fd)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     try:
-        if start_settings.data_dir is not None:
-            DirectoryLock(Path(start_settings.data_dir), LOCK_FILE)  # until the process ends
-            migrate(Path(start_settings.data_dir))
-        code = trio.run(_process, start_settings, channel)
+        if start.data_dir is not None:
+            DirectoryLock(Path(start.data_dir), LOCK_FILE)  # until the process ends
+            migrate(Path(start.data_dir))
+        code = trio.run(_process, start, channel)
     except* StorageError as group:
-        code = _give_up(channel, EXIT_ENVIRONMENT, f"broker {start_settings.broker_id} cannot start: {_first(group)}")
+        code = _give_up(channel, EXIT_ENVIRONMENT, f"broker {start.broker_id} cannot start: {_first(group)}")
     finally:
         channel.flush_log()
     return code
 
 
-async def _process(start_settings: StartSettings, channel: Channel) -> int:
+async def _process(start: StartSettings, channel: Channel) -> int:
     stop = trio.Event()
     code = EXIT_STOPPED
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
@@ -108,18 +108,18 @@ async def _process(start_settings: StartSettings, channel: Channel) -> int:
                     stop.set()
 
             nursery.start_soon(on_signal)
-            code = await Broker(start_settings, channel).run(stop)
+            code = await Broker(start, channel).run(stop)
             nursery.cancel_scope.cancel()
     return code
 
 
-def owner_of(start_settings: StartSettings) -> str:
+def owner_of(start: StartSettings) -> str:
     """The id of this broker's data directory, created at the first start. OSError if it cannot be stored."""
-    if start_settings.owner is not None:
-        return start_settings.owner
-    if start_settings.data_dir is None:
+    if start.owner is not None:
+        return start.owner
+    if start.data_dir is None:
         return str(uuid.uuid4())
-    path = Path(start_settings.data_dir) / OWNER_FILE
+    path = Path(start.data_dir) / OWNER_FILE
     try:
         kept = path.read_text().strip()
     except FileNotFoundError:
@@ -141,14 +141,12 @@ def _give_up(channel: Channel, code: int, message: str) -> int:
 class Broker:
     """One broker process. `channel` carries its events to the supervisor."""
 
-    def __init__(self, start_settings: StartSettings, channel: Channel) -> None:
-        self._start_settings = start_settings
-        self._id = start_settings.broker_id
+    def __init__(self, start: StartSettings, channel: Channel) -> None:
+        self._start = start
+        self._id = start.broker_id
         self._channel = channel
         self._incarnation = str(uuid.uuid4())
-        self._fence = Fence(
-            lambda reason: channel.emit("broker_fenced", reason=reason), is_off=not start_settings.fences
-        )
+        self._fence = Fence(lambda reason: channel.emit("broker_fenced", reason=reason), is_off=not start.fences)
         channel.before_emit = self._fence.check
         self._controller_loop: ControllerLoop | None = None
         self._disk_failure = ""
@@ -164,42 +162,30 @@ class Broker:
     async def run(self, stop: trio.Event) -> int:
         """Serve until `stop` is set or the broker cannot go on; returns the exit code."""
         self._stop = stop
-        if self._start_settings.data_dir is not None:
-            return await self._run(self._start_settings.data_dir)
+        if self._start.data_dir is not None:
+            return await self._run(self._start.data_dir)
         with tempfile.TemporaryDirectory(prefix=f"broker-{self._id}-", ignore_cleanup_errors=True) as data_dir:
             return await self._run(data_dir)
 
     async def _run(self, data_dir: str) -> int:
-        start_settings = self._start_settings
+        start = self._start
         try:
-            self._owner = owner_of(start_settings)
-            request_log = (
-                RequestLog(start_settings.request_log, self._id, self.metadata) if start_settings.request_log else None
-            )
-            listeners = await listener.bind(start_settings.host, start_settings.port)
-            secure_listeners = (
-                await listener.bind(start_settings.host, start_settings.secure_port)
-                if start_settings.security_dir
-                else []
-            )
+            self._owner = owner_of(start)
+            request_log = RequestLog(start.request_log, self._id, self.metadata) if start.request_log else None
+            listeners = await listener.bind(start.host, start.port)
+            secure_listeners = await listener.bind(start.host, start.secure_port) if start.security_dir else []
         except OSError as error:
             return _give_up(
                 self._channel,
                 EXIT_ENVIRONMENT,
                 f"broker {self._id} cannot start: {error}. "
-                f"Free {start_settings.host}:{start_settings.port} and make {start_settings.data_dir} writable, "
-                "or choose others",
+                f"Free {start.host}:{start.port} and make {start.data_dir} writable, or choose others",
             )
         port, secure_port = (listener.port_of(found) if found else 0 for found in (listeners, secure_listeners))
-        start_settings = replace(start_settings, port=port, secure_port=secure_port)  # the system may have chosen them
-        self._live = LiveSettings(start_values(start_settings), self._id)
+        start = replace(start, port=port, secure_port=secure_port)  # the system may have chosen them
+        self._live = LiveSettings(start_values(start), self._id)
         self._worker = Worker(
-            start_settings.advertised_host or start_settings.host,
-            port,
-            start_settings.rack,
-            self._owner,
-            self._incarnation,
-            secure_port,
+            start.advertised_host or start.host, port, start.rack, self._owner, self._incarnation, secure_port
         )
         code = EXIT_STOPPED
         async with trio.open_nursery() as nursery:
@@ -207,8 +193,8 @@ class Broker:
             nursery.start_soon(self._timers.run)
             nursery.start_soon(self.replicas.run)
             nursery.start_soon(listener.serve, listeners, self._apis)
-            if start_settings.security_dir:
-                security = Security(self._apis, start_settings.security_dir)
+            if start.security_dir:
+                security = Security(self._apis, start.security_dir)
                 nursery.start_soon(listener.serve, secure_listeners, self._apis, security)
             nursery.start_soon(watch_clock, self._fence)
             nursery.start_soon(self._end_on_stop, nursery.cancel_scope)
@@ -265,7 +251,7 @@ class Broker:
         while code is None:
             try:
                 async with coordination.connect(
-                    self._start_settings.connect, session_timeout_ms=self._live.present.get(SESSION_TIMEOUT_MS)
+                    self._start.connect, session_timeout_ms=self._live.present.get(SESSION_TIMEOUT_MS)
                 ) as zk:
                     await self._session(zk)
             except* coordination.NotConnectedError as group:
@@ -279,7 +265,7 @@ class Broker:
                 code = _give_up(
                     self._channel,
                     EXIT_ENVIRONMENT,
-                    f"broker {self._id} cannot use the coordination service at {self._start_settings.connect}: "
+                    f"broker {self._id} cannot use the coordination service at {self._start.connect}: "
                     f"{_first(group)}. Check the address and what runs there",
                 )
             finally:

@@ -299,27 +299,27 @@ for _name, _default in _FOR_TOOLS.items():
     SETTINGS.define(_name, _default, only(_default), (), "")
 
 
-def start_values(start_settings: StartSettings) -> dict[str, Value]:
+def start_values(start: StartSettings) -> dict[str, Value]:
     """The settings that a broker was given when it was started."""
     return {
-        BROKER_ID.name: start_settings.broker_id,
-        "node.id": start_settings.broker_id,
-        BROKER_RACK.name: start_settings.rack,
-        LOG_DIRS.name: start_settings.data_dir or "",
-        "log.dir": start_settings.data_dir or "",
-        "listeners": _listeners(start_settings, start_settings.host),
-        "advertised.listeners": _listeners(start_settings, start_settings.advertised_host or start_settings.host),
-        SESSION_TIMEOUT_MS.name: start_settings.session_timeout_ms,
-        ZOOKEEPER_CONNECT.name: start_settings.connect,
+        BROKER_ID.name: start.broker_id,
+        "node.id": start.broker_id,
+        BROKER_RACK.name: start.rack,
+        LOG_DIRS.name: start.data_dir or "",
+        "log.dir": start.data_dir or "",
+        "listeners": _listeners(start, start.host),
+        "advertised.listeners": _listeners(start, start.advertised_host or start.host),
+        SESSION_TIMEOUT_MS.name: start.session_timeout_ms,
+        ZOOKEEPER_CONNECT.name: start.connect,
     }
 
 
-def _listeners(start_settings: StartSettings, host: str) -> str:
-    listeners = [f"PLAINTEXT://{host}:{start_settings.port}"]
-    if start_settings.security_dir:
-        sasl, tls = (os.path.exists(f"{start_settings.security_dir}/{file}") for file in (USERS, CERTIFICATE))
+def _listeners(start: StartSettings, host: str) -> str:
+    listeners = [f"PLAINTEXT://{host}:{start.port}"]
+    if start.security_dir:
+        sasl, tls = (os.path.exists(f"{start.security_dir}/{file}") for file in (USERS, CERTIFICATE))
         protocol = ("SASL_" if sasl else "") + ("SSL" if tls else "PLAINTEXT")
-        listeners.append(f"{protocol}://{host}:{start_settings.secure_port}")
+        listeners.append(f"{protocol}://{host}:{start.secure_port}")
     return ",".join(listeners)
 
 

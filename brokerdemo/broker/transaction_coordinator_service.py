@@ -196,7 +196,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         transactional_id = transaction.transactional_id
         while transaction.answers:
             answer = transaction.answers.pop(0)
-            answer.reply(answer.error, answer.producer)
+            answer.respond(answer.error, answer.producer)
         while transaction.writes:
             write = transaction.writes.pop(0)
             record = transaction_record(transactional_id, write.value)

@@ -69,13 +69,14 @@ def certify(
     feed_per_s = parse_load(feed)
     if feed_per_s and not topics:
         raise opt.usage("--feed needs a topic to write to", "brokerdemo certify ... --topic orders --feed 100/s")
+    within_ms = opt.duration_ms(within, "--within")
     options = certification.CertifyOptions(
         command=command,
         brokers=opt.whole(brokers, "--brokers", 3),
         topics=topics,
         feed_per_s=feed_per_s,
         faults=names,
-        within_ms=opt.duration_ms(within, "--within") or 60_000,
+        within_ms=60_000 if within_ms is None else within_ms,
         expect=dict(parse_expect(text) for text in expect or ()),
     )
     directory = state_dir.home() / "runs" / f"certify-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"

@@ -146,10 +146,8 @@ def alter(
     as_json: opt.Json = False,
 ) -> None:
     """Add partitions to a topic, and change its settings."""
-    example, count = (
-        f"brokerdemo topics alter {name} -p 12 -c retention=10m",
-        opt.whole_if_given(partitions, "--partitions", 1),
-    )
+    example = f"brokerdemo topics alter {name} -p 12 -c retention=10m"
+    count = opt.whole_if_given(partitions, "--partitions", 1)
     settings: dict[str, str | None] = {**opt.pairs(config or [], example), **dict.fromkeys(unset or ())}
     if not count and not settings:
         raise opt.usage("nothing to change", example)

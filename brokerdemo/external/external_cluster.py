@@ -42,7 +42,7 @@ class ExternalCluster:
         self.fault_registry = FaultRegistry()
         connections = Connections(options.addresses, "brokerdemo", nursery, options.login)
         self.observer = Observer(connections, log, nursery)
-        self._seen = self.observer.metadata
+        self._metadata = self.observer.metadata
         self._admin = Administration(connections)
         self._options = options
         self._rng = rng
@@ -67,21 +67,21 @@ class ExternalCluster:
         """Connect, and check that the cluster can take faults: it has so many `brokers`, is whole, and keeps its
         controllers when `away` brokers are away at the same time. ClusterError says what is missing."""
         await self.observer.begin(self._options.bootstrap)
-        state = self._seen.state
-        if len(self._seen.live) < brokers:
-            raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._seen.live)}")
+        state = self._metadata.state
+        if len(self._metadata.live) < brokers:
+            raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._metadata.live)}")
         if short := [partition_name(*key) for key, p in state.partitions.items() if set(p.replicas) - set(p.isr)]:
             raise _unfit(f"the cluster is not whole: {_some(short)} lack replicas in sync")
         self._check_quorum(away)
         self._leaders = {key: p.leader for key, p in state.partitions.items()}
-        settings = await self._admin.settings(f"broker:{min(self._seen.live)}", by_hand=False)
+        settings = await self._admin.settings(f"broker:{min(self._metadata.live)}", by_hand=False)
         timeout = "broker.session.timeout.ms" if self.observer.voters else "zookeeper.session.timeout.ms"
         self._session_timeout_ms = int(settings.get(timeout) or 0)
 
     def _check_quorum(self, away: int) -> None:
         """Reject a fault that takes away so many brokers if the controllers could lose their majority with them."""
         voters = self.observer.voters
-        left, needed = len(voters) - min(away, len(voters & self._seen.addresses.keys())), len(voters) // 2 + 1
+        left, needed = len(voters) - min(away, len(voters & self._metadata.addresses.keys())), len(voters) // 2 + 1
         if voters and left < needed:
             raise _unfit(
                 f"this takes {away} brokers away at once, which could leave {left} of {len(voters)} controllers",
@@ -106,7 +106,7 @@ class ExternalCluster:
         for broker in sorted(self._paused):
             await attempt(f"broker {broker} is paused", partial(self._resume_one, broker))
         async with trio.open_nursery() as nursery:
-            for broker in sorted(self._seen.addresses.keys() - self._seen.live | self._seen.away):
+            for broker in sorted(self._metadata.addresses.keys() - self._metadata.live | self._metadata.away):
                 nursery.start_soon(attempt, f"broker {broker} is dead", partial(self._restart_one, broker))
         for scope, settings in self._settings.items():
             if scope.partition(":")[2] in self._made:
@@ -118,7 +118,7 @@ class ExternalCluster:
 
     async def _restore_leaders(self) -> None:
         """Have the preferred replicas elected where they led before, and in partitions that are new."""
-        partitions = self._seen.state.partitions
+        partitions = self._metadata.state.partitions
 
         def is_due(key: Key) -> bool:
             preferred = partitions[key].replicas[0]
@@ -137,7 +137,7 @@ class ExternalCluster:
     # --- what the brokers say
 
     async def status(self, request: Request) -> dict[str, Any]:
-        state, metadata = self._seen.state, self._seen
+        state, metadata = self._metadata.state, self._metadata
         rows = []
         for broker, (host, port) in sorted(metadata.addresses.items()):
             how = "paused" if broker in self._paused else "live" if broker in metadata.live - metadata.away else "dead"
@@ -164,12 +164,12 @@ class ExternalCluster:
 
     async def _find(self, request: Request, *, successors: bool = False) -> list[int]:
         wanted = request.targets()
-        state = self._seen.state
+        state = self._metadata.state
         coordinators = {name: await self._admin.coordinator(name) for name in targets.coordinated(wanted)}
         view = targets.Candidates(
-            brokers=tuple(sorted(self._seen.addresses)),
-            live=frozenset(self._seen.live - self._seen.away),
-            dead=frozenset(self._seen.away if successors else ()),
+            brokers=tuple(sorted(self._metadata.addresses)),
+            live=frozenset(self._metadata.live - self._metadata.away),
+            dead=frozenset(self._metadata.away if successors else ()),
             controller=None if state.controller is None else state.controller[0],
             leaders={key: p.leader for key, p in state.partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in state.partitions.items()},
@@ -194,22 +194,22 @@ class ExternalCluster:
 
     async def _inject(self, kind: str, brokers: list[int]) -> dict[str, Any]:
         """Run the command for all of them at once."""
-        if gone := sorted(self._seen.away & set(brokers)):
+        if gone := sorted(self._metadata.away & set(brokers)):
             raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is away already", "", f"restart {gone[0]}")
-        self._check_quorum(len((self._seen.away | set(brokers)) & self.observer.voters))
+        self._check_quorum(len((self._metadata.away | set(brokers)) & self.observer.voters))
         reports = []
         for broker in brokers:
             event = self.log.emit(
                 "fault_injected", fault=self.fault_registry.new_id(), kind=kind,
                 signal="KILL" if kind == "kill" else "STOP", session_timeout_ms=self._session_timeout_ms,
-                **describe(broker, brokers, self._seen.state, has_prober=self._prober is not None),
+                **describe(broker, brokers, self._metadata.state, has_prober=self._prober is not None),
             )  # fmt: skip
             reports.append(self.fault_registry.add(event).report())
             if kind == "pause":
                 self._paused[broker] = event
             if self._prober is not None:
                 self._prober.ask({"do": "watch", "fault": event["fault"], "since_ns": event["t_ns"]})
-        self._seen.away |= set(brokers)
+        self._metadata.away |= set(brokers)
         await _for_all(brokers, lambda broker: self._options.run(kind, broker))
         return {"faults": reports}
 
@@ -235,10 +235,10 @@ class ExternalCluster:
 
     async def _resume_one(self, broker: int) -> None:
         await self._options.run("resume", broker)
-        self._seen.away.discard(broker)
+        self._metadata.away.discard(broker)
         if (paused := self._paused.pop(broker, None)) is not None:
             self.log.emit("fault_healed", **healed(paused))
-        await self.observer.until(lambda: broker in self._seen.live, f"broker {broker} to be back")
+        await self.observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back")
 
     async def restart(self, request: Request) -> dict[str, Any]:
         if request.flag("clean"):
@@ -261,12 +261,12 @@ class ExternalCluster:
         await self._options.run("restart", broker)
         # The others may not have noticed that it was away.
         await self.observer.answers(broker)
-        self._seen.away.discard(broker)
+        self._metadata.away.discard(broker)
         self._paused.pop(broker, None)
-        await self.observer.until(lambda: broker in self._seen.live, f"broker {broker} to be back")
+        await self.observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back")
         registered_ms = round((trio.current_time() - began) * 1000, 1)
         await self.observer.until(
-            lambda: not self._seen.state.out_of_sync(broker), f"the replicas of broker {broker} to be in sync"
+            lambda: not self._metadata.state.out_of_sync(broker), f"the replicas of broker {broker} to be in sync"
         )
         in_sync_ms = round((trio.current_time() - began) * 1000, 1)
         return {"broker": broker, "registered_ms": registered_ms, "in_sync_ms": in_sync_ms}
@@ -281,7 +281,7 @@ class ExternalCluster:
         self._stop_load()
         rate_per_s = request.whole("rate_per_s", 0)
         if rate_per_s:
-            brokers = len(self._seen.live)
+            brokers = len(self._metadata.live)
             # By default, Apache Kafka acknowledges a record that only one replica has.
             config = {"min.insync.replicas": str(min(2, brokers))}
             await self._make_topic(PROBER_TOPIC, brokers, min(3, brokers), config)
@@ -298,7 +298,7 @@ class ExternalCluster:
 
     async def _probe(self, partitions: int, rate_per_s: int, *, task_status: trio.TaskStatus[None]) -> None:
         """Write to the prober's topic until `_stop_load`."""
-        addresses = list(self._seen.addresses.values())
+        addresses = list(self._metadata.addresses.values())
         options = ProberOptions(
             topic=PROBER_TOPIC, partitions=partitions, brokers=addresses, rate_per_s=rate_per_s, channel_fd=-1
         )
@@ -340,7 +340,7 @@ class ExternalCluster:
             self._made.add(name)
 
         def is_led() -> bool:
-            its = [p for key, p in self._seen.state.partitions.items() if key[0] == name]
+            its = [p for key, p in self._metadata.state.partitions.items() if key[0] == name]
             return len(its) >= (partitions if made else 1) and all(p.leader >= 0 for p in its)
 
         await self.observer.until(is_led, f"the leaders of topic {name}")

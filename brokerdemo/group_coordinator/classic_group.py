@@ -3,7 +3,7 @@
     Empty --join--> PreparingRebalance --all have joined--> CompletingRebalance --the leader's assignment--> Stable
                           ^------------ a member joins with news, leaves, or is silent for too long ----------'
 
-Every request names the object that its answer goes to (`reply`); joins and syncs wait here until their turn comes.
+Every request names the object that its answer goes to (`respond`); joins and syncs wait here until their turn comes.
 
 The members decide who reads which partition: the group only hands the leader's assignment on. Cooperative rebalancing
 is therefore nothing special here: a member that has given partitions up joins again with other metadata.
@@ -98,10 +98,10 @@ class ClassicGroup(Group[ClassicMember]):
         """An empty group waits for `first_joins_wait_ms`, so that members that start together share one generation."""
         if self.state is State.EMPTY:
             self.first_joins_until_ms = now_ms + first_joins_wait_ms
-        request, reply = asked.request, asked.reply
+        request, respond = asked.request, asked.respond
         error = self._join_error(request)
         if error is not ErrorCode.NONE:
-            self._reject_join(reply, error, request.member_id)
+            self._reject_join(respond, error, request.member_id)
             return
         if not request.member_id:
             former = self.static_member(request.group_instance_id)
@@ -110,7 +110,7 @@ class ClassicGroup(Group[ClassicMember]):
             elif request.group_instance_id is None and asked.version >= MEMBER_ID_REQUIRED_SINCE:
                 # A client whose first answer is lost does not leave a member behind that nobody is.
                 self.pending[asked.new_member_id] = now_ms + request.session_timeout_ms
-                self._reject_join(reply, ErrorCode.MEMBER_ID_REQUIRED, asked.new_member_id)
+                self._reject_join(respond, ErrorCode.MEMBER_ID_REQUIRED, asked.new_member_id)
             else:
                 self._add(asked.new_member_id, asked, now_ms)
             return
@@ -126,7 +126,7 @@ class ClassicGroup(Group[ClassicMember]):
         else:
             # The response to its last join was lost.
             member.renew_session(now_ms)
-            self.answers.append(Answer(reply, self._joined(member)))
+            self.answers.append(Answer(respond, self._joined(member)))
 
     def _join_error(self, request: JoinGroupRequest) -> ErrorCode:
         if not 0 < request.session_timeout_ms <= SESSION_TIMEOUT_MS_MAX:
@@ -184,14 +184,14 @@ class ClassicGroup(Group[ClassicMember]):
 
         def stored(error: ErrorCode, now_ms: int) -> None:
             if error is ErrorCode.NONE:
-                self.answers.append(Answer(asked.reply, response))
+                self.answers.append(Answer(asked.respond, response))
             else:
-                self._reject_join(asked.reply, error, "")
+                self._reject_join(asked.respond, error, "")
 
         self.writes.append(Write(self._changes(), stored))
 
-    def _reject_join(self, reply: Respond, error: ErrorCode, member_id: str) -> None:
-        self.answers.append(Answer(reply, rejected_join(member_id, error)))
+    def _reject_join(self, respond: Respond, error: ErrorCode, member_id: str) -> None:
+        self.answers.append(Answer(respond, rejected_join(member_id, error)))
 
     def _joined(self, member: ClassicMember) -> JoinGroupResponse:
         """The leader, and it alone, gets the subscriptions of all."""
@@ -263,7 +263,7 @@ class ClassicGroup(Group[ClassicMember]):
 
     # --- SyncGroup
 
-    def sync(self, request: SyncGroupRequest, reply: Respond, now_ms: int) -> None:
+    def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
         """A member asks for its part; the leader brings the parts of all."""
         error = self._generation_error(request.member_id, request.group_instance_id, request.generation_id)
         if error is ErrorCode.NONE:
@@ -275,13 +275,13 @@ class ClassicGroup(Group[ClassicMember]):
             ):
                 error = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         if error is not ErrorCode.NONE:
-            self.answers.append(Answer(reply, SyncGroupResponse(error_code=error, assignment=b"")))
+            self.answers.append(Answer(respond, SyncGroupResponse(error_code=error, assignment=b"")))
             return
         member = self.members[request.member_id]
         member.renew_session(now_ms)
         member.owes_sync = False
         self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
-        member.sync = reply
+        member.sync = respond
         if self.state is State.STABLE:
             self._answer_sync(member, ErrorCode.NONE)
         elif member.member_id == self.leader:

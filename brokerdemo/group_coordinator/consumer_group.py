@@ -49,7 +49,7 @@ class ConsumerHeartbeat:
     request: ConsumerGroupHeartbeatRequest
     client_id: str
     client_host: str
-    reply: Respond
+    respond: Respond
 
 
 def rejected_heartbeat(error: ErrorCode, message: str | None = None) -> ConsumerGroupHeartbeatResponse:
@@ -79,7 +79,7 @@ class ConsumerGroup(ConsumerState):
                 response = self._beat(asked, now_ms)
         except KafkaError as error:
             response = rejected_heartbeat(error.code, str(error))
-        self._answer(asked.reply, response, rejected_heartbeat)
+        self._answer(asked.respond, response, rejected_heartbeat)
 
     def _beat(self, asked: ConsumerHeartbeat, now_ms: int) -> ConsumerGroupHeartbeatResponse:
         request = asked.request

@@ -180,21 +180,21 @@ class ConsumerState(Group[ConsumerMember]):
         def stored(error: ErrorCode, now_ms: int) -> None:
             if self._unstored is waiting:
                 self._unstored = None
-            for reply, response, rejected in waiting:
-                self.answers.append(Answer(reply, response if error is ErrorCode.NONE else rejected(error)))
+            for respond, response, rejected in waiting:
+                self.answers.append(Answer(respond, response if error is ErrorCode.NONE else rejected(error)))
 
         self._unstored = waiting
         self.writes.append(Write(self._changes, stored))
         self._changes = []
 
-    def _answer(self, reply: Respond, response: Any, rejected: Callable[[ErrorCode], Any]) -> None:
+    def _answer(self, respond: Respond, response: Any, rejected: Callable[[ErrorCode], Any]) -> None:
         """Answer when everything is stored that the response may tell. If it cannot be, the answer is `rejected`."""
         if self._changes:
             self._store()
         if self._unstored is None:
-            self.answers.append(Answer(reply, response))
+            self.answers.append(Answer(respond, response))
         else:
-            self._unstored.append((reply, response, rejected))
+            self._unstored.append((respond, response, rejected))
 
     def store_again(self) -> None:
         """Answer nothing before the log is committed up to here: an earlier write may be on its way or be lost."""

@@ -32,9 +32,9 @@ Respond = Callable[[Any], None]
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A response for the request that came with this `reply`."""
+    """A response for the request that came with this `respond`."""
 
-    reply: Respond
+    respond: Respond
     response: Any
 
 
@@ -55,7 +55,7 @@ class Join:
     client_id: str
     client_host: str
     new_member_id: str
-    reply: Respond
+    respond: Respond
 
     @property
     def protocols(self) -> dict[str, bytes]:
@@ -114,7 +114,7 @@ class Group(ABC, Generic[Member]):
         """A client wants to be a member, or takes part in the next generation."""
 
     @abstractmethod
-    def sync(self, request: SyncGroupRequest, reply: Respond, now_ms: int) -> None:
+    def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
         """A member asks for its partitions."""
 
     @abstractmethod

@@ -65,7 +65,7 @@ class ClassicMember:
         timeout_ms = request.rebalance_timeout_ms
         self.rebalance_timeout_ms = timeout_ms if timeout_ms >= 0 else request.session_timeout_ms
         self.renew_session(now_ms)
-        self.join = asked.reply
+        self.join = asked.respond
 
     def partitions(self) -> tuple[list[tuple[str, int]], list[tuple[str, int]]]:
         """Those that it was given, and those that it reads now."""

@@ -57,7 +57,7 @@ class MixedGroup(ConsumerGroup):
             response = self._join(asked, now_ms)
         except KafkaError as error:
             response = rejected(error.code)
-        self._answer(asked.reply, response, rejected)
+        self._answer(asked.respond, response, rejected)
 
     def _join(self, asked: Join, now_ms: int) -> JoinGroupResponse:
         request = asked.request
@@ -112,7 +112,7 @@ class MixedGroup(ConsumerGroup):
         except ProtocolError:
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL) from None
 
-    def sync(self, request: SyncGroupRequest, reply: Respond, now_ms: int) -> None:
+    def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
         """The member learns which partitions it may read from now on."""
         rejected = partial(_rejected_sync, request)
         error = self._classic_error(request.member_id, request.group_instance_id, request.generation_id)
@@ -127,14 +127,14 @@ class MixedGroup(ConsumerGroup):
             elif member.epoch < self.epoch and member.state is not MemberState.UNREVOKED_PARTITIONS:
                 error = ErrorCode.REBALANCE_IN_PROGRESS
         if error is not ErrorCode.NONE:
-            self._answer(reply, rejected(error), rejected)
+            self._answer(respond, rejected(error), rejected)
             return
         self._due.pop(member.member_id, None)
         self._expect(member, now_ms)
         response = SyncGroupResponse(
             protocol_type=self.protocol_type, protocol_name=name, assignment=self._encoded(member)
         )
-        self._answer(reply, response, rejected)
+        self._answer(respond, response, rejected)
 
     def heartbeat(self, request: HeartbeatRequest, now_ms: int) -> ErrorCode:
         """The member is alive. REBALANCE_IN_PROGRESS tells it to join again, because there is something new for it."""

@@ -40,7 +40,7 @@ _MAGIC: dict[int, bytes] = {
 
 
 class TooLargeError(ValueError):
-    """There is more after the compression than the caller takes."""
+    """The data decompresses to more bytes than the caller allows."""
 
 
 def decompress(compression: int, body: memoryview, bytes_max: int = MAX_DECOMPRESSED_BYTES) -> bytes:

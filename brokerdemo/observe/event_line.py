@@ -7,13 +7,13 @@ fields, so the line never says less than `--json` would have.
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from brokerdemo.observe.events import some
+from brokerdemo.observe.events import EVERY, some
 from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name
 from brokerdemo.observe.visible_text import visible_line
 
 JSON = Mapping[str, Any]
 
-_FRAME = {"seq", "t_ns", "source", "event", "fault", "ok"}
+_FRAME = {*EVERY, "seq", "fault", "ok"}
 
 
 def sentence(event: JSON) -> str:

@@ -127,8 +127,8 @@ def _clients(name: str, begin: LogPositions) -> tuple[list[str], list[str]]:
     ]
     did = [f"client {client} wrote {_records(count)} to {topic}" for (client, topic), count in wrote.items()]
     for (client, topic), (count, offset) in read.items():
-        behind = f", and started after {_records(offset)} (auto.offset.reset)" if offset and not count else ""
-        did.append(f"client {client} read {_records(count)} of {topic}{behind}")
+        skipped = f", and started after {_records(offset)} (auto.offset.reset)" if offset and not count else ""
+        did.append(f"client {client} read {_records(count)} of {topic}{skipped}")
     return rejections, did
 
 

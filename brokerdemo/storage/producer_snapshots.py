@@ -32,7 +32,7 @@ _SNAPSHOT_VERSION = 1
 _COUNT_AT = 6
 # producer id, epoch, last sequence, last offset, records - 1, timestamp, coordinator epoch, offset of the transaction
 _BATCH = struct.Struct(">qhiqiqiq")
-# A truncation goes back by a few batches, as a rule: after the last snapshot or the one before it.
+# A truncation goes back by a few batches, as a rule, so one of the last two snapshots lies before it.
 _KEPT = 2
 
 _ABORTED = struct.Struct(">hqqqq")

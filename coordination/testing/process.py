@@ -63,7 +63,7 @@ class Process:
 
     def start_until_ready(self, *arguments: str) -> str:
         """Start the child with a pipe as its last argument. Return the line that it writes there when it is ready."""
-        ready, ready_fd = os.pipe()
+        ready, ready_fd = os.pipe()  # the second end is for the child
         with open(ready) as reader:
             try:
                 self.start(pass_fds=[ready_fd], extra=[*arguments, str(ready_fd)])

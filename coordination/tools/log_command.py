@@ -312,7 +312,7 @@ class _Plan:
         # The records after the damage may be older than those before it: repeated, or out of order.
         if damaged and report.resumes_zxid and self.after >= max(report.resumes_zxid, report.last_zxid + 1):
             self.fault = (
-                f"{report.path.name} is damaged after zxid 0x{report.last_zxid:x}: nothing after it can be kept. "
+                f"{report.path.name} is damaged after zxid 0x{report.last_zxid:x}: nothing later can be kept. "
                 f"The largest zxid to truncate after is 0x{report.last_zxid:x}"
             )
         elif last < report.last_zxid or report.end != log_scan.CLEAN:

@@ -1,4 +1,4 @@
-"""Jute, ZooKeeper's serialization: big-endian numbers; buffers, strings and vectors after their lengths; frames.
+"""Jute, ZooKeeper's serialization: big-endian numbers; length-prefixed buffers, strings and vectors; frames.
 
 ZooKeeper counterparts: BinaryInputArchive, BinaryOutputArchive.
 

@@ -82,3 +82,13 @@ def test_a_program_without_an_end_is_stopped(
 
 def test_every_exercise_is_in_the_package() -> None:
     assert [one.number for one in exercises()] == list(range(1, 16))
+
+
+def test_a_program_that_is_still_starting_is_not_taken_for_ended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The signal that asks a stuck program for its line would kill a process that has no handler for it yet."""
+    monkeypatch.setattr("brokerdemo.exercise.processes.WITHIN_S", 0)
+    file = tmp_path / "lock.py"
+    file.write_text("async def exclusively(zk, buy):\n    while True: pass\n")
+    assert judge.check(LOCK, 1, file=file, output=tmp_path / "output").name == "stuck"

@@ -34,7 +34,7 @@ class Members:
         while self.group.answers or self.group.writes:
             answers, self.group.answers = self.group.answers, []
             for answer in answers:
-                self.responses.setdefault(str(answer.reply), []).append(answer.response)
+                self.responses.setdefault(str(answer.respond), []).append(answer.response)
             writes, self.group.writes = self.group.writes, []
             for write in writes:
                 if not self.store_error:

@@ -63,7 +63,7 @@ class Coordinator:
         return group
 
     def process_outputs(self, group: AnyGroup) -> None:
-        self.answers += [(answer.reply, answer.response) for answer in group.answers]
+        self.answers += [(answer.respond, answer.response) for answer in group.answers]
         group.answers = []
         for write in group.writes:
             records = records_of(write.changes, self.now_ms)
@@ -88,7 +88,7 @@ class Coordinator:
             if number < stored:
                 self.log += records
             write.done(ErrorCode.NOT_COORDINATOR, self.now_ms)
-            self.answers += [(answer.reply, answer.response) for answer in group.answers]
+            self.answers += [(answer.respond, answer.response) for answer in group.answers]
             group.answers = []
         self.pending = []
         self.shard = GroupMetadataManager(0, context=self.cluster)

@@ -104,7 +104,7 @@ class History:
         while transaction.answers or transaction.writes:
             answers, transaction.answers = transaction.answers, []
             for answer in answers:
-                answer.reply(answer)  # type: ignore[operator]
+                answer.respond(answer)  # type: ignore[operator]
             for write in transaction.writes:
                 self.log.append(transaction_record("id", write.value))
                 self.writes.append(write)

@@ -42,7 +42,7 @@ class Coordinator:
         transaction = self.transaction
         while transaction.answers or transaction.writes:
             for answer in transaction.answers:
-                self.answers[str(answer.reply)] = (answer.error, answer.producer)
+                self.answers[str(answer.respond)] = (answer.error, answer.producer)
             transaction.answers = []
             writes, transaction.writes = transaction.writes, []
             for write in writes:
