@@ -3,7 +3,6 @@
 import codecs
 import os
 import random
-import shlex
 import sys
 import time
 from collections.abc import Callable
@@ -67,7 +66,7 @@ def produce(
         null,
     )
     within_ms = opt.duration_ms(within, "--within")
-    run = _Run(topic, record_of, opt.whole_if_given(partition, "--partition"))
+    run = _Run(topic, record_of, opt.whole_if_given(partition, "--partition"), delimiter if key is None else "")
     cluster = kafka_client.find(bootstrap, client_config)
     kafka_client.run(lambda: run.main(cluster, inf if within_ms is None else within_ms / 1000))
     run.finish(as_json=as_json)
@@ -76,18 +75,20 @@ def produce(
 def _record_of(
     key: bytes | None, delimiter: bytes, headers: tuple[tuple[str, bytes], ...], null: bool, line: bytes, now_ms: int
 ) -> Record:
-    """The record of a line without its end. ValueError if it has no key, and should have one."""
+    """Return the record for one line. A line without the delimiter gets `key`, which may be None."""
     if delimiter and delimiter in line:
         key, _, line = line.partition(delimiter)
-    elif delimiter and key is None:
-        raise ValueError(f"has no {delimiter.decode()!r} between a key and a value")
     if null:
         return Record(line or None, key or None, now_ms, headers)
     return Record(line, key, now_ms, headers)
 
 
 class _Run:
-    def __init__(self, topic: str, record_of: Callable[[bytes, int], Record], partition: int | None) -> None:
+    """One run of the command. Lines that lack `expected_delimiter` are counted for a warning."""
+
+    def __init__(
+        self, topic: str, record_of: Callable[[bytes, int], Record], partition: int | None, expected_delimiter: str
+    ) -> None:
         self._topic = topic
         self._record_of = record_of
         self._partition = partition
@@ -99,7 +100,9 @@ class _Run:
         self._written = 0
         self._interrupted = False
         self._lines_read = 0
-        self._wrong_line = ""
+        self._expected_delimiter = expected_delimiter.encode()
+        self._lines_without_key = 0
+        self._first_line_without_key = 0
 
     async def main(self, cluster: kafka_client.Access, within_s: float) -> None:
         async with kafka_client.connected(cluster) as (connections, nursery):
@@ -136,7 +139,7 @@ class _Run:
                 self._add(lines, producer)
                 sending.recheck()
                 await sending.drain(WAITING_MAX)
-            if not chunk or self._wrong_line:
+            if not chunk:
                 return
 
     def _add(self, lines: list[bytes], producer: Producer) -> None:
@@ -151,11 +154,10 @@ class _Run:
                 line = line.removeprefix(codecs.BOM_UTF8)
             self._lines_read += 1
             line = line.removesuffix(b"\r")  # Windows ends lines with two characters
-            try:
-                record = self._record_of(line, timestamp_ms)
-            except ValueError as error:
-                self._wrong_line = f"line {self._lines_read} {error}: {line[:60].decode(errors='replace')!r}"
-                return
+            if self._expected_delimiter not in line:
+                self._lines_without_key += 1
+                self._first_line_without_key = self._first_line_without_key or self._lines_read
+            record = self._record_of(line, timestamp_ms)
             if self._partition is not None:
                 partition = self._partition
             elif record.key is not None:
@@ -181,18 +183,18 @@ class _Run:
         self._acknowledged.add(fields["partition"])
 
     def finish(self, *, as_json: bool) -> None:
-        """Say what was written."""
+        """Report what was written. Raise ClusterError if some records were not acknowledged."""
+        if self._lines_without_key:
+            screen.warn(
+                f"{screen.count(self._lines_without_key, 'line')} had no {self._expected_delimiter.decode()!r} and got "
+                f"no key; the first is line {self._first_line_without_key}"
+            )
         took_ms = (time.monotonic_ns() - self._began_ns) / 1e6
         result = {"topic": self._topic, "records": self._written, "ms": round(took_ms, 3)}
         if self._unwritten:
             what = f"{self._written} records were written, and {self._unwritten} have no answer"
             why = "they may be written or not: no broker has acknowledged them"
             raise ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status", result=result)
-        if self._wrong_line:
-            why = f"the lines before it are written: {self._written} records"
-            again = shlex.join(["brokerdemo", *sys.argv[1:]])
-            do = f"correct it, and go on from there: tail -n +{self._lines_read} FILE | {again}"
-            raise ClusterError(Code.USAGE, self._wrong_line, why, do, result=result)
         if as_json:
             screen.emit(result, schema="brokerdemo.produced/1")
         else:

@@ -28,7 +28,7 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo status --watch         # follows every change until Ctrl-C",
             "brokerdemo status --check         # exit 6 unless every replica is in sync",
-            "brokerdemo status --json | jq .controller.id",
+            "brokerdemo status --json | jq -r .bootstrap",
         ),
     )(status)
     app.command("ps", help="The same as `status --wide`.")(ps)
@@ -56,9 +56,16 @@ def ps(as_json: opt.Json = False) -> None:
     status(wide=True, as_json=as_json)
 
 
+def bootstrap(brokers: list[JSON]) -> str:
+    """Return `bootstrap.servers` for a Kafka client: the live brokers, or all brokers if none is live."""
+    live = [broker for broker in brokers if broker.get("state") == "live"]
+    addresses = [(broker["host"], broker["port"]) for broker in live or brokers]
+    return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses)
+
+
 def _show(found: JSON, *, wide: bool, as_json: bool) -> None:
     if as_json:
-        screen.emit(found)
+        screen.emit({**found, "bootstrap": bootstrap(found["brokers"])})
         return
     for line in _lines(found, wide=wide):
         screen.out(line)

@@ -15,6 +15,7 @@ from brokerdemo.cli import screen, up_foreground
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.down import stop_cluster
+from brokerdemo.cli.status import bootstrap
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes import launcher
@@ -48,7 +49,7 @@ def up(
     with_dashboard: Annotated[
         bool, typer.Option("--dashboard", help="Show it in the browser, as `brokerdemo dashboard` does.")
     ] = False,
-    yes: Annotated[bool, typer.Option("-y", "--yes", help=f"Start more than {LAPTOP_BROKERS_MAX} brokers.")] = False,
+    yes: Annotated[bool, typer.Option("-y", "--yes", help=f"Do not ask above {LAPTOP_BROKERS_MAX} brokers.")] = False,
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Show each value and its origin; start nothing.")
     ] = False,
@@ -63,12 +64,8 @@ def up(
         return
     wanted = _read(settings)
     if len(wanted.ids) > LAPTOP_BROKERS_MAX and not yes:
-        raise ClusterError(
-            Code.USAGE,
-            f"{len(wanted.ids)} brokers are more than a laptop carries",
-            f"each is a process that talks to all others; up to {LAPTOP_BROKERS_MAX} start without this question",
-            f"brokerdemo up -n 5\nor all the same: {shlex.join(['brokerdemo', *sys.argv[1:], '--yes'])}",
-        )
+        question = f"{len(wanted.ids)} brokers may be too many for a laptop: each is a process. Start them?"
+        opt.confirm(question, shlex.join(["brokerdemo", *sys.argv[1:], "--yes"]))
     if with_dashboard:
         from brokerdemo.cli import dashboard
 
@@ -109,7 +106,7 @@ def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bo
             except ClusterError as error:  # the cluster is up all the same
                 screen.warn(f"{error.what}: {error.why}")
         if as_json:
-            screen.emit(result, schema="brokerdemo.up/1")
+            screen.emit({**result, "bootstrap": bootstrap(result["brokers"])}, schema="brokerdemo.up/1")
         else:
             _print_ready(wanted, result, detach)
 
@@ -156,7 +153,7 @@ def _print_ready(wanted: UpOptions, result: dict[str, Any], detach: bool) -> Non
     asked = f" (asked for {wanted.session_timeout_ms} ms, granted by the service)"
     screen.say(f"Session timeout {granted_ms} ms{asked if granted_ms != wanted.session_timeout_ms else ''}: {sets}.")
     flag = "" if wanted.name == state_dir.DEFAULT_NAME else f" --cluster {wanted.name}"
-    addresses = ",".join(f"{broker['host']}:{broker['port']}" for broker in result["brokers"][:3])
+    addresses = bootstrap(result["brokers"][:3])
     secure = result["client_settings"]
     rows = {
         "open": result.get("dashboard"),

@@ -174,11 +174,22 @@ def test_a_cluster_is_up_even_if_its_dashboard_is_not(cli: Cli, monkeypatch: pyt
     def fail(name: str) -> str:
         raise ClusterError(Code.BUG, "the dashboard did not start", "read dashboard.log")
 
-    monkeypatch.setattr(launcher, "start", lambda options: iter([{"ok": True, "result": {"cluster": "default"}}]))
+    monkeypatch.setattr(
+        launcher, "start", lambda options: iter([{"ok": True, "result": {"cluster": "default", "brokers": []}}])
+    )
     monkeypatch.setattr(dashboard, "start", fail)
     ran = cli("up -d --dashboard --json")
     assert (ran.code, ran.json["cluster"]) == (0, "default")
     assert "warning: the dashboard did not start: read dashboard.log" in ran.err
+
+
+def test_up_starts_many_brokers_in_a_script_without_asking(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    def start(options: Any) -> Any:
+        yield {"ok": True, "result": {"brokers": [{"host": "h", "port": port} for port in options.ids]}}
+
+    monkeypatch.setattr(launcher, "start", start)
+    ran = cli("up -d -n 51 --json")
+    assert (ran.code, len(ran.json["brokers"])) == (0, 51)
 
 
 def test_config_set_waits_and_shows_each_delay(fake: Fake, cli: Cli) -> None:

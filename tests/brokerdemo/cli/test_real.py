@@ -98,6 +98,7 @@ def test_up_tells_each_step_and_then_the_cluster(up: Ran) -> None:
     assert last["schema"] == "brokerdemo.up/1"
     assert len(last["brokers"]) == 3
     assert last["controller"]["epoch"] == 1
+    assert last["bootstrap"].split(",") == [f"127.0.0.1:{broker['port']}" for broker in last["brokers"]]
 
 
 def test_up_again_is_a_conflict(shell: Run, up: Ran) -> None:
@@ -319,7 +320,7 @@ def test_produce_and_consume_in_pipes(home: Path, run: Run, up: Ran) -> None:
 
 @pytest.mark.usefixtures("whole")
 def test_produce_stores_what_a_line_means(home: Path, run: Run, up: Ran) -> None:
-    """Ends of lines from Windows are no content, and a line without the separator ends the command, by its number."""
+    """Ends of lines from Windows are no content, and a line without the separator is a record without a key."""
 
     def produce(lines: bytes, *options: str) -> Ran:
         command = [*BROKERDEMO, "produce", "typed", "--json", *options]
@@ -328,12 +329,11 @@ def test_produce_stores_what_a_line_means(home: Path, run: Run, up: Ran) -> None
 
     assert run("topics create typed -p 1").code == 0
     assert produce(b"\xef\xbb\xbf1:a\r\n2:b\r", "-K:").json["records"] == 2
-    ran = produce(b"3:c\n4 d\n5:e\n", "-K:")
-    assert (ran.code, "line 2 has no ':' between a key and a value: '4 d'" in ran.err) == (2, True), ran.err
-    assert ran.json["error"]["result"]["records"] == 1
-    assert produce(b"d\n", "-K:", "-k", "4").code == 0, "-k is the key of lines without one"
+    ran = produce(b"3:c\nx y\n\n", "-K:")
+    assert (ran.code, ran.err) == (0, "warning: 2 lines had no ':' and got no key; the first is line 2\n")
+    assert produce(b"d\n", "-K:", "-k", "4").err == "", "-k is the key of lines without one"
     command = [*BROKERDEMO, "consume", "typed", "-e", "-f", "%k=%s;"]
-    assert subprocess.check_output(command, env=environ_of(home)) == b"1=a;2=b;3=c;4=d;"
+    assert subprocess.check_output(command, env=environ_of(home)) == b"1=a;2=b;3=c;=x y;=;4=d;"
     assert run("topics delete typed -y").code == 0
 
 

@@ -81,3 +81,16 @@ def test_check_is_exit_6_and_says_what_is_wrong(change: dict[str, Any], says: st
 
 def test_check_of_a_healthy_cluster_is_0(fake: Fake, cli: Cli) -> None:
     assert cli("status --check").code == 0
+
+
+@pytest.mark.parametrize(
+    ("host", "states", "bootstrap"),
+    [
+        ("127.0.0.1", ["live", "dead", "live"], "127.0.0.1:19092,127.0.0.1:19094"),
+        ("::1", ["dead", "paused"], "[::1]:19092,[::1]:19093"),
+    ],
+)
+def test_json_has_bootstrap_servers(host: str, states: list[str], bootstrap: str, fake: Fake, cli: Cli) -> None:
+    brokers = [{**row, "host": host, "state": state} for row, state in zip(STATUS["brokers"], states, strict=False)]
+    fake.answers["status"] = lambda request: STATUS | {"brokers": brokers}
+    assert cli("status --json").json["bootstrap"] == bootstrap

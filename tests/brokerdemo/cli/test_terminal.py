@@ -98,6 +98,14 @@ UP = "up -n 1 --base-port auto --topic t:1:1"
 # --- the foreground of `up`
 
 
+def test_up_asks_before_it_starts_many_brokers(terminal: Callable[[str], Terminal]) -> None:
+    window = terminal("up -n 51 --base-port auto")
+    window.until("Start them? [y/N]")
+    window.type(b"n\n")
+    assert window.exit_code() == 130
+    assert "up -n 51 --base-port auto --yes" in window.shown
+
+
 def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]) -> None:
     window = terminal(UP)
     assert "\x1b[" in window.until("Ctrl-C (twice: kill)")  # colours: it is a terminal
