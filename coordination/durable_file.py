@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from coordination.faults import disk
@@ -45,17 +46,26 @@ def rename(source: Path, target: Path) -> None:
     sync_directory(target.parent)
 
 
-def replace_file(path: str | Path, content: str | bytes, *, sync: bool = True, mode: int = 0o666) -> None:
+def replace_file(
+    path: str | Path, content: str | bytes, *, sync: bool = True, mode: int = 0o666, like: os.stat_result | None = None
+) -> None:
     """Write a whole file, so that a reader finds the old content or the new content and nothing in between.
 
     With `sync` the new content also survives a power failure when the call returns. Without it the call takes
     microseconds, and the guarantee covers the end of the process but not of the machine. `mode` is subject to the
-    umask.
+    umask. With `like` the file gets exactly that file's mode instead, and its owner as far as this process may.
     """
     path = Path(path)
     unfinished = path.with_name(f".{path.name}.tmp")
+    mode = mode if like is None else 0o600
     try:
         with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode), "wb") as file:
+            if like is not None:
+                with suppress(OSError):
+                    os.fchown(file.fileno(), -1, like.st_gid)
+                    os.fchown(file.fileno(), like.st_uid, -1)
+                with suppress(PermissionError):  # a file system without modes
+                    os.fchmod(file.fileno(), like.st_mode & 0o777)
             disk.before_write()
             file.write(content.encode() if isinstance(content, str) else content)
             if sync:
