@@ -244,11 +244,22 @@ POLICY: Final = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsa
 """The page forbids itself every connection."""
 
 
-def page_with(title: str, recordings: Sequence[Recording], **more: Any) -> str:
-    """The HTML of a report. Several recordings are the runs of a scenario.
+def page_with(
+    title: str,
+    recordings: Sequence[Recording],
+    *,
+    fault: str | None = None,
+    status: str = "",
+    message: str = "",
+    thresholds: Sequence[Mapping[str, Any]] = (),
+    comparison: str = "",
+    external: bool = False,
+) -> str:
+    """Return the HTML of a report. Several recordings are the runs of a scenario.
 
-    `more` may have the `fault` to begin with, and the outcome of a scenario: its `status`, a `message`, its
-    `thresholds` as in result.json, and a `comparison` with an earlier one. An `external` cluster has no znodes.
+    The page opens with the replay of `fault`, by default the last one. With a `status` it shows the outcome of a test
+    or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. An
+    `external` cluster has no znodes.
     """
     values: dict[str, Any] = {}
     replays: dict[str, Any] = {}
@@ -260,7 +271,11 @@ def page_with(title: str, recordings: Sequence[Recording], **more: Any) -> str:
             else:
                 values[key] = value
         replays |= {f"{run}-{fault}" if several else fault: replay for fault, replay in recording.replays().items()}
-    return _page(title, {"title": title, "values": values, "replays": replays, **more})
+    # The page gets every field, whichever of them the caller has given.
+    outcome = {"status": status, "message": message, "thresholds": thresholds, "comparison": comparison}
+    return _page(
+        title, {"title": title, "values": values, "replays": replays, "fault": fault, "external": external, **outcome}
+    )
 
 
 def _page(title: str, data: Mapping[str, Any]) -> str:

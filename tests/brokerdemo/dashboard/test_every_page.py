@@ -1,0 +1,90 @@
+"""Every kind of page and drawing that the project writes opens in Chromium without an error and shows its content.
+
+Each file is written by the command that a user runs. The live dashboard and its Save link are in test_page.py.
+"""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench import plot
+
+FAILING_TESTS = """
+import subprocess, sys
+import pytest
+
+pytestmark = pytest.mark.brokers(n=2, topics={})
+
+def test_without_a_fault(brokers):
+    assert False
+
+def test_with_a_fault(brokers):
+    brokers.kill(2)
+    for option in ("--html=timeline.html", "--svg=timeline.svg"):
+        subprocess.run([sys.executable, "-m", "brokerdemo", "--cluster", brokers.name, "timeline", option], check=True)
+    assert False
+"""
+
+FAILING_SCENARIO = """
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=2, thresholds={"recovery_ms": "max < 0.001"})
+async def too_strict(cluster):
+    await cluster.kill(2)
+"""
+
+
+@pytest.fixture(scope="module")
+def written(tmp_path_factory):
+    """A folder with one file of each kind."""
+    folder = tmp_path_factory.mktemp("pages")
+
+    def run(*words, exit_code):
+        environment = {**os.environ, "BROKERDEMO_HOME": str(folder / "home")}
+        done = subprocess.run([sys.executable, "-m", *words], cwd=folder, env=environment, capture_output=True)
+        assert done.returncode == exit_code, (done.stdout + done.stderr).decode()
+        return done.stdout
+
+    (folder / "test_shop.py").write_text(FAILING_TESTS)
+    run("pytest", "-p", "no:cacheprovider", "test_shop.py", exit_code=1)
+    (folder / "too_strict.py").write_text(FAILING_SCENARIO)
+    run("brokerdemo", "scenario", "run", "too_strict.py", "--repeat=1", "--out=scenario", exit_code=10)
+    (folder / "sheet.html").write_bytes(run("brokerdemo", "exercise", "sheet", exit_code=0))
+    (folder / "curves.svg").write_text(plot.svg("CPU time", {"znodes": {"get": [(10, 2.0), (100, 3.0)]}}))
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("file", "texts"),
+    [
+        ("brokers-report/*without_a_fault*/report.html", ["failed", "broker 2", "No fault yet."]),
+        ("brokers-report/*with_a_fault*/report.html", ["failed", "Broker 2 is killed."]),
+        ("scenario/report.html", ["failed", "recovery_ms max", "Broker 2 is killed."]),
+        ("timeline.html", ["Broker 2 is killed."]),
+        ("timeline.svg", ["DETECT", "fault f1"]),
+        ("sheet.html", ["Answer"]),
+        ("curves.svg", ["CPU time", "znodes"]),
+    ],
+)
+def test_page_shows_its_content(page, written, file, texts):
+    (path,) = written.glob(file)
+    page.emulate_media(reduced_motion="reduce")  # a replay stays at its first step
+    assert_shows(page, path, texts)
+
+
+@pytest.mark.parametrize("path", sorted((Path(__file__).parents[3] / "docs").glob("*.svg")), ids=lambda path: path.name)
+def test_drawing_of_the_manual_shows_its_text(page, path):
+    assert_shows(page, path, [])
+    assert page.locator("svg text").first.is_visible()
+
+
+def assert_shows(page, path, texts):
+    from playwright.sync_api import expect
+
+    page.goto(path.as_uri())
+    assert page.locator("parsererror").count() == 0  # Chromium shows malformed SVG up to the error
+    for text in texts:
+        expect(page.get_by_text(text).locator("visible=true").first).to_be_visible()
