@@ -31,6 +31,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "coordination.paths": {"coordination.errors"},
     "coordination.properties": set(),
     "coordination.secret": set(),
+    "coordination.text_files": {"coordination.durable_file"},
     "coordination.tls": {"coordination.secret"},
     "coordination.wire": {"coordination.errors"},
     "coordination.auth": {"coordination.errors", "coordination.secret", "coordination.wire"},
@@ -252,6 +253,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination.__main__",  # `brokerdemo zk` is `coordination cli`
     },
 }
+ANY_MAY_IMPORT = {"coordination.text_files"}  # the one reader of users' files
 
 SANS_IO = (
     "coordination.connect_string",
@@ -340,7 +342,7 @@ def test_imports_point_downwards() -> None:
     wrong = [
         f"{MODULES[module].relative_to(ROOT)}:{line} imports {target}: {package_of(module)} may not import it"
         for module, target, line in sorted(arrows())
-        if package_of(target) not in {package_of(module), *MAY_IMPORT[package_of(module)]}
+        if package_of(target) not in {package_of(module), *MAY_IMPORT[package_of(module)], *ANY_MAY_IMPORT}
     ]
     assert wrong == []
 
