@@ -159,7 +159,7 @@ def _parameters(function: Any, path: str) -> Iterator[str]:
     for place, parameter in enumerate(parameters):
         if parameter.name.startswith("_") or parameter.name == "self":
             continue
-        where = "" if parameter.kind is parameter.KEYWORD_ONLY else f" as {place}"
+        where = "" if parameter.kind in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD) else f" as {place}"
         yield f"python {path}({parameter.name}){where}"
         if parameter.default is parameter.empty and parameter.kind not in (
             parameter.VAR_KEYWORD,
