@@ -28,7 +28,7 @@ from brokerdemo.scenario.pytest_plugin import KEPT, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.scenario.cluster import WITHIN
+    from brokerdemo.scenario.observer import WITHIN
     from brokerdemo.scenario.synchronous_cluster import Brokers, ExternalBrokers
 
 __all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
@@ -146,6 +146,8 @@ class Clusters:
         settings: Mapping[str, str] | None = None,
     ) -> tuple["Brokers", ExitStack]:
         """Start a cluster, and what ends it. These are the arguments of the marker."""
+        import trio
+
         from brokerdemo.cluster.processes import launcher
         from brokerdemo.cluster.up_options import TopicSpec, UpOptions
         from brokerdemo.durations import parse_ms
@@ -170,7 +172,7 @@ class Clusters:
             else:
                 stack.enter_context(fresh_cluster(options))
             brokers = Brokers(name, seed)
-            if settings and (rejected := brokers.configure("cluster", settings).rejected):
+            if settings and (rejected := trio.run(brokers.aio.config.set, "cluster", settings).rejected):
                 raise ValueError(f"{rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
             brokers.steady()  # `up` does not wait for full ISRs
             return brokers, stack.pop_all()

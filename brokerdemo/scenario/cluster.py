@@ -1,46 +1,41 @@
 """`Cluster`: the running cluster that a scenario gets, with methods to inject faults and to wait for their effects.
 
-The pytest fixture offers the same object as `brokers.aio`.
+The pytest fixture offers the same methods, blocking as `brokers` and async as `brokers.aio`. A new public method needs
+its blocking twin in `synchronous_cluster.py`. A context manager must be a class, not a generator, because the fixture
+enters it in one run of trio and leaves it in another.
 
-(1) A wait ends with the event that it waits for, or at its deadline with the last events as evidence. Only
-    conditions are asked regularly, since they may depend on a program outside the cluster.
-(2) A fault with an end is a context manager. It is healed at the end, shielded from cancellation for a limited time.
-(3) The run's own generator chooses `"random"` targets, so the seed fixes the choices.
-(4) Every restart and config change is measured once, on the supervisor's clock, as a built-in metric. Those of a
-    recovery are read after the run, because clients may wait for longer than the new leaders need.
+The run's own generator chooses `"random"` targets, so the seed fixes the choices. Restarts and changes of settings are
+recorded as built-in metrics when they happen. The metrics of a recovery are read after the run, because clients may
+wait for longer than the new leaders need.
 """
 
 import random
+import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import trio
 
+from brokerdemo.certify.request_log_reader import Watch
 from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
-from brokerdemo.external.commands import only_here
-from brokerdemo.observe.events import matches
 from brokerdemo.scenario.checker import problems_of, shown
-from brokerdemo.scenario.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault, FaultBlock, Recovery, Restarted, View
-from brokerdemo.scenario.waiting import Asked, Condition, Event, NotInTime, NotRecovered, Waiter, wants_view
+from brokerdemo.scenario.observer import WITHIN, ClusterObserver
+from brokerdemo.scenario.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault, FaultBlock, Recovery, Restarted
+from brokerdemo.scenario.waiting import Event, NotInTime, NotRecovered
 
 Record = Callable[[str, float, str], None]
-WITHIN = "10s"
 # `heal` waits so long for brokers that it has started. They may need one that was still about to end.
 HEAL_STEP_MS = 3_000
 
 
-class Cluster:
-    """A running cluster.
-
-    Properties such as `controller` answer from the state that was read last. Every method that is awaited reads it
-    again, and so does `refresh()`.
-    """
+class Cluster(ClusterObserver):
+    """A running cluster. `ClusterObserver` has the methods that read its state and wait for its events."""
 
     def __init__(
         self,
@@ -49,69 +44,18 @@ class Cluster:
         rng: random.Random | None = None,
         record: Record = lambda metric, value, fault: None,  # the pytest fixture collects no metrics
         patience_ms: float = 0,
+        client_settings: Mapping[str, str] | None = None,
     ) -> None:
-        self._client = client
-        self._waiter = Waiter(client, patience_ms)
+        super().__init__(client, patience_ms=patience_ms, client_settings=client_settings)
         self._record = record
-        self._since = 0  # the newest event before the last command; waits look at later ones
         self.awaited: dict[str, None] = {}
         """The faults that were passed to `recovered`, in this order."""
-        self.view = View({})
+        self.unique_topics: list[str] = []
+        """The names that `topic` has generated."""
         self.random = rng or random.Random()
         self.config = Config(self)
 
-    # --- looking
-
-    async def refresh(self) -> View:
-        """Read the state of the cluster again."""
-        self.view = View(await self._ask("status"))
-        return self.view
-
-    @property
-    def external(self) -> bool:
-        """Whether the cluster runs elsewhere, with software of somebody else."""
-        return bool(self.view.status.get("external"))
-
-    @property
-    def controller(self) -> int:
-        """Broker id of the controller; AssertionError while there is none."""
-        found = self.view.controller
-        assert found is not None, "there is no controller now: await cluster.steady() first"
-        return found
-
-    @property
-    def controller_epoch(self) -> int:
-        return self.view.controller_epoch
-
-    @property
-    def brokers(self) -> tuple[int, ...]:
-        return self.view.brokers
-
-    @property
-    def live(self) -> tuple[int, ...]:
-        return self.view.live
-
-    @property
-    def bootstrap(self) -> str:
-        """`host:port,...` of the live brokers, for a client of your own."""
-        rows = self.view.status.get("brokers", ())
-        return ",".join(f"{b['host']}:{b['port']}" for b in rows if b["state"] == "live")
-
-    @property
-    def zookeeper(self) -> str:
-        """The coordination service's connect string."""
-        if self.external:
-            raise only_here("the coordination service")
-        return str(self.view.status["coordination"]["connect"])
-
-    def leader(self, topic: str, partition: int) -> int | None:
-        """Broker id of the partition's leader; None when it is offline."""
-        return self.view.leader(topic, partition)
-
-    def isr(self, topic: str, partition: int) -> tuple[int, ...]:
-        return self.view.isr(topic, partition)
-
-    # --- doing
+    # --- faults
 
     async def kill(self, target: int | str, *, signal: str = "KILL") -> Fault:
         """Send a signal to one process and return at once; `recovered` waits for the recovery."""
@@ -175,7 +119,7 @@ class Cluster:
     def _lasting(self, verb: str, target: int | str, **args: Any) -> FaultBlock:
         return FaultBlock(partial(self.begin, verb, target, **args), self.end)
 
-    async def begin(self, verb: str, target: int | str, **args: Any) -> tuple[Fault, ...]:
+    async def begin(self, /, verb: str, target: int | str, **args: Any) -> tuple[Fault, ...]:
         """Begin a fault of the network or of a disk, which lasts until `end`; it is in force when this returns."""
         return await self._inject(verb, targets=await self._choose(target), **args)
 
@@ -197,24 +141,6 @@ class Cluster:
                     self._record(metric, ms, "")
         return done
 
-    async def create_topic(
-        self,
-        name: str,
-        *,
-        partitions: int = 6,
-        rf: int = 3,
-        config: Mapping[str, str] | None = None,
-        within: str = WITHIN,
-    ) -> None:
-        """Create a topic; returns when every partition has a leader."""
-        await self._do(
-            "topics_create",
-            name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within),
-        )  # fmt: skip
-
-    async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
-        await self._do("topics_delete", name=name, within_ms=parse_ms(within))
-
     async def heal(self) -> None:
         """Heal links and disks, resume paused brokers, start dead ones, and wait for the steady state."""
         await self._ask("heal")
@@ -235,6 +161,81 @@ class Cluster:
 
         # Checked again after every event, because the effect of the last signal may still be to come.
         await self._waiter.view(look, since=self._since, within_ms=HEAL_WITHIN_MS)
+
+    async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
+        """Wait until every affected partition has a leader again; NotRecovered with the stages seen so far."""
+        within_ms = parse_ms(within)
+        self.awaited[fault.id] = None
+        try:
+            over = await self._waiter.event(
+                lambda event: event.get("event") == "fault_recovered" and event.get("fault") == fault.id,
+                since=fault.seq, within_ms=within_ms, waited_for=lambda: f"{fault.kind} of {fault.target} to be over",
+            )  # fmt: skip
+            if over.get("checking"):
+                await self._waiter.event(
+                    lambda event: (
+                        (event.get("event") == "records_checked" and event.get("fault") == fault.id)
+                        or (event.get("event") == "process_exited" and event.get("process") == "prober")
+                    ),
+                    since=over["seq"], within_ms=within_ms, waited_for=lambda: "the records to be read back",
+                )  # fmt: skip
+        except NotInTime as late:
+            raw = await self.timeline(fault.id)
+            raise NotRecovered(str(late), raw) from None
+        recovery = Recovery.of(await self.timeline(fault.id))
+        await self.refresh()
+        return recovery
+
+    # --- topics and settings
+
+    async def create_topic(
+        self,
+        name: str,
+        *,
+        partitions: int = 6,
+        rf: int = 3,
+        config: Mapping[str, str] | None = None,
+        within: str = WITHIN,
+    ) -> None:
+        """Create a topic; returns when every partition has a leader."""
+        await self._do(
+            "topics_create",
+            name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within),
+        )  # fmt: skip
+
+    async def topic(
+        self,
+        name: str,
+        *,
+        partitions: int = 3,
+        rf: int = 3,
+        config: Mapping[str, str] | None = None,
+        exact: bool = False,
+    ) -> str:
+        """Create a topic and return its name, which gets a unique suffix unless `exact` is set."""
+        if not exact:
+            name = f"{name}-{uuid.uuid4().hex[:8]}"
+            self.unique_topics.append(name)
+        await self.create_topic(name, partitions=partitions, rf=rf, config=config)
+        return name
+
+    async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
+        await self._do("topics_delete", name=name, within_ms=parse_ms(within))
+
+    async def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
+        """Write settings and wait until every live broker has applied them. Warn about those that brokers reject."""
+        change = await self.config.set(scope, settings)
+        change.warn_if_rejected()
+        return change
+
+    # --- clients and measurements
+
+    def watch(self, expect: Mapping[str, str] | None = None) -> Watch:
+        """Judge what all clients do inside the block. The verdict is available after the block.
+
+        `expect={"invoices": "orders"}`: each record of `orders` that was read must have a copy in `invoices`.
+        """
+        return Watch(self, self.place, expect)
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
         """Have the prober write so much from now on; returns at its first acknowledgement. `"0"` ends it.
@@ -269,94 +270,11 @@ class Cluster:
         """Add an event to the event log."""
         await self._ask("emit", event=dict(event))
 
-    async def timeline(self, fault: str) -> Mapping[str, Any]:
-        """The `brokerdemo.fault/1` object of a fault, with the stages seen so far."""
-        found: Mapping[str, Any] = await self._ask("timeline", fault=fault)
-        return found
-
     def metric(self, name: str, value: float) -> None:
         """Record a value of a metric that the scenario has declared."""
         self._record(name, value, "")
 
-    # --- waiting
-
-    async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
-        """Wait until every affected partition has a leader again; NotRecovered with the stages seen so far."""
-        within_ms = parse_ms(within)
-        self.awaited[fault.id] = None
-        try:
-            over = await self._waiter.event(
-                lambda event: event.get("event") == "fault_recovered" and event.get("fault") == fault.id,
-                since=fault.seq, within_ms=within_ms, waited_for=lambda: f"{fault.kind} of {fault.target} to be over",
-            )  # fmt: skip
-            if over.get("checking"):
-                await self._waiter.event(
-                    lambda event: (
-                        (event.get("event") == "records_checked" and event.get("fault") == fault.id)
-                        or (event.get("event") == "process_exited" and event.get("process") == "prober")
-                    ),
-                    since=over["seq"], within_ms=within_ms, waited_for=lambda: "the records to be read back",
-                )  # fmt: skip
-        except NotInTime as late:
-            raw = await self.timeline(fault.id)
-            raise NotRecovered(str(late), raw) from None
-        recovery = Recovery.of(await self.timeline(fault.id))
-        await self.refresh()
-        return recovery
-
-    async def steady(self, *, within: str = WITHIN) -> None:
-        """Wait for the steady state: a controller, every broker live, every partition led, every ISR full."""
-        await self._until(View.not_steady, within)
-
-    async def in_sync(self, *, within: str = WITHIN) -> None:
-        """Wait until every ISR is full."""
-        await self._until(View.not_in_sync, within)
-
-    async def led(self, *, within: str = WITHIN) -> None:
-        """Wait until every partition has a leader."""
-        await self._until(View.not_led, within)
-
-    async def controller_is(self, broker: int, *, within: str = WITHIN) -> None:
-        await self._until(lambda v: [] if v.controller == broker else [f"broker {broker} to be the controller"], within)
-
-    async def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
-        """Wait for a condition; `what` completes the error text "waited 2s for ...".
-
-        A function with a parameter gets the state of the cluster.
-        """
-        ask = cast("Callable[[View], bool]", holds) if wants_view(holds) else lambda _view: cast("Asked", holds)()
-        await self._until(lambda view: [] if ask(view) else [what], within)
-
-    async def event(self, name: str, *, within: str = WITHIN, since: int | None = None, **fields: Any) -> Event:
-        """Wait for an event with these fields, after the event number `since` (default: since the last command)."""
-        pattern = {"event": name, **fields}
-        wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
-        return await self._waiter.event(
-            lambda event: matches(event, pattern),
-            since=self._since if since is None else since, within_ms=parse_ms(within), waited_for=lambda: wanted,
-        )  # fmt: skip
-
-    async def events(self, *, since: int | None = None) -> list[Event]:
-        """The events after the event number `since` (default: since the last command), without waiting."""
-        found: list[Event] = []
-        start = self._since if since is None else since
-        await self._client.call("events", lambda answer: found.append(answer["event"]), since=start)
-        return found
-
-    async def now(self) -> int:
-        """The sequence number of the newest event, for `since`."""
-        return await self._waiter.last_seq()
-
-    # --- inside
-
-    async def _ask(self, verb: str, **args: Any) -> Any:
-        try:
-            return await self._client.call(verb, **args)
-        except ClusterError as error:
-            if error.code != Code.TIMED_OUT:
-                raise
-            seen = await self.events()
-            raise NotInTime(f"{verb}: {error.what}", args.get("within_ms") or 0, seen) from None
+    # --- requests to the supervisor
 
     async def _do(self, verb: str, **args: Any) -> Any:
         """Change something, and read the state afterwards. Later waits look at the events since then."""
@@ -376,12 +294,6 @@ class Cluster:
         await self.refresh()
         assert self.live, "no live broker to choose from: await cluster.steady() first"
         return self.random.choice(sorted(self.live))
-
-    async def _until(self, missing: Callable[[View], list[str]], within: str) -> None:
-        async def look() -> list[str]:
-            return missing(await self.refresh())
-
-        await self._waiter.view(look, since=self._since, within_ms=parse_ms(within))
 
 
 def _check_names_one(verb: str, target: int | str) -> None:

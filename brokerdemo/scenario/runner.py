@@ -136,7 +136,13 @@ def _run_once(result: Result, one: Run, options: RunOptions) -> None:
             one.up_ms = round((time.monotonic() - began) * 1000, 1)
             # Each run has its own generator, so that run 3 makes the same choices with `--only-run 3` as after 1 and 2.
             rng = random.Random(f"{one.seed}/{one.number}")
-            cluster = Cluster(AsyncControlClient(socket_path), rng=rng, record=one.record, patience_ms=patience_ms)
+            cluster = Cluster(
+                AsyncControlClient(socket_path),
+                rng=rng,
+                record=one.record,
+                patience_ms=patience_ms,
+                client_settings=None if options.external is None else options.external.client_settings,
+            )
             trio.run(_run_story, result, one, cluster, patience_ms)
     except ClusterError as error:
         phase = "heal" if one.story_ms else "setup"
@@ -253,6 +259,8 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         base_port=0,
         seed=one.seed,
         certificates=scenario.certificates,
+        # Logging every request costs time, which would show in the metrics of all other scenarios.
+        certifies=scenario.file.is_file() and b".watch(" in scenario.file.read_bytes(),
     )
     # The roles of the brokers must not depend on which of them was the quickest to start.
     controller = random.Random(f"{one.seed}/{one.number}/controller").choice(options.ids)

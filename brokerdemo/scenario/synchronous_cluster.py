@@ -7,14 +7,14 @@ It is the synchronous interface of a scenario's `Cluster`: each method runs the 
 import fcntl
 import gc
 import hashlib
+import inspect
 import random
 import time
-import uuid
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
 import trio
 
@@ -22,17 +22,17 @@ from brokerdemo.certify.request_log_reader import Watch
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
-from brokerdemo.cluster.processes.security_files import read_client_settings
-from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.external import administration
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.scenario import failure_report
-from brokerdemo.scenario.cluster import WITHIN, Cluster
+from brokerdemo.scenario.asyncio_bridge import AnyLoopCluster, in_asyncio
+from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.failure_report import LogPositions
 from brokerdemo.scenario.isolation import Baseline
+from brokerdemo.scenario.observer import WITHIN
 from brokerdemo.scenario.view import ConfigChange
-from brokerdemo.scenario.waiting import ASK_AGAIN_S, Condition, Event, NotInTime, wants_view
+from brokerdemo.scenario.waiting import ASK_AGAIN_S, Condition, NotInTime, wants_view
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -50,25 +50,8 @@ __tracebackhide__ = _explains_itself
 """Tells pytest to leave the frames of this module out of such a failure."""
 
 
-class TestedCluster(Cluster):
-    """The cluster of a test. It also judges the test's own clients."""
-
-    __test__ = False  # for pytest, which takes classes of this name for tests
-
-    def __init__(self, place: state_dir.StateDir, rng: random.Random, patience_ms: float) -> None:
-        super().__init__(AsyncControlClient(place.socket_path), rng=rng, patience_ms=patience_ms)
-        self._place = place
-
-    def watch(self, expect: Mapping[str, str] | None = None) -> Watch:
-        """Judge what all clients do inside the block; `Seen` tells it after the block.
-
-        `expect={"invoices": "orders"}`: each record of `orders` that was read must have a copy in `invoices`.
-        """
-        return Watch(self, self._place, expect)
-
-
 def _blocking(
-    method: Callable[Concatenate[TestedCluster, _P], Awaitable[_T]],
+    method: Callable[Concatenate[Cluster, _P], Awaitable[_T]],
 ) -> "Callable[Concatenate[Brokers, _P], _T]":
     """A method of `Cluster` for synchronous tests."""
 
@@ -80,7 +63,7 @@ def _blocking(
 
 
 def _blocking_block(
-    method: Callable[Concatenate[TestedCluster, _P], AbstractAsyncContextManager[_T]],
+    method: Callable[Concatenate[Cluster, _P], AbstractAsyncContextManager[_T]],
 ) -> "Callable[Concatenate[Brokers, _P], AbstractContextManager[_T]]":
     """The same for a method that returns a context manager."""
 
@@ -99,16 +82,35 @@ def _blocking_block(
     return blocking
 
 
-class Brokers:
-    """A running cluster, for synchronous tests; `brokers.aio` is the same for trio."""
+class _Current(Generic[_T]):
+    """The property of `Cluster` with the same name, evaluated on a fresh state."""
 
-    def __init__(self, name: str, seed: int, patience_ms: float = 0) -> None:
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+        self.__doc__ = getattr(Cluster, name).__doc__
+
+    def __get__(self, brokers: "Brokers | None", owner: type) -> _T:
+        if brokers is None:
+            return cast("_T", self)
+        brokers.refresh()
+        return cast("_T", getattr(brokers.aio, self._name))
+
+
+class Brokers:
+    """A running cluster, for synchronous tests; `brokers.aio` is the same for trio and asyncio."""
+
+    def __init__(
+        self, name: str, seed: int, patience_ms: float = 0, client_settings: Mapping[str, str] | None = None
+    ) -> None:
         self.name = name
-        place = state_dir.layout(name)
-        self.socket_path = place.socket_path
-        self.aio = TestedCluster(place, random.Random(seed), patience_ms)
+        self.socket_path = state_dir.layout(name).socket_path
+        self.aio: Cluster = AnyLoopCluster(
+            AsyncControlClient(self.socket_path),
+            rng=random.Random(seed),
+            patience_ms=patience_ms,
+            client_settings=client_settings,
+        )
         """The async interface: `await brokers.aio.kill("controller")`, `async with brokers.aio.paused(3): ...`"""
-        self._loaded = False
         self._first: Baseline | None = None
         self._before: Baseline | None = None
         self._begin = LogPositions(0, {})
@@ -119,11 +121,7 @@ class Brokers:
         """Whether a fixture of the whole session uses the cluster: then tests leave its records alone."""
 
     def _run(self, work: Callable[[], Awaitable[_T]], name: str = "...") -> _T:
-        try:
-            trio.lowlevel.current_trio_token()
-        except RuntimeError:
-            pass
-        else:
+        if trio.lowlevel.in_trio_run():
             raise RuntimeError(f"inside a trio test, await brokers.aio.{name}(...) instead")
         try:
             return trio.run(work)
@@ -138,98 +136,90 @@ class Brokers:
     terminate = _blocking(Cluster.terminate)
     pause = _blocking(Cluster.pause)
     resume = _blocking(Cluster.resume)
+    begin = _blocking(Cluster.begin)
+    end = _blocking(Cluster.end)
     restart = _blocking(Cluster.restart)
     heal = _blocking(Cluster.heal)
-    check = _blocking(Cluster.check)
 
     paused = _blocking_block(Cluster.paused)
     cut = _blocking_block(Cluster.cut)
     slow = _blocking_block(Cluster.slow)
     disk = _blocking_block(Cluster.disk)
-    watch = _blocking_block(TestedCluster.watch)
+    watch = _blocking_block(Cluster.watch)
+
+    topic = _blocking(Cluster.topic)
+    create_topic = _blocking(Cluster.create_topic)
+    delete_topic = _blocking(Cluster.delete_topic)
+    load = _blocking(Cluster.load)
+    check = _blocking(Cluster.check)
+    last_check = _blocking(Cluster.last_check)
 
     recovered = _blocking(Cluster.recovered)
     steady = _blocking(Cluster.steady)
     in_sync = _blocking(Cluster.in_sync)
+    led = _blocking(Cluster.led)
+    controller_is = _blocking(Cluster.controller_is)
+
+    event = _blocking(Cluster.event)
+    events = _blocking(Cluster.events)
+    now = _blocking(Cluster.now)
+    mark = _blocking(Cluster.mark)
+    emit = _blocking(Cluster.emit)
+    timeline = _blocking(Cluster.timeline)
+
+    def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
+        """Write settings and wait until every live broker has applied them. Warn about those that brokers reject."""
+        change = self._run(partial(self.aio.config.set, scope, settings), "configure")
+        change.warn_if_rejected()  # outside trio, so that the warning names the line of the test
+        return change
+
+    def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
+        """Wait until `holds` returns true. A condition without parameters may call any method of this object."""
+        try:
+            if wants_view(holds):
+                self._run(partial(self.aio.until, holds, what, within=within), "until")
+            else:
+                self._poll(cast("Callable[[], object]", holds), what, parse_ms(within))
+        except NotInTime as error:
+            if in_asyncio():
+                error.add_note("brokers.until() blocked the asyncio loop of the test: await brokers.aio.until(...)")
+            raise
+
+    def _poll(self, holds: Callable[[], object], what: str, within_ms: float) -> None:
+        deadline = time.monotonic() + within_ms / 1000
+        while not (result := holds()):
+            if time.monotonic() > deadline:
+                raise NotInTime(what, within_ms, self.events())
+            time.sleep(ASK_AGAIN_S)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError("the condition is async: await brokers.aio.until(...) instead")
 
     # --- the cluster as it is now
 
-    view = _blocking(Cluster.refresh)
+    view = refresh = _blocking(Cluster.refresh)
 
-    @property
-    def controller(self) -> int:
-        """Broker id of the controller now."""
-        self.view()
-        return self.aio.controller
-
-    @property
-    def bootstrap(self) -> str:
-        """`host:port,...` of the live brokers, for a client of your own."""
-        self.view()
-        return self.aio.bootstrap
+    bootstrap = _Current[str]()
+    brokers = _Current[tuple[int, ...]]()
+    controller = _Current[int]()
+    controller_epoch = _Current[int]()
+    external = _Current[bool]()
+    live = _Current[tuple[int, ...]]()
+    zookeeper = _Current[str]()
 
     @property
     def secure_settings(self) -> dict[str, str]:
-        """Settings of librdkafka's clients for the secure ports of `@pytest.mark.brokers(tls=True, sasl="me:pw")`.
-
-        Without such ports they are the address only, so a test can use them on every cluster.
-        """
-        secure = read_client_settings(state_dir.layout(self.name).security_dir)
-        return secure or {"bootstrap.servers": self.bootstrap}
-
-    @property
-    def zookeeper(self) -> str:
-        """Connect string of the coordination service behind the brokers."""
-        self.view()
-        return self.aio.zookeeper
+        """Settings for librdkafka's clients: the address, and what TLS and SASL need if the cluster has them."""
+        if not trio.lowlevel.in_trio_run():  # trio tests read this property, too
+            self.refresh()
+        return self.aio.secure_settings
 
     def leader(self, topic: str, partition: int) -> int | None:
-        """Broker id of a partition's leader now; None when it is offline."""
+        """Return the broker id of a partition's leader; None when it is offline."""
         return self.view().leader(topic, partition)
 
     def isr(self, topic: str, partition: int) -> tuple[int, ...]:
         return self.view().isr(topic, partition)
-
-    # --- what only tests need
-
-    def topic(
-        self,
-        name: str,
-        *,
-        partitions: int = 3,
-        rf: int = 3,
-        config: Mapping[str, str] | None = None,
-        exact: bool = False,
-    ) -> str:
-        """Create a topic, and return its name, which is made unique unless it is to be `exact`."""
-        real = name if exact else f"{name}-{uuid.uuid4().hex[:8]}"
-        self._run(partial(self.aio.create_topic, real, partitions=partitions, rf=rf, config=config), "create_topic")
-        return real
-
-    def load(self, rate: str = "200/s") -> None:
-        """Have the prober write so much until the test ends: recoveries then say what a client saw."""
-        self._loaded = parse_load(rate) > 0
-        self._run(partial(self.aio.load, rate), "load")
-
-    def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
-        """Write settings and wait until every live broker has applied them."""
-        return self._run(partial(self.aio.config.set, scope, settings), "config.set")
-
-    def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
-        """Wait for a condition; one without parameters may call any method of this object."""
-        if wants_view(holds):
-            self._run(partial(self.aio.until, holds, what, within=within))
-            return
-        ask, within_ms = cast("Callable[[], bool]", holds), parse_ms(within)
-        deadline = time.monotonic() + within_ms / 1000
-        while not ask():
-            if time.monotonic() > deadline:
-                raise NotInTime(what, within_ms, self._run(self.aio.events))
-            time.sleep(ASK_AGAIN_S)
-
-    def event(self, name: str, *, within: str = WITHIN, **fields: Any) -> Event:
-        """Wait for an event with these fields, after the last command."""
-        return self._run(partial(self.aio.event, name, within=within, **fields), "event")
 
     # --- before and after each test
 
@@ -265,8 +255,7 @@ class Brokers:
         gc.collect()
         try:
             self.heal()
-            if self._loaded:
-                self.load("0")
+            self.load("0")
             self._undo()
             self.steady()
         except Exception as error:
@@ -298,17 +287,12 @@ class ExternalBrokers(Brokers):
     """
 
     def __init__(self, name: str, seed: int, options: ExternalOptions) -> None:
-        super().__init__(name, seed, PATIENCE_MS)
+        super().__init__(name, seed, PATIENCE_MS, options.client_settings)
         self.shape: Mapping[str, Any] = {}
         self._options = options
         self._lock = ExitStack()
         self._found: administration.Baseline | None = None
         self._of_session: set[str] = set()
-
-    @property
-    def secure_settings(self) -> dict[str, str]:
-        """The settings of `--brokers-client-config`."""
-        return {**self._options.client_settings, "bootstrap.servers": self.bootstrap}
 
     def keep(self) -> None:
         """Make the topics now, which the fixture of the session may need."""

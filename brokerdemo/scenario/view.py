@@ -3,6 +3,7 @@
 They wrap the JSON that the supervisor answers with.
 """
 
+import warnings
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -100,8 +101,9 @@ class Recovery:
         )
 
     def metrics(self) -> dict[str, float]:
-        """The built-in metrics of this recovery that have a value."""
-        return {name: value for name, value in of_fault(self.raw).items() if not isinstance(value, str)}
+        """Return the built-in metrics of this recovery that have a value."""
+        values = {**of_fault(self.raw), "acked_lost": self.acked_lost, "duplicates": self.duplicates}
+        return {name: value for name, value in values.items() if isinstance(value, int | float)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +144,17 @@ class ConfigChange:
     @property
     def slowest_ms(self) -> float:
         return max(self.applied_ms.values(), default=0.0)
+
+    def warn_if_rejected(self) -> None:
+        """Warn the caller of `configure` about each setting that has no effect.
+
+        The warning is shown even where warnings are errors, because tests may provoke a rejection to inspect it.
+        """
+        for problem in dict.fromkeys(f"{one['key']}={one['value']}: {one['reason']}" for one in self.rejected):
+            try:
+                warnings.warn(f"the brokers ignore a setting of {self.scope}: {problem}", stacklevel=3)
+            except UserWarning as warning:
+                warnings.showwarning(warning, UserWarning, __file__, 0)
 
 
 @dataclass(frozen=True, slots=True)

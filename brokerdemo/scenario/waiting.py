@@ -18,8 +18,7 @@ from brokerdemo.observe import event_line, waterfall
 from brokerdemo.scenario.view import View
 
 Event = Mapping[str, Any]
-Asked = Callable[[], bool]
-Condition = Callable[[View], bool] | Asked
+Condition = Callable[[View], object] | Callable[[], object]
 
 EVENTS_SHOWN = 10
 ASK_AGAIN_S = 0.1
@@ -54,16 +53,27 @@ def drawn(fault: Mapping[str, Any]) -> list[str]:
 
 
 def wants_view(holds: Condition) -> bool:
-    """Whether a condition has a parameter without a default, or any number of them."""
+    """Return whether a condition takes the state of the cluster as its first argument.
+
+    A parameter with a default may serve another purpose: `lambda n=n: ...` captures a variable, and `timeout=None`
+    belongs to a method such as `Event.wait`. It gets the state if it is called `view`, or if it is any other optional
+    parameter of a plain function with the default None.
+    """
     try:
-        parameters = inspect.signature(holds).parameters.values()
+        first = next(iter(inspect.signature(holds).parameters.values()), None)
     except ValueError:
         return False  # a function written in C, such as a bound method of a built-in type
-    needed = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-    return any(
-        one.kind is inspect.Parameter.VAR_POSITIONAL or (one.kind in needed and one.default is inspect.Parameter.empty)
-        for one in parameters
-    )
+    if first is None or first.kind in (first.KEYWORD_ONLY, first.VAR_KEYWORD):
+        return False
+    if first.default is first.empty or first.name == "view":
+        return True
+    return first.default is None and first.name != "timeout" and inspect.isfunction(holds)
+
+
+async def evaluate(holds: Condition, view: View) -> bool:
+    """Call a condition, with `view` if it takes one, and await its result if it is async."""
+    result = holds(*([view] if wants_view(holds) else []))
+    return bool(await result if inspect.isawaitable(result) else result)
 
 
 class Waiter:
