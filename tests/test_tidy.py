@@ -194,6 +194,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo",
         "brokerdemo.durations",
         "brokerdemo.observe",
+        "brokerdemo.certify",  # `watch()` judges the clients of a test
         "brokerdemo.cluster",
         "brokerdemo.dashboard",
         "brokerdemo.external",

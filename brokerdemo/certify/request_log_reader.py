@@ -23,7 +23,7 @@ from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import BatchHeader, Record
-from brokerdemo.scenario.cluster import Cluster
+from brokerdemo.scenario.observer import ClusterObserver
 from brokerdemo.storage.segment import Segment
 
 POLL_S = 0.05
@@ -37,7 +37,13 @@ class RequestLogs:
     """Follows the request logs of all brokers. `expect` names the topic of the originals by that of their copies."""
 
     def __init__(
-        self, cluster: Cluster, place: StateDir, brokers: Iterable[int], *, expect: Mapping[str, str], keep: Path | None
+        self,
+        cluster: ClusterObserver,
+        place: StateDir,
+        brokers: Iterable[int],
+        *,
+        expect: Mapping[str, str],
+        keep: Path | None,
     ) -> None:
         self.history = ProgramHistory(time.time_ns() - time.monotonic_ns())
         self._cluster = cluster
@@ -226,7 +232,7 @@ class Seen:
 class Watch(AbstractAsyncContextManager[Seen]):
     """Judges the clients of a cluster by what they do inside a block."""
 
-    def __init__(self, cluster: Cluster, place: StateDir, expect: Mapping[str, str] | None = None) -> None:
+    def __init__(self, cluster: ClusterObserver, place: StateDir, expect: Mapping[str, str] | None = None) -> None:
         self._cluster = cluster
         self._place = place
         self._expect = expect or {}
