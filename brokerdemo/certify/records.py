@@ -29,6 +29,8 @@ TopicPartition = tuple[str, int]
 Log = Mapping[int, BatchHeader]
 """The batches of a partition by their base offsets."""
 
+OWN_CLIENT_ID = "prober"
+"""The client id of the feed and of our own readers, whose requests are not judged."""
 NS_PER_MS = 1_000_000
 NS_PER_S = 1_000_000_000
 RETRY_NS = 2 * NS_PER_S

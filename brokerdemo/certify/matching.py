@@ -1,0 +1,281 @@
+"""Matching of a service's output records to the input records that caused them.
+
+An output usually carries something that identifies its input: the key, the whole value, a word or number in the value,
+a JSON field or a header. Each of these is a *place* in a record. `match` looks for the pair of places, one in the
+inputs and one in the outputs, whose contents agree best. Everything else in the records, such as timestamps and random
+ids, is ignored. If no pair agrees, the records are only counted.
+"""
+
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import combinations
+from statistics import mean
+from typing import Any, NamedTuple
+
+from brokerdemo.kafka.record_batch import Record
+
+WORDS_MAX = 24
+"""Later words of a text are only found by a search in the whole text."""
+FAN_OUT_MAX = 20
+"""A value that more outputs share, for each input that has it, is a quantity or a category and identifies nothing."""
+KEY_CHARACTERS_SHOWN = 40
+_SAMPLE = 200
+_WORD = re.compile(r"\w(?:[\w.-]*\w)?")
+_NUMBER = re.compile(r"0*(\d+)")
+
+
+class TopicRecord(NamedTuple):
+    """A record and its position. `offset` is -1 for a record that was never stored."""
+
+    topic: str
+    partition: int
+    offset: int
+    key: bytes | None = None
+    value: bytes | None = None
+    headers: tuple[tuple[str, bytes | None], ...] = ()
+
+    @classmethod
+    def of(cls, topic: str, partition: int, record: Record) -> "TopicRecord":
+        return cls(topic, partition, record.offset, record.key, record.value, tuple(record.headers))
+
+    def as_json(self) -> dict[str, Any]:
+        key = None if self.key is None else _text(self.key)
+        offset = self.offset if self.offset >= 0 else None
+        return {"topic": self.topic, "partition": self.partition, "offset": offset, "key": key}
+
+    def __str__(self) -> str:
+        offset = f" offset {self.offset}" if self.offset >= 0 else ""
+        key = "" if self.key is None else f" key {_text(self.key)[:KEY_CHARACTERS_SHOWN]!r}"
+        return f"{self.topic}/{self.partition}{offset}{key}"
+
+
+class Match(NamedTuple):
+    """The inputs and the outputs that share one identifier. With unique identifiers there is one input."""
+
+    inputs: list[TopicRecord]
+    outputs: list[TopicRecord]
+
+
+@dataclass(frozen=True, slots=True)
+class Matching:
+    """The result of `match`. `method` completes the sentence "outputs were matched ..."."""
+
+    method: str
+    matches: list[Match]
+    only_counted: bool = False
+    """If true, `missing` and `repeated` have the right length but not the right records."""
+
+    @property
+    def missing(self) -> list[TopicRecord]:
+        """The inputs without an output. Of inputs that share an identifier, the last ones are blamed."""
+        return sorted(record for inputs, outputs in self.matches for record in inputs[len(outputs) :])
+
+    @property
+    def repeated(self) -> list[TopicRecord]:
+        """The inputs with more than one output."""
+        return sorted(one for inputs, outputs in self.matches for one in inputs[: max(0, len(outputs) - len(inputs))])
+
+
+class UnknownFieldError(ValueError):
+    """The JSON field that the user named does not connect the inputs with the outputs."""
+
+
+def match(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None = None) -> Matching:
+    """Match outputs to inputs. Pass all inputs, also those that the service has not reached yet.
+
+    `id_field` names a JSON field, such as `order_id` or `order.id`, that holds the identifier in the inputs, in the
+    outputs or in both. Raises `UnknownFieldError` if there are records on both sides and that field matches none.
+    """
+    if not inputs or not outputs:
+        return Matching("by nothing: there are no records to compare", [Match([one], []) for one in inputs])
+    candidates = list(_candidates(inputs, outputs, id_field))
+    if not candidates and id_field:
+        topics = f"{inputs[0].topic} and {outputs[0].topic}"
+        raise UnknownFieldError(f"no JSON field {id_field!r} has a value that records of {topics} share")
+    if not candidates:
+        method = "only by counting, because they share no key, word or JSON field with the inputs"
+        return Matching(method, [Match(list(inputs), list(outputs))], only_counted=True)
+    most = max(candidate.shared for candidate in candidates)
+    best = max((one for one in candidates if 2 * one.shared >= most), key=lambda one: one.rank(inputs, outputs))
+    method = f"by {best.input_place} of the input and {best.output_place} of the output"
+    if best.input_place == best.output_place:
+        method = f"by {best.input_place}"
+    return Matching(method, best.matches(inputs, outputs))
+
+
+# --- places
+
+ANYWHERE = -1
+
+
+class _Place(NamedTuple):
+    """`part` is "key", "value", "header" or "field". With a `unit`, this is one "word" or "number" of that part."""
+
+    part: str
+    name: str = ""
+    unit: str = ""
+    position: int = 0
+
+    def is_field(self, name: str) -> bool:
+        return self.part == "field" and f".{self.name}".endswith(f".{name}")
+
+    def __str__(self) -> str:
+        whole = {"field": f"the JSON field {self.name!r}", "header": f"the header {self.name!r}"}
+        text = whole.get(self.part, f"the {self.part}")
+        if self.position == ANYWHERE:
+            return f"any word in {text}"
+        return f"{self.unit} {self.position + 1} in {text}" if self.unit else text
+
+
+@lru_cache(maxsize=1 << 15)  # `certify` matches the same records again after each fault
+def _contents(record: TopicRecord) -> Mapping[_Place, Sequence[str]]:
+    """Return what the record has in each place. A field inside a JSON array has several values."""
+    contents: defaultdict[_Place, list[str]] = defaultdict(list)
+    for part, name, text in _texts(record):
+        contents[_Place(part, name)].append(text)
+        words, numbers = _WORD.findall(text), _NUMBER.findall(text)
+        for unit, pieces in (("word", words), ("number", numbers)):
+            for position, piece in enumerate(pieces[:WORDS_MAX] if pieces != [text] else ()):
+                contents[_Place(part, name, unit, position)].append(piece)
+        if part != "header":
+            contents[_Place("key" if part == "key" else "value", "", "word", ANYWHERE)] += {*words, *numbers}
+    return dict(contents)
+
+
+def _texts(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
+    """Yield the part, the name and the text of the key, of each header, and of the value or its JSON fields."""
+    if record.key:
+        yield "key", "", _text(record.key).casefold()
+    for name, value in record.headers:
+        if value:
+            yield "header", name, _text(value).casefold()
+    if record.value:
+        text = _text(record.value)
+        try:
+            fields = list(_fields(json.loads(text), "")) if text.lstrip().startswith(("{", "[")) else []
+        except (ValueError, RecursionError):
+            fields = []
+        yield from fields or [("value", "", text.casefold())]
+
+
+def _fields(value: object, path: str) -> Iterator[tuple[str, str, str]]:
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            yield from _fields(inner, f"{path}.{name}" if path else name)
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _fields(inner, path)
+    elif value is not None:
+        yield "field", path, str(value).casefold()
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="backslashreplace")
+
+
+def _columns(records: Sequence[TopicRecord]) -> dict[_Place, Counter[str]]:
+    """Count the values of each place that at least a third of the records have."""
+    columns: defaultdict[_Place, list[str]] = defaultdict(list)
+    for record in records:
+        for place, values in _contents(record).items():
+            columns[place] += values
+    return {place: Counter(values) for place, values in columns.items() if 3 * len(values) >= len(records)}
+
+
+# --- choosing a pair of places
+
+
+@dataclass(frozen=True, slots=True)
+class _Candidate:
+    input_place: _Place
+    output_place: _Place
+    shared: int
+    """How many different identifiers occur on both sides."""
+    uniqueness: float
+    """Different identifiers per input."""
+    explained: float
+    """The share of the outputs that have an input."""
+
+    def matches(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> list[Match]:
+        """Group the records by identifier. Inputs without one are counted against the outputs that match nothing."""
+        matches: defaultdict[str | None, Match] = defaultdict(lambda: Match([], []))
+        for record in inputs:
+            matches[next(iter(_contents(record).get(self.input_place, ())), None)].inputs.append(record)
+        for record in outputs:
+            known: list[str | None] = [one for one in {*_contents(record).get(self.output_place, ())} if one in matches]
+            for identifier in known or [None]:
+                matches[identifier].outputs.append(record)
+        return [one for one in matches.values() if one.inputs]
+
+    def pairs(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> list[tuple[TopicRecord, ...]]:
+        """Return the first input and the first output of each identifier."""
+        return [(one.inputs[0], one.outputs[0]) for one in self.matches(inputs, outputs) if one.outputs]
+
+    def rank(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> tuple[float, ...]:
+        """Order candidates that share similarly many identifiers, such as an order id and an invoice counter."""
+        source, target = self.input_place, self.output_place
+        pairs = self.pairs(inputs, outputs[:: 1 + len(outputs) // _SAMPLE])
+        common_words = mean([len(_words(one) & _words(other)) for one, other in pairs] or [0])
+        return (
+            self.explained >= 0.9,
+            round(self.uniqueness, 1),
+            target.position != ANYWHERE,
+            round(common_words, 1),
+            _singular(inputs[0].topic) in target.name.casefold(),
+            bool(source.name) and target.is_field(source.name),
+            self.shared,
+            -bool(source.unit) - bool(target.unit),
+        )
+
+
+def _words(record: TopicRecord) -> set[str]:
+    return {word for place, words in _contents(record).items() if place.position == ANYWHERE for word in words}
+
+
+def _singular(topic: str) -> str:
+    """Return `order` for `orders` or `orders-3f2a`: a field that refers to such a record often has it in its name."""
+    return re.split(r"[-_.]", topic.casefold().strip("-_."))[0].removesuffix("s")
+
+
+def _candidates(
+    inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None
+) -> Iterator[_Candidate]:
+    """Yield the pairs of places that may hold the identifier."""
+    sources = {place: values for place, values in _columns(inputs).items() if place.position != ANYWHERE}
+    targets = _columns(outputs)
+    if id_field:
+        named = [{place: side[place] for place in side if place.is_field(id_field)} for side in (sources, targets)]
+        if not any(named):
+            return
+        sources, targets = named[0] or sources, named[1] or targets
+    for source, identifiers in sources.items():
+        uniqueness = len(identifiers) / max(len(inputs), identifiers.total())
+        for target, values in targets.items():
+            if not (shared := identifiers.keys() & values.keys()):
+                continue
+            matched = sum(values[one] for one in shared)
+            candidate = _Candidate(source, target, len(shared), uniqueness, matched / len(outputs))
+            is_copied = source == target and not source.unit
+            is_whole = source.part in ("key", "value") and not source.unit
+            if id_field or (
+                candidate.explained >= 0.5
+                and (len(identifiers) > 1 or len(inputs) == 1)
+                and (uniqueness > 0.5 or len(shared) >= 20 or is_copied or is_whole)
+                and matched <= FAN_OUT_MAX * sum(identifiers[one] for one in shared)
+                and (is_copied or max(map(len, shared)) > 5 or _keeps_order(candidate.pairs(inputs, outputs)))
+            ):
+                yield candidate
+
+
+def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
+    """Check that later inputs tend to have later outputs. Short values, such as prices, also agree by chance."""
+    routes: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
+    for source, target in sorted(pairs, key=lambda pair: pair[0].offset):
+        routes[source.partition, target.partition].append(target.offset)
+    samples = (offsets[:: 1 + len(offsets) // 40] for offsets in routes.values())
+    ascending = [early <= late for offsets in samples for early, late in combinations(offsets, 2)]
+    return len(ascending) < 15 or sum(ascending) >= 0.8 * len(ascending)
