@@ -223,6 +223,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.durations",
     },
     "brokerdemo.certify": {
+        "brokerdemo.client",  # writes the feed, and reads topics back
         "brokerdemo.durations",
         "brokerdemo.kafka",
         "brokerdemo.cluster",
@@ -278,6 +279,7 @@ SANS_IO = (
     "brokerdemo.client.producer",
     "brokerdemo.certify.advice",
     "brokerdemo.certify.history",
+    "brokerdemo.certify.matching",
     "brokerdemo.certify.records",
     "brokerdemo.transaction_coordinator",
     "brokerdemo.prober.history",
