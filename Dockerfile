@@ -5,6 +5,7 @@ COPY pyproject.toml constraints.txt README.md ./
 COPY coordination coordination
 COPY brokerdemo brokerdemo
 COPY scenarios scenarios
+COPY exercises exercises
 RUN python -m venv /opt/brokerdemo \
  && /opt/brokerdemo/bin/pip install --no-cache-dir --disable-pip-version-check -c constraints.txt .
 

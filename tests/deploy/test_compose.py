@@ -151,14 +151,3 @@ def test_the_dockerfile_builds_what_compose_runs() -> None:
     home = next(rest for i, rest in said if i == "VOLUME")
     assert f"BROKERDEMO_HOME={home}" in next(rest for i, rest in said if i == "ENV" and "HOME" in rest)
     assert all(entry.split(":")[1] == home for name in BROKERS for entry in SERVICES[name]["volumes"])
-
-
-def test_what_the_dockerfile_copies_is_there_and_not_ignored() -> None:
-    ignore = (ROOT / ".dockerignore").read_text().splitlines()
-    assert "*" in ignore
-    kept = {line[1:] for line in ignore if line.startswith("!")}
-    for instruction, rest in DOCKERFILE:
-        if instruction == "COPY" and not rest.startswith("--from"):
-            for source in rest.split()[:-1]:
-                assert (ROOT / source).exists()
-                assert source in kept

@@ -1,0 +1,97 @@
+"""The wheel, built from exactly the files that the Docker image gets, installs and works away from the checkout."""
+
+import ast
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from fnmatch import fnmatch
+from importlib.metadata import packages_distributions
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGES = ("brokerdemo", "coordination")
+
+
+def in_build_context(path: Path) -> bool:
+    """Apply .dockerignore as Docker does: the last pattern that matches the path or one of its parents decides."""
+    included = True
+    for line in (ROOT / ".dockerignore").read_text().splitlines():
+        if line and not line.startswith("#") and any(fnmatch(one, line.lstrip("!")) for one in (path, *path.parents)):
+            included = line.startswith("!")
+    return included
+
+
+def files_in(source: str) -> list[Path]:
+    return [path.relative_to(ROOT) for path in (ROOT / source, *(ROOT / source).rglob("*")) if path.is_file()]
+
+
+def copy_as_the_dockerfile_does(directory: Path) -> None:
+    for line in re.findall(r"^COPY (?!--from)(.*)", (ROOT / "Dockerfile").read_text(), re.MULTILINE):
+        *sources, destination = line.split()
+        for source in sources:
+            files = [path for path in files_in(source) if in_build_context(path)]
+            assert files, f"COPY {source} finds nothing"
+            for path in files:
+                target = directory / destination / (path.name if path == Path(source) else path.relative_to(source))
+                target.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copyfile(ROOT / path, target)
+
+
+def run(*command: str | Path, cwd: Path, **environment: str) -> str:
+    done = subprocess.run(command, cwd=cwd, env=os.environ | environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    source, site = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("site")
+    copy_as_the_dockerfile_does(source)
+    offline = ("--no-build-isolation", "--no-deps", "--no-index", "--no-compile")
+    run(sys.executable, "-m", "pip", "install", *offline, "--target", site, ".", cwd=source)
+    return site
+
+
+def test_the_installed_wheel_is_complete_and_survives_a_kill(installed: Path, tmp_path: Path) -> None:
+    needed = [path for package in PACKAGES for path in files_in(package) if "__pycache__" not in path.parts]
+    assert [path for path in needed if not (installed / path).exists()] == []
+
+    def script(name: str, *words: str) -> str:
+        environment = {"PYTHONPATH": str(installed), "BROKERDEMO_HOME": str(tmp_path), "PYTHONDONTWRITEBYTECODE": ""}
+        return run(sys.executable, installed / "bin" / name, *words, cwd=tmp_path, **environment)
+
+    (tmp_path / "one_kill.py").write_text(
+        "import brokerdemo.scenario\n"
+        "@brokerdemo.scenario.scenario(brokers=3, session_timeout='8s')\n"
+        "async def one_kill(cluster):\n"
+        f"    assert brokerdemo.__file__.startswith({str(installed)!r})\n"
+        "    await cluster.recovered(await cluster.kill('controller'), within='60s')\n"
+    )
+    assert json.loads(script("brokerdemo", "scenario", "run", "./one_kill.py", "--json"))["status"] == "passed"
+    assert "kill_master" in script("brokerdemo", "scenario", "list")
+    assert "hang" in script("brokerdemo", "exercise")
+    assert "--config" in script("coordination", "serve", "--help")
+
+
+def test_every_library_that_the_product_imports_is_declared() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = [one for name, extra in project["optional-dependencies"].items() if name != "dev" for one in extra]
+    declared = {canonicalize_name(Requirement(one).name) for one in (*project["dependencies"], *extras)}
+    imported = set()
+    for path in (path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                imported |= {alias.name.partition(".")[0] for alias in node.names}
+            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+                imported.add(node.module.partition(".")[0])
+    distributions = packages_distributions()
+    libraries = imported - sys.stdlib_module_names - set(PACKAGES)
+    assert {canonicalize_name(distributions[name][0]) for name in libraries} - declared == set()
