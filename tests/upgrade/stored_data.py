@@ -1,6 +1,6 @@
 """Clusters as released versions have stored them, and what they held.
 
-    python tests/upgrade/stored_data.py 41f4bd1 8e2d3b9 d5367be
+    python tests/upgrade/stored_data.py 41f4bd1 8e2d3b9 d5367be 34d4b522
 
 runs these commits, stores data with each, and writes into tests/upgrade/stored/, for each of them:
 
