@@ -303,7 +303,17 @@ class Transaction:
             if self._marked:
                 self.marked(now_ms)
             else:
-                self._decide(False, self.stored.producer.successor, now_ms, lambda error: None)
+                self.time_out(now_ms)
+
+    @property
+    def can_time_out(self) -> bool:
+        """True if a transaction is open and no change of it is being stored."""
+        return not self._storing and self.stored is not None and self.stored.state is State.ONGOING
+
+    def time_out(self, now_ms: int) -> None:
+        """Abort the open transaction and fence its producer, as at the end of `transaction.timeout.ms`."""
+        assert self.stored is not None
+        self._decide(False, self.stored.producer.successor, now_ms, lambda error: None)
 
     def next_deadline_ms(self) -> int:
         """When `tick` has something to do, if nothing else happens before."""

@@ -111,7 +111,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "brokerdemo.znodes": {"brokerdemo.znode_value"},
     "brokerdemo.internal_topics": set(),
     "brokerdemo.controller": {"brokerdemo.internal_topics", "brokerdemo.znodes"},
-    "brokerdemo.kafka": {"coordination.moved_modules"},
+    "brokerdemo.kafka": {"brokerdemo.durations", "coordination.moved_modules"},
     "brokerdemo.replication": {"brokerdemo.kafka", "brokerdemo.znodes"},
     "brokerdemo.coordinator_records": {"brokerdemo.kafka"},
     "brokerdemo.group_coordinator": {
@@ -168,6 +168,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "brokerdemo.cluster": {
         "brokerdemo",
         "brokerdemo.client",  # finds the coordinators of groups
+        "brokerdemo.kafka",  # validates request faults
         "brokerdemo.durations",
         "brokerdemo.znodes",
         "brokerdemo.controller",
@@ -196,6 +197,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.observe",
         "brokerdemo.certify",  # `watch()` judges the clients of a test
         "brokerdemo.cluster",
+        "brokerdemo.broker",  # reads the tally of a request fault
         "brokerdemo.dashboard",
         "brokerdemo.external",
         "brokerdemo.kafka",  # the checker reads the logs of the brokers

@@ -13,6 +13,7 @@ import socket
 import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 import trio
@@ -40,7 +41,7 @@ _MORE = getattr(socket, "MSG_MORE", 0)
 class PendingResponse:
     """The place of one request's response in the order of a connection."""
 
-    __slots__ = ("connection", "end_wait", "frame", "request")
+    __slots__ = ("connection", "end_wait", "frame", "intercept", "request")
 
     def __init__(self, connection: "Connection", request: Request | None) -> None:
         self.connection = connection
@@ -48,6 +49,8 @@ class PendingResponse:
         self.frame: list[Chunk] | None = None
         self.end_wait: Callable[[], None] | None = None
         """Ends a wait because another request arrived after it."""
+        self.intercept: Callable[[Any], None] | None = None
+        """A request fault that gets the response instead of the client, once."""
 
     @property
     def client_host(self) -> str:
@@ -56,7 +59,11 @@ class PendingResponse:
     def answer(self, response: Any) -> None:
         """Send the response when its turn comes."""
         assert self.request is not None
-        self.complete(self.request.frame(response))
+        if self.intercept is None:
+            self.complete(self.request.frame(response))
+        else:
+            intercept, self.intercept, self.end_wait = self.intercept, None, None
+            intercept(response)
 
     def complete(self, frame: list[Chunk]) -> None:
         """The frame of the response; an empty one for a request that gets none."""
@@ -87,6 +94,15 @@ def handles(api: Api[Any, Any]) -> Callable[[H], H]:
     return register
 
 
+class RequestFaultHook:
+    """`serve` is set by `request_faults.py` while a fault is armed. It decides whether and when the handler runs."""
+
+    serve: Callable[[Any, Request, PendingResponse, Callable[[], None]], None] | None = None
+
+
+REQUEST_FAULTS = RequestFaultHook()
+
+
 class Apis(Protocol):
     """The part of `KafkaApis` that a connection uses."""
 
@@ -111,6 +127,13 @@ class Connection:
         self._blocked = False
         self._scope = trio.CancelScope()
         self._room = trio.Event()
+        self._discards_requests = False
+        self._muted_until_s = 0.0
+
+    @property
+    def address(self) -> str:
+        """The client's `host:port`."""
+        return self._address
 
     @property
     def client_host(self) -> str:
@@ -133,11 +156,23 @@ class Connection:
         """Close the connection."""
         if reason:
             self._apis.channel.log("info", "connection_ended", client=self._address, reason=reason)
+        self.discard_requests()
         self._scope.cancel()
+
+    def discard_requests(self) -> None:
+        """Serve no further request, including those that have been received already."""
+        self._discards_requests = True
+
+    def mute(self, seconds: float) -> None:
+        """Stop reading from the socket for a while. Kafka counterpart: KafkaChannel.mute."""
+        self._muted_until_s = trio.current_time() + seconds
 
     async def _read(self) -> None:
         while True:
             await self._wait_readable()
+            if self._muted_until_s:
+                await trio.sleep_until(self._muted_until_s)
+                self._muted_until_s = 0.0
             # The rest of a large frame is there already, as a rule.
             self._serve(self._receive() or self._receive())
             while len(self._pending_responses) > UNANSWERED_MAX:
@@ -155,6 +190,8 @@ class Connection:
 
     def _serve(self, events: list[Event]) -> None:
         for event in events:
+            if self._discards_requests:
+                return
             for waiting in tuple(self._pending_responses):
                 if waiting.end_wait is not None:
                     waiting.end_wait()
@@ -176,8 +213,18 @@ class Connection:
     def _handle(self, request: Request) -> None:
         try:
             if self._apis.request_log is not None:
-                request = self._apis.request_log.logged(request, self._address)
-            later = HANDLERS[request.api](self._apis, request, self._begin_response(request))
+                request = self._apis.request_log.logged(request, self._address, self._protocol.client_software)
+            pending = self._begin_response(request)
+            if (serve := REQUEST_FAULTS.serve) is None:
+                self._call_handler(request, pending)
+            else:
+                serve(self._apis, request, pending, partial(self._call_handler, request, pending))
+        except Exception:
+            self._failed(request)
+
+    def _call_handler(self, request: Request, pending: PendingResponse) -> None:
+        try:
+            later = HANDLERS[request.api](self._apis, request, pending)
             if later is not None:
                 self._nursery.start_soon(self._answer_later, request, later)
         except Exception:

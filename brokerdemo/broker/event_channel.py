@@ -13,6 +13,7 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 import trio
 
@@ -111,6 +112,16 @@ class Channel:
                     self._unsent.popleft()
                 else:
                     self._unsent[0] = self._unsent[0][sent:]
+
+    def send_now(self) -> None:
+        """Send the queued lines and write the log, blocking if necessary, because the process is about to be killed."""
+        if self._socket is not None and self._unsent:
+            self._socket.setblocking(True)
+            with suppress(OSError):
+                self._socket.sendall(b"".join(self._unsent))
+            self._socket.setblocking(False)
+            self._unsent.clear()
+        self.flush_log()
 
     def close(self) -> None:
         """No more events go out; nothing else changes."""

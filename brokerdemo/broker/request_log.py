@@ -29,6 +29,7 @@ from brokerdemo.kafka.api.produce import PRODUCE, ProduceRequest, ProduceRespons
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.kafka.request_faults import Point
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.storage.segment import LogSlice
@@ -55,11 +56,30 @@ class RequestLog:
         self._broker_id = broker_id
         self._metadata = metadata
 
-    def logged(self, request: Request, client: str) -> Request:
-        """The same request; what it is told will be logged."""
+    def logged(self, request: Request, client: str, software: str = "") -> Request:
+        """Return the same request, whose response will be logged. `software` names the client's library."""
         if request.api is FETCH and request.body.replica.replica_id >= 0:
             return request
         asked_ns = time.monotonic_ns()
+        fields = {**self._request_fields(request, client), "software": software}
+        if request.api is PRODUCE:
+            self._write({"t_ns": asked_ns, **fields, "acks": request.body.acks, "batches": _batches(request.body)})
+
+        def log(response: Any) -> None:
+            answered = _response_fields(self._metadata, request.body, response)
+            if error := getattr(response, "error_code", 0):
+                answered["error"] = int(error)
+            self._write({"t_ns": time.monotonic_ns(), "asked_ns": asked_ns, **fields, **answered})
+
+        return _LoggedRequest(
+            request.api, request.version, request.correlation_id, request.client_id, request.body, log
+        )
+
+    def struck(self, request: Request, client: str, point: Point) -> None:
+        """Log that a request fault strikes this request now."""
+        self._write({"t_ns": time.monotonic_ns(), **self._request_fields(request, client), "struck": str(point)})
+
+    def _request_fields(self, request: Request, client: str) -> Fields:
         fields = {
             "broker": self._broker_id,
             "client": client,
@@ -67,16 +87,10 @@ class RequestLog:
             "api": request.api.name,
             "correlation_id": request.correlation_id,
         }
-        if request.api is PRODUCE:
-            self._write({"t_ns": asked_ns, **fields, "acks": request.body.acks, "batches": _batches(request.body)})
-
-        def log(response: Any) -> None:
-            answered = _response_fields(self._metadata, request.body, response)
-            self._write({"t_ns": time.monotonic_ns(), "asked_ns": asked_ns, **fields, **answered})
-
-        return _LoggedRequest(
-            request.api, request.version, request.correlation_id, request.client_id, request.body, log
-        )
+        # Only EndTxn has `committed`, which is another thing in the lines of commits.
+        names = {"group_id": "group", "transactional_id": "transactional_id", "committed": "commits"}
+        values = {key: getattr(request.body, name, None) for name, key in names.items()}
+        return fields | {key: value for key, value in values.items() if value not in (None, "")}
 
     def _write(self, line: Fields) -> None:
         os.write(self._fd, json.dumps(line, separators=(",", ":")).encode() + b"\n")

@@ -16,6 +16,7 @@ COMMANDS: Mapping[str, str] = {
     "cut": "faults",
     "slow": "faults",
     "disk": "faults",
+    "on": "faults",
     "heal": "faults",
     "restart": "brokers",
     "add": "brokers",

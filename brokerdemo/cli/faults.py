@@ -1,4 +1,4 @@
-"""The commands `cut`, `slow` and `disk`, which cause faults that last, and `heal`, which ends them."""
+"""The commands `cut`, `slow`, `disk` and `on`, which cause faults that last, and `heal`, which ends them."""
 
 from typing import Annotated, Any
 
@@ -15,6 +15,20 @@ def _target(metavar: str, help_: str) -> Any:
 
 OneWay = Annotated[bool, typer.Option("--one-way", help="Only what A sends.")]
 For = Annotated[str, typer.Option("--for", metavar="DURATION", help="Heal by itself after this.")]
+
+FAULTS_AT_A_REQUEST = """\b
+Faults, before or after the request takes effect:
+  before|after:drop          close the connection
+  before|after:ERROR_NAME    respond with an error that Kafka can return there
+  after:delay=3s             send the response late
+  after:throttle=3s          throttle the client, as a quota does
+  before|after:kill_broker   kill the broker that has the request
+  after:kill_leader_ahead    kill the leader before its followers fetch
+  before|after:kill_client   hold the request or response, and kill --pid
+  before:expel               remove the member from its group
+  before:expire              time out the open transaction
+
+"""
 
 
 def add(app: typer.Typer) -> None:
@@ -38,6 +52,14 @@ def add(app: typer.Typer) -> None:
             "brokerdemo disk 2 slow 200ms --for 10s   # each write takes longer",
         )
     )(disk)
+    app.command(
+        epilog=FAULTS_AT_A_REQUEST
+        + opt.examples(
+            "brokerdemo on 'Produce#3:after:drop' --topic orders",
+            "brokerdemo on OffsetCommit:before:NOT_COORDINATOR --times 5",
+            "brokerdemo on EndTxn:after:kill_client --pid 4711",
+        )
+    )(on)
     app.command(epilog=opt.examples("brokerdemo heal", "brokerdemo heal f7"))(heal)
 
 
@@ -80,6 +102,35 @@ def disk(
     _inject("disk", for_, as_json, targets=target, kind=kind, delay_ms=opt.duration_ms(delay, "DELAY"))
 
 
+def on(
+    point: Annotated[
+        str,
+        typer.Argument(metavar="REQUEST#NTH:WHEN:FAULT", help="Such as 'Produce#3:after:drop'.", show_default=False),
+    ],
+    topic: Annotated[str, typer.Option("--topic", metavar="NAME", help="Count only requests for this topic.")] = "",
+    group: Annotated[str, typer.Option("--group", metavar="ID", help="Count only requests for this group.")] = "",
+    client: Annotated[str, typer.Option("--client", metavar="ID", help="Count only requests of this client id.")] = "",
+    times: Annotated[str, typer.Option("--times", metavar="N", help="Strike N requests in a row.")] = "1",
+    pid: Annotated[str, typer.Option("--pid", metavar="PID", help="The process that kill_client kills.")] = "",
+    as_json: opt.Json = False,
+) -> None:
+    """Arm a fault at an exact Kafka request, counted over all brokers from now on."""
+    if (":kill_client" in point) != bool(pid):
+        what = "--pid is only for the fault kill_client" if pid else "kill_client needs --pid, the process to kill"
+        raise opt.usage(what, "brokerdemo on OffsetCommit:before:kill_client --pid 4711")
+    if topic and "@" in point:
+        raise opt.usage(f"{point!r} names a topic already", "leave out --topic")
+    armed = opt.client().call(
+        "on", at=f"{point}@{topic}" if topic else point, group=group, client=client,
+        times=opt.whole(times, "--times", 1), pid=opt.whole_if_given(pid, "--pid", 2),
+    )  # fmt: skip
+    if as_json:
+        screen.emit({"faults": [armed]}, schema="brokerdemo.faults/1")
+    else:
+        screen.out(f"{armed['fault']}  {lasting_fault(armed)}")
+        screen.say(f"  after the strike: brokerdemo timeline     to disarm it: brokerdemo heal {armed['fault']}")
+
+
 def _inject(verb: str, for_: str, as_json: bool, **args: Any) -> None:
     for_ms = opt.duration_ms(for_, "--for")
     faults = opt.client().call(verb, **args, for_ms=for_ms)["faults"]
@@ -93,11 +144,11 @@ def _inject(verb: str, for_: str, as_json: bool, **args: Any) -> None:
 
 def heal(
     faults: Annotated[
-        list[str] | None, typer.Argument(metavar="[FAULT]", help="A fault, as f7; without one, all.")
+        list[str] | None, typer.Argument(metavar="[FAULT]", help="A fault, such as f7 or r1; without one, all.")
     ] = None,
     as_json: opt.Json = False,
 ) -> None:
-    """End the faults of the network and of the disks."""
+    """End the faults of the network and of the disks, and disarm request faults."""
     found = opt.client().call("heal", faults=faults or None)
     if as_json:
         screen.emit(found, schema="brokerdemo.heal/1")

@@ -63,6 +63,7 @@ from brokerdemo.kafka.api.reassignments import (
 )
 from brokerdemo.kafka.api.topics import CREATE_PARTITIONS, CreatePartitionsRequest, CreatePartitionsTopic
 from brokerdemo.kafka.api.transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
+from brokerdemo.kafka.client_ids import ADMIN_CLIENT_ID
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 T = TypeVar("T")
@@ -107,7 +108,7 @@ class GroupDescription:
 async def connected(bootstrap: Iterable[Address]) -> AsyncIterator["AdminClient"]:
     """A client of the plain ports of these brokers."""
     async with trio.open_nursery() as nursery:
-        yield AdminClient(Connections(bootstrap, "brokerdemo", nursery))
+        yield AdminClient(Connections(bootstrap, ADMIN_CLIENT_ID, nursery))
         nursery.cancel_scope.cancel()
 
 

@@ -31,6 +31,7 @@ from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
+from brokerdemo.cluster.request_faults import RequestFaults
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import ELECTION_S, Candidates, Target, VacantRoleError
 from brokerdemo.cluster.up_options import UpOptions
@@ -80,12 +81,16 @@ class ClusterContext:
             self.fault_registry, self.brokers, self.coordination_servers, self.from_events, self.prober, nursery,
             session_timeout_ms=options.session_timeout_ms,
         )  # fmt: skip
+        self.request_faults = RequestFaults(
+            paths.state_dir / "request-faults", log, forks.fault_table, self.faults, self.from_events, nursery
+        )
         self.brokers.note_unexpected_exit = self.faults.note_unexpected_exit
         log.listeners += [
             self.from_events.listen,
             self.rejected_settings.listen,
             self.safety_off.listen,
             self.faults.follow_recoveries,
+            self.request_faults.listen,
         ]
         self._started_ns = time.monotonic_ns()
 

@@ -23,7 +23,7 @@ from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.server import ControlServer, Handler, listen
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
-from brokerdemo.cluster.operations import brokers, faults, load, settings, status, topics
+from brokerdemo.cluster.operations import brokers, faults, load, request_faults, settings, status, topics
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.processes.host import left_over
@@ -62,6 +62,8 @@ HANDLERS: dict[str, Handler] = {
     "cut": faults.cut,
     "slow": faults.slow,
     "disk": faults.disk,
+    "on": request_faults.on,
+    "strikes": request_faults.strikes,
     "heal": faults.heal,
     "restart": brokers.restart,
     "add": brokers.add,

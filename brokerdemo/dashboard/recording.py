@@ -99,6 +99,8 @@ def _verdict(total_ms: float, report: Mapping[str, Any]) -> dict[str, str]:
     """The headline between a fault and its replay: {title, detail}."""
     if not report["recovered"]:
         return {"title": "It is not over.", "detail": "Here is what happened so far."}
+    if not total_ms and "strike" in report:
+        return {"title": f"{report['at']} struck.", "detail": f"{report['strike']}."}
     if not total_ms:
         waited_ms = report["unavailable_ms"] or 0.0
         title = f"Clients waited for {waited_ms / 1000:.1f} s." if waited_ms >= VISIBLE_MS else "Nobody noticed."

@@ -169,6 +169,8 @@ class _Story:
             roles.append(f"led the others, in epoch {leader['epoch']}" if leads else "followed another one")
         elif not isinstance(self._target, int):
             roles.append("holds the sessions and the znodes")
+        if "strike" in event:
+            detail = f"{event['strike']}."
         if detail:
             return Caption(title, detail)
         if event["kind"] in ("pause", "cut") and isinstance(self._target, int) and is_silenced(event):

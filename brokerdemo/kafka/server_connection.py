@@ -75,6 +75,8 @@ class ServerConnection:
         self.frames = FrameBuffer(frame_bytes_max)
         self._served = served
         self._ended = False
+        self.client_software = ""
+        """The name and version of the client library, if its ApiVersions request has told them (KIP-511)."""
 
     def events(self, frames: Iterator[memoryview]) -> list[Event]:
         """What the frames say that are complete."""
@@ -110,7 +112,10 @@ class ServerConnection:
         except (IndexError, struct.error):
             raise ProtocolError(f"a frame of {len(frame)} bytes is too short for a request header") from None
         request = Request(api, version, correlation_id, client_id, api.read_request(version, frame, position))
-        return self._api_versions(request, ErrorCode.NONE) if api is API_VERSIONS else request
+        if api is not API_VERSIONS:
+            return request
+        self.client_software = f"{request.body.client_software_name} {request.body.client_software_version}".strip()
+        return self._api_versions(request, ErrorCode.NONE)
 
     def _api_versions(self, request: Request, error: ErrorCode) -> Answer:
         return Answer(request.frame(ApiVersionsResponse(error_code=error, api_keys=self._served.versions)))

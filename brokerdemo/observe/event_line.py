@@ -64,6 +64,8 @@ def _reason(event: JSON) -> str:
 
 
 def _fault(event: JSON) -> str:
+    if "strike" in event:
+        return f"at {process_name(event['target'])}, {event['strike']}"
     if kind_of(event).part:
         return lasting_fault(event)
     roles = ", ".join(str(role) for role in event.get("roles", ()))
@@ -89,6 +91,9 @@ def _changed(event: JSON) -> str:
 
 _SENTENCES: Mapping[str, Callable[[JSON], str]] = {
     "fault_injected": _fault,
+    "request_fault_armed": lambda e: f"{e['rule']}: {e['at']}",
+    "request_fault_struck": lambda e: f"{e['rule']}: {e['at']}, client {e['client_id']}",
+    "request_fault_disarmed": lambda e: f"{e['rule']}: {e['at']}, strikes: {e['strikes']}",
     "process_exited": _exit,
     "session_closed": lambda e: f"death certificate of broker {e['broker']} served ({e.get('certainty', 'proven')})",
     "broker_registered": lambda e: (

@@ -83,12 +83,21 @@ CATALOGUE: Final[dict[str, Kind]] = {
         "supervisor", ("fault", "kind", "target"),
         ("broker", "signal", "roles", "pid", "led", "follows", "controller", "coordination_leader", "together",
         "for_ms", "session_timeout_ms", "probed", "registered", "peers", "direction", "delay_ms", "jitter_ms", "disk",
-        "conditions"),
+        "conditions", "rule", "at", "strike"),
         "t_ns is the instant before the signal; `led` maps the partitions the target led to their leader epochs; "
         "`probed` are the same for the prober's own topic; `registered` is false if the others had lost the broker "
         "before. Links to `peers` are cut or slow in the `direction` both, out (of the target) or in; a `disk` has "
         "the `kind` slow (by `delay_ms`), full or failing. `conditions` influence what is measured: `cpus`, "
-        "`machine_load`, and the prober's `writes_per_s`",
+        "`machine_load`, and the prober's `writes_per_s`. The strike of a request fault names its `rule`, its point "
+        "(`at`), and in `strike` what happened, in words",
+    ),
+    "request_fault_armed": Kind("supervisor", ("rule", "at"), (), "`on` has armed this request fault"),
+    "request_fault_struck": Kind(
+        "broker", ("broker", "rule", "at", "client_id", "topics", "groups"), (),
+        "the fault strikes a request of this client now; the supervisor's `fault_injected` follows",
+    ),
+    "request_fault_disarmed": Kind(
+        "supervisor", ("rule", "at", "strikes"), (), "it has struck as often as it should, or was healed",
     ),
     "fault_healed": Kind(
         "supervisor", ("fault", "kind", "target"), ("broker",), "SIGCONT sent, or the process is back",

@@ -266,6 +266,10 @@ def _replica_moves(fault: JSON) -> Iterable[str]:
 def _remarks(fault: JSON, total_ms: float) -> Iterable[str]:
     timeout_ms, by = fault.get("session_timeout_ms"), fault.get("detected_by")
     stages = fault.get("stages_ms", {})
+    if "strike" in fault:
+        yield f"{fault['strike']} ({fault['at']})."
+    if fault.get("kind") == "request":
+        return  # the cluster itself was not harmed
     if by == "session_timeout" and stages.get("detected") is not None and total_ms:
         named = f" (session timeout {timeout_ms:.0f} ms, from its last heartbeat)" if timeout_ms else ""
         yield f"{stages['detected'] / total_ms:.0%} of this was waiting for the session to expire{named}."

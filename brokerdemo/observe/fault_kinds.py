@@ -12,7 +12,7 @@ JSON = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultKind:
-    """One kind. Texts may use `{who}`, `{peers}`, `{delay_ms}` and `{jitter}`.
+    """One kind. Texts may use `{who}`, `{peers}`, `{delay_ms}`, `{jitter}` and `{strike}`.
 
     A fault of a process is a signal, and is over when the process is back. One with a `part` lasts until it is healed.
     """
@@ -85,9 +85,13 @@ KINDS: Final = {
         sentences={"both": "the disk of {who} is failing"},
         request=("disk", {"kind": "failing"}), button=("Failing disk", "writes end with an error"),
     ),
+    "request": FaultKind(
+        name="request fault", state="struck", caption=("A request to {who} is struck.", "{strike}."),
+        sentences={"both": "{strike}"},
+    ),
 }  # fmt: skip
 """By the `kind` of the event, and for a kind with variants by theirs, too."""
-DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk")
+DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike")
 """The fields of an event that say what exactly is broken."""
 
 
@@ -109,6 +113,7 @@ def fill(text: str, fault: JSON, **more: str) -> str:
     known = {
         "who": process_name(fault["target"]),
         "kind": str(fault["kind"]),
+        "strike": str(fault.get("strike", "")),
         "peers": ", ".join(map(str, fault.get("peers", ()))),
         "delay_ms": str(details.get("delay_ms", "")),
         "jitter": f" ± {fault['jitter_ms']}" if fault.get("jitter_ms") else "",

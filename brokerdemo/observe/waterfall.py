@@ -46,7 +46,10 @@ def render(fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: t
     title = paint(chart.headline, "strong") + " " * gap + paint(tag, "dim")
     clients = [paint(line, "bad" if chart.hurt else "good") for line in textwrap.wrap(chart.clients, width)]
     if chart.harmless:
-        return [title, "   ".join([paint(chart.result, "good"), *chart.remarks]), *clients, *_next(chart, width)]
+        summary = ["   ".join([paint(chart.result, "good"), *chart.remarks])]
+        if "strike" in fault:
+            summary = textwrap.wrap(" ".join(chart.remarks), width)
+        return [title, *summary, *clients, *_next(chart, width)]
     signal = paint(_tick(unicode).ljust(bar_w), "bad")
     return [
         title,

@@ -11,19 +11,21 @@ if TYPE_CHECKING:
     from brokerdemo.scenario.brokers_fixture import ZooKeeper
     from brokerdemo.scenario.cluster import Cluster
     from brokerdemo.scenario.declare import Scenario, scenario
+    from brokerdemo.scenario.request_faults import NotStruck, RequestFault
     from brokerdemo.scenario.synchronous_cluster import Brokers
     from brokerdemo.scenario.view import ConfigChange, Fault, Recovery, View
     from brokerdemo.scenario.waiting import NotInTime, NotRecovered
 
 __all__ = [
-    "Brokers", "Cluster", "ConfigChange", "Fault", "NotInTime", "NotRecovered", "Recovery", "Scenario", "View",
-    "ZooKeeper", "scenario",
+    "Brokers", "Cluster", "ConfigChange", "Fault", "NotInTime", "NotRecovered", "NotStruck", "Recovery",
+    "RequestFault", "Scenario", "View", "ZooKeeper", "scenario",
 ]  # fmt: skip
 
 _HOMES = {
     "scenario": "declare", "Scenario": "declare", "Cluster": "cluster", "NotRecovered": "waiting",
     "NotInTime": "waiting", "Brokers": "synchronous_cluster", "ZooKeeper": "brokers_fixture",
     "ConfigChange": "view", "Fault": "view", "Recovery": "view", "View": "view",
+    "NotStruck": "request_faults", "RequestFault": "request_faults",
 }  # fmt: skip
 
 

@@ -24,8 +24,10 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
+from brokerdemo.kafka.request_faults import Rule
 from brokerdemo.scenario.checker import problems_of, shown
 from brokerdemo.scenario.observer import WITHIN, ClusterObserver
+from brokerdemo.scenario.request_faults import RequestFault, SelectedRequest
 from brokerdemo.scenario.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault, FaultBlock, Recovery, Restarted
 from brokerdemo.scenario.waiting import Event, NotInTime, NotRecovered
 
@@ -116,6 +118,36 @@ class Cluster(ClusterObserver):
         """
         return self._lasting("disk", target, kind=kind, delay_ms=parse_ms(delay) if delay else None)
 
+    def on(
+        self, request: str, *, topic: str = "", group: str = "", client: str = "", nth: int = 1, times: int = 1
+    ) -> SelectedRequest:
+        """Select a Kafka request such as `Produce`; a method of the result chooses the fault and returns its block.
+
+        Requests are counted over all brokers from the start of the block. Only those count that name the `topic` and
+        the `group` and come from the `client` id, where these are given. The fault strikes `times` requests in a row,
+        from the `nth` on. A block whose fault has not struck raises `NotStruck`.
+        """
+        return SelectedRequest(request, topic, group, client, nth, times, self)
+
+    async def struck(self, fault: RequestFault, *, within: str = WITHIN) -> Fault:
+        """Wait until a request fault has struck, and return its first strike. Raises `NotInTime`."""
+        strikes = await self._ask("strikes", rule=fault.id, at_least=1, within_ms=parse_ms(within))
+        if not strikes["faults"]:
+            raise NotInTime(f"the fault {fault.rule} to strike", parse_ms(within), await self.events())
+        return Fault.of(strikes["faults"][0], strikes["faults"][0]["seq"])
+
+    async def _arm(self, rule: Rule, pid: int | None) -> dict[str, Any]:
+        self._since = await self.now()
+        selection = {"group": rule.group, "client": rule.client, "times": rule.times}
+        return dict(await self._ask("on", at=str(rule.point), pid=pid, **selection))
+
+    async def _disarm(self, fault: RequestFault) -> None:
+        within_ms = HEAL_WITHIN_MS + fault.rule.point.ms
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + within_ms / 1000):
+            await self._ask("heal", faults=[fault.id])
+            strikes = await self._ask("strikes", rule=fault.id, at_least=fault.struck, within_ms=within_ms)
+            fault.faults = tuple(Fault.of(raw, raw["seq"]) for raw in strikes["faults"])
+
     def _lasting(self, verb: str, target: int | str, **args: Any) -> FaultBlock:
         return FaultBlock(partial(self.begin, verb, target, **args), self.end)
 
@@ -142,7 +174,7 @@ class Cluster(ClusterObserver):
         return done
 
     async def heal(self) -> None:
-        """Heal links and disks, resume paused brokers, start dead ones, and wait for the steady state."""
+        """End every fault, resume paused brokers, start dead ones, and wait for the steady state."""
         await self._ask("heal")
         await self.refresh()
         if not self.external:

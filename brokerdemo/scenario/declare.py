@@ -210,6 +210,7 @@ _IMPOSSIBLE: Final = {
     "disk": "faults of disks",
     "terminate": "SIGTERM for a broker",
     "zookeeper": "a coordination service",
+    "on": "request faults",
     "watch": "brokers that log what clients ask",
     "clean": "a broker with an empty disk",
 }

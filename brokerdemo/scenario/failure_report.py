@@ -14,6 +14,7 @@ from typing import Any
 from brokerdemo.cluster import state_dir
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.runner import keep_logs
@@ -22,7 +23,6 @@ from brokerdemo.scenario.waiting import drawn
 
 MIN_ISR = "min.insync.replicas"
 CLIENTS_SHOWN = 20
-_OWN_CLIENTS = ("prober", "brokerdemo")
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +138,7 @@ def _request_lines(name: str, begin: LogPositions) -> Iterator[Mapping[str, Any]
         with path.open("rb") as file:
             file.seek(begin.request_logs.get(path, 0))
             for text in file:
-                if text.endswith(b"\n") and (line := json.loads(text))["client_id"] not in _OWN_CLIENTS:
+                if text.endswith(b"\n") and not is_internal_client((line := json.loads(text))["client_id"]):
                     yield line
 
 

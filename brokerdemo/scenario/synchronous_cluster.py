@@ -12,6 +12,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
@@ -31,6 +32,7 @@ from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.failure_report import LogPositions
 from brokerdemo.scenario.isolation import Baseline
 from brokerdemo.scenario.observer import WITHIN
+from brokerdemo.scenario.request_faults import SelectedRequest
 from brokerdemo.scenario.view import ConfigChange
 from brokerdemo.scenario.waiting import ASK_AGAIN_S, Condition, NotInTime, wants_view
 
@@ -146,6 +148,12 @@ class Brokers:
     slow = _blocking_block(Cluster.slow)
     disk = _blocking_block(Cluster.disk)
     watch = _blocking_block(Cluster.watch)
+
+    @wraps(Cluster.on)
+    def on(self, request: str, **selection: Any) -> SelectedRequest:
+        return replace(self.aio.on(request, **selection), blocking=partial(self._run, name="on"))
+
+    struck = _blocking(Cluster.struck)
 
     topic = _blocking(Cluster.topic)
     create_topic = _blocking(Cluster.create_topic)

@@ -34,6 +34,8 @@ VERBS: dict[str, tuple[str, ...]] = {
     "cut": ("targets", "peers", "one_way", "for_ms"),
     "slow": ("targets", "peers", "one_way", "for_ms", "delay_ms", "jitter_ms"),
     "disk": ("targets", "kind", "delay_ms", "for_ms"),
+    "on": ("at", "group", "client", "times", "pid"),
+    "strikes": ("rule", "at_least", "within_ms"),
     "heal": ("faults",),
     "restart": ("targets", "rolling", "clean", "within_ms"),
     "add": ("brokers", "within_ms"),

@@ -188,7 +188,8 @@ async def disk(context: ClusterContext, request: Request) -> Any:
 
 async def heal(context: ClusterContext, request: Request) -> Any:
     names = [str(name) for name in request.targets("faults")] if request.get("faults") is not None else None
-    return {"healed": await context.faults.heal(names)}
+    others = None if names is None else [name for name in names if name not in context.request_faults]
+    return {"healed": await context.faults.heal(others) + await context.request_faults.heal(names)}
 
 
 async def _begin_on_links(context: ClusterContext, request: Request, fields: dict[str, Any]) -> Any:

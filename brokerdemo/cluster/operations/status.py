@@ -61,7 +61,7 @@ async def status(context: ClusterContext, request: Request) -> Any:
         "last_seq": context.log.last_seq,
         "last_fault": last.fault if last else None,
         "supervisor": {"pid": os.getpid(), "zygote_pid": context.zygote_pid, "rss_mib": _mib(os.getpid())},
-        "faults": context.fault_registry.present_json(time.monotonic_ns()),
+        "faults": context.fault_registry.present_json(time.monotonic_ns()) + context.request_faults.present_json(),
         "problems": list(state.problems),
         "unsafe": context.safety_off.now,
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),

@@ -23,6 +23,8 @@ from coordination.faults import sockets as network
 
 CLIENTS: Final = "clients"
 PROBER: Final = "prober"
+EVERY_PROCESS: Final = "*"
+"""The key of a row for all processes, including those that are added later."""
 BOTH, OUT, IN = "both", "out", "in"
 """Directions, as the target sees them."""
 
@@ -126,7 +128,7 @@ class FaultTable:
             async with stream:
                 while True:
                     number = self._number
-                    row = {part: faults[name] for part, faults in self._parts.items() if name in faults}
+                    row = {part: rows.get(name, rows.get(EVERY_PROCESS)) for part, rows in self._parts.items()}
                     await stream.send_all(json.dumps({"number": number, **row}).encode() + b"\n")
                     if not await stream.receive_some():
                         break

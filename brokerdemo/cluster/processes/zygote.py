@@ -48,6 +48,7 @@ def _load() -> dict[str, int]:
     _ = coordination.close_session
     at["client_imported"] = time.monotonic_ns()
     import brokerdemo.broker.main
+    import brokerdemo.broker.request_faults
     import brokerdemo.cluster.supervisor
     import brokerdemo.prober.main  # noqa: F401
 
@@ -257,7 +258,17 @@ def _prober(options: dict[str, Any], fds: list[int]) -> int:
     return run(ProberOptions(**options, channel_fd=channel))
 
 
-FAULTS: dict[str, Callable[[Any], None]] = {"disk": disk.apply, "network": network.apply}
+def _apply_request_faults(rules: Any) -> None:
+    from brokerdemo.broker import request_faults  # `_load` has imported it
+
+    request_faults.apply(rules)
+
+
+FAULTS: dict[str, Callable[[Any], None]] = {
+    "disk": disk.apply,
+    "network": network.apply,
+    "requests": _apply_request_faults,
+}
 """What applies each part of the fault table in a process."""
 
 _KINDS: dict[str, Callable[[dict[str, Any], list[int]], int]] = {

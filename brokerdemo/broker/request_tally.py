@@ -1,0 +1,63 @@
+"""The tally of an armed request fault: two files through which all brokers count together.
+
+A rule strikes the nth matching request of the whole cluster. Each broker appends one byte per matching request to the
+same file. O_APPEND makes the resulting file offset a unique, cluster-wide ordinal, so a broker neither blocks nor asks
+another process. Deleting that file disarms the rule at the same instant in every broker, even in a paused one.
+
+The second file is a journal of the requests that came while the rule was armed, one JSON object per line. It explains
+why a fault did not strike, and a synchronous test can read it at any time.
+"""
+
+import json
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+JOURNAL_BYTES_MAX = 1 << 20
+"""Beyond this size the journal records only strikes."""
+
+
+class Tally:
+    """The files of one rule. `path` is the journal; the counter is beside it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._counter = path.with_suffix(".count")
+
+    def arm(self) -> None:
+        """Create both files empty. Raises `OSError`."""
+        self.path.parent.mkdir(mode=0o700, exist_ok=True)
+        self.path.write_bytes(b"")
+        self._counter.write_bytes(b"")
+
+    def disarm(self) -> None:
+        self._counter.unlink(missing_ok=True)
+
+    def count(self) -> int:
+        """Count one matching request and return its ordinal, or 0 if the rule is disarmed or the disk is full."""
+        try:
+            fd = os.open(self._counter, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+        except OSError:
+            return 0
+        try:
+            os.write(fd, b".")
+            return os.lseek(fd, 0, os.SEEK_CUR)
+        except OSError:
+            return 0
+        finally:
+            os.close(fd)
+
+    def record(self, entry: dict[str, Any]) -> None:
+        """Append a request to the journal. A failure to write must not disturb the request."""
+        with suppress(OSError), open(self.path, "ab", buffering=0) as journal:
+            if entry.get("struck") or journal.tell() < JOURNAL_BYTES_MAX:
+                journal.write(json.dumps(entry).encode() + b"\n")
+
+    def entries(self) -> list[dict[str, Any]]:
+        """Return the journal: the fields of `RequestFacts`, and `struck` or `lacks` where they apply."""
+        try:
+            *lines, _incomplete = self.path.read_bytes().split(b"\n")
+        except FileNotFoundError:
+            return []
+        return [json.loads(line) for line in lines]

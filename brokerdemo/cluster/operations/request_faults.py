@@ -1,0 +1,37 @@
+"""The requests `on`, which arms a request fault, and `strikes`, which waits for its strikes."""
+
+import os
+from typing import Any
+
+import trio
+
+from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.kafka.request_faults import Point, Rule
+
+
+async def on(context: ClusterContext, request: Request) -> Any:
+    """Arm a request fault."""
+    try:
+        point = Point.parse(request.text("at"))
+        rule = Rule(point, request.text("group", ""), request.text("client", ""), request.whole("times", 1))
+    except ValueError as error:
+        raise ClusterError(Code.USAGE, str(error), "", "brokerdemo on --help") from None
+    pid = request.whole("pid", least=2, most=(1 << 31) - 1)
+    if pid is not None:
+        try:
+            os.kill(pid, 0)
+        except OSError as error:
+            what = f"process {pid} cannot be killed"
+            raise ClusterError(Code.NOT_FOUND, what, str(error.strerror), "start the client first") from None
+    return await context.request_faults.arm(rule, pid)
+
+
+async def strikes(context: ClusterContext, request: Request) -> Any:
+    """Return the faults of a rule's strikes, once there are `at_least` so many."""
+    with trio.move_on_after(request.ms("within_ms") / 1000):
+        return {
+            "faults": await context.request_faults.completed_strikes(request.text("rule"), request.whole("at_least", 0))
+        }
+    return {"faults": []}

@@ -1,0 +1,166 @@
+"""The armed request faults of a cluster, and the supervisor's part in each strike.
+
+A rule (`r1`) is listed by `status` until it has struck as often as it should, or is healed. Each strike is a fault of
+its own (`f7`) with a timeline: a kill of the broker, or a fault of the kind `request` that is over at once.
+"""
+
+import os
+import signal
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from brokerdemo.broker.request_tally import Tally
+from brokerdemo.cluster.cluster_state import StateFromEvents
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.cluster.fault_injection import FaultInjector
+from brokerdemo.cluster.fault_registry import healed
+from brokerdemo.cluster.processes.fault_table import CLIENTS, EVERY_PROCESS, FaultTable
+from brokerdemo.cluster.processes.host import start_time
+from brokerdemo.kafka.request_faults import Action, Rule
+from brokerdemo.observe.events import Event
+
+RULES_KEPT_MAX = 100
+"""How many rules keep their journal after they are disarmed."""
+ACKNOWLEDGEMENT_READ_S = 0.1
+"""How long a stopped leader stays alive, so that the client reads the acknowledgement before the connection resets."""
+
+
+@dataclass(slots=True)
+class _Armed:
+    name: str
+    rule: Rule
+    tally: Tally
+    pid: int | None
+    """The process that `kill_client` kills. Without it, whoever armed the rule kills the client."""
+    pid_start_time: int | None
+    strikes: int = 0
+    faults: list[dict[str, Any]] = field(default_factory=list)
+    """The reports of the strikes that the supervisor has completed."""
+
+
+class RequestFaults:
+    """The request faults of one cluster. Their files are in `directory`."""
+
+    def __init__(
+        self,
+        directory: Path,
+        log: EventLog,
+        table: FaultTable,
+        injector: FaultInjector,
+        from_events: StateFromEvents,
+        nursery: trio.Nursery,
+    ) -> None:
+        self._directory = directory
+        self._log = log
+        self._table = table
+        self._injector = injector
+        self._from_events = from_events
+        self._nursery = nursery
+        self._number = 0
+        self._armed: dict[str, _Armed] = {}
+        self._known: dict[str, _Armed] = {}
+        """Also the disarmed ones: the event of a strike may arrive after the rule was healed."""
+        self._disarmed: deque[str] = deque()
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._known
+
+    async def arm(self, rule: Rule, pid: int | None) -> dict[str, Any]:
+        """Arm a rule and return its description once every running broker has it."""
+        self._number += 1
+        name = f"r{self._number}"
+        tally = Tally(self._directory / f"{name}.ndjson")
+        try:
+            tally.arm()
+        except OSError as error:
+            what = f"the fault cannot be armed: {self._directory} is not writable"
+            raise ClusterError(Code.ENVIRONMENT, what, str(error), "brokerdemo doctor") from None
+        armed = _Armed(name, rule, tally, pid, pid and start_time(pid))
+        self._armed[name] = self._known[name] = armed
+        self._log.emit("request_fault_armed", rule=name, at=str(rule))
+        await self._announce()
+        return {**_describe(armed), "tally": os.fspath(tally.path)}
+
+    async def heal(self, names: list[str] | None = None) -> list[str]:
+        """Disarm these rules, or all, and return the names of those that were still armed."""
+        disarmed = [name for name in self._armed if names is None or name in names]
+        for name in disarmed:
+            self._disarm(name)
+        if disarmed:
+            await self._announce()
+        return disarmed
+
+    async def completed_strikes(self, name: str, at_least: int) -> list[dict[str, Any]]:
+        """Wait until so many strikes of a rule are complete, including their kills, and return their reports."""
+        armed = self._known.get(name)
+        if armed is None:
+            raise ClusterError(Code.NOT_FOUND, f"no request fault {name!r}", "", "brokerdemo status")
+        while len(armed.faults) < at_least:
+            await self._log.wait_change()
+        return armed.faults
+
+    def present_json(self) -> list[dict[str, Any]]:
+        """Return the armed rules in the form of the other faults of `status`."""
+        return [_describe(armed) for armed in self._armed.values()]
+
+    def _disarm(self, name: str) -> None:
+        armed = self._armed.pop(name)
+        armed.tally.disarm()
+        self._log.emit("request_fault_disarmed", rule=name, at=str(armed.rule), strikes=armed.strikes)
+        self._disarmed.append(name)
+        if len(self._disarmed) > RULES_KEPT_MAX:
+            self._known.pop(self._disarmed.popleft()).tally.path.unlink(missing_ok=True)
+
+    async def _announce(self) -> None:
+        rows = [
+            {
+                "rule": name, "at": str(armed.rule.point), "group": armed.rule.group, "client": armed.rule.client,
+                "times": armed.rule.times, "tally": os.fspath(armed.tally.path),
+            }
+            for name, armed in self._armed.items()
+        ]  # fmt: skip
+        await self._table.announce("requests", {EVERY_PROCESS: rows})
+
+    def listen(self, event: Event) -> None:
+        """Complete each strike that a broker reports. This is a listener of the event log."""
+        if event["event"] == "request_fault_struck" and (armed := self._known.get(event["rule"])):
+            armed.strikes += 1
+            if armed.strikes >= armed.rule.times and armed.name in self._armed:
+                self._disarm(armed.name)
+                self._nursery.start_soon(self._announce)
+            self._nursery.start_soon(self._complete, armed, event)
+
+    async def _complete(self, armed: _Armed, struck: Event) -> None:
+        point, broker = armed.rule.point, struck["broker"]
+        if point.action is Action.KILL_LEADER_AHEAD:
+            await trio.sleep(ACKNOWLEDGEMENT_READ_S)
+        elif point.action is Action.KILL_CLIENT and armed.pid is not None:
+            await trio.sleep(point.kill_client_after_s)
+            _kill(armed.pid, armed.pid_start_time)
+        sentence = f"{point.request} of client {struck['client_id'] or '(no id)'}: {point.effect}"
+        fields = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
+        kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
+        state = self._from_events.state()
+        # With `t0_ns` the injector does not insist on a live broker; another command may have killed it meanwhile.
+        (fault,) = self._injector.inject([broker], kind, signum, state, t0_ns=struck["t_ns"], fields=fields)
+        if signum is None:
+            self._log.emit("fault_healed", t_ns=struck["t_ns"], **healed(fault.injected))
+        armed.faults.append({**fault.report(), "seq": fault.injected["seq"] - 1})
+
+
+def _describe(armed: _Armed) -> dict[str, Any]:
+    sentence = f"{armed.rule} is armed: {armed.rule.point.effect}"
+    return {"fault": armed.name, "kind": "request", "target": CLIENTS, "at": str(armed.rule.point), "strike": sentence}
+
+
+def _kill(pid: int, started: int | None) -> None:
+    """Send SIGKILL to a client, or to its whole process group if it leads one, unless its pid was reused."""
+    with suppress(ProcessLookupError, PermissionError):
+        if start_time(pid) == started:
+            (os.killpg if os.getpgid(pid) == pid else os.kill)(pid, signal.SIGKILL)

@@ -1,0 +1,12 @@
+"""The client ids of the cluster's own clients, which request faults and verdicts leave out."""
+
+import re
+from typing import Final
+
+ADMIN_CLIENT_ID: Final = "brokerdemo-admin"
+_INTERNAL = re.compile(rf"prober|{ADMIN_CLIENT_ID}|broker-\d+(-fetcher)?")
+
+
+def is_internal_client(client_id: str | None) -> bool:
+    """Return whether the client is part of the cluster or of the test harness, and not a program under test."""
+    return _INTERNAL.fullmatch(client_id or "") is not None

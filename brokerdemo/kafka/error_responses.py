@@ -1,0 +1,106 @@
+"""Responses that reject a whole request with one error code. Kafka counterpart: AbstractRequest.getErrorResponse."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from brokerdemo.kafka.api import fetch, group_membership, group_offsets, list_offsets, produce, transactions
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.server_connection import Request
+
+
+def error_response(request: Request, error: ErrorCode) -> Any:
+    """Return the response that has `error` for every partition, group or key of a request in `LEGAL_ERRORS`."""
+    body, response = request.body, request.api.response
+    match body:
+        case produce.ProduceRequest():
+            return response(responses=rejected_topics(body.topic_data, error))
+        case fetch.FetchRequest():
+            return response(responses=[_fetch_topic(topic, error) for topic in body.topics])
+        case list_offsets.ListOffsetsRequest():
+            return response(topics=[_list_offsets_topic(topic, error) for topic in body.topics])
+        case group_offsets.OffsetCommitRequest() | group_offsets.TxnOffsetCommitRequest():
+            return response(topics=[_commit_topic(topic, error) for topic in body.topics])
+        case group_offsets.OffsetFetchRequest():
+            return response.of([_offset_fetch_group(group, error, request.version) for group in body.all_groups])
+        case transactions.AddPartitionsToTxnRequest():
+            return response(results_by_topic=[_added_topic(topic, error) for topic in body.topics])
+        case transactions.InitProducerIdRequest():
+            return response(error_code=error, producer_epoch=-1)
+        case group_membership.FindCoordinatorRequest():
+            coordinator = group_membership.Coordinator
+            return response.of(
+                [coordinator(key=key, node_id=-1, host="", port=-1, error_code=error) for key in body.all_keys]
+            )
+        case group_membership.JoinGroupRequest():
+            return response(error_code=error, protocol_name="", leader="", member_id=body.member_id, members=[])
+        case group_membership.SyncGroupRequest():
+            return response(error_code=error, assignment=b"")
+    return response(error_code=error)
+
+
+def rejected_topics(topics: Iterable[produce.TopicProduceData], error: ErrorCode) -> list[produce.TopicProduceResponse]:
+    """Return the part of a Produce response that rejects every partition of these topics."""
+    return [
+        produce.TopicProduceResponse(
+            name=topic.name,
+            partition_responses=[
+                produce.PartitionProduceResponse(index=data.index, error_code=error) for data in topic.partition_data
+            ],
+        )
+        for topic in topics
+    ]
+
+
+def _fetch_topic(topic: fetch.FetchTopic, error: ErrorCode) -> fetch.FetchableTopicResponse:
+    partitions = [
+        fetch.PartitionData(partition_index=asked.partition, error_code=error, high_watermark=-1, records=b"")
+        for asked in topic.partitions
+    ]
+    return fetch.FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=partitions)
+
+
+def _list_offsets_topic(
+    topic: list_offsets.ListOffsetsTopic, error: ErrorCode
+) -> list_offsets.ListOffsetsTopicResponse:
+    partitions = [
+        list_offsets.ListOffsetsPartitionResponse(partition_index=asked.partition_index, error_code=error)
+        for asked in topic.partitions
+    ]
+    return list_offsets.ListOffsetsTopicResponse(name=topic.name, partitions=partitions)
+
+
+def _commit_topic(
+    topic: group_offsets.OffsetCommitRequestTopic | group_offsets.TxnOffsetCommitRequestTopic, error: ErrorCode
+) -> group_offsets.OffsetCommitResponseTopic:
+    partitions = [
+        group_offsets.OffsetCommitResponsePartition(partition_index=asked.partition_index, error_code=error)
+        for asked in topic.partitions
+    ]
+    return group_offsets.OffsetCommitResponseTopic(name=topic.name, partitions=partitions)
+
+
+def _offset_fetch_group(
+    group: group_offsets.OffsetFetchRequestGroup, error: ErrorCode, version: int
+) -> group_offsets.OffsetFetchResponseGroup:
+    # Before version 2 the response has no error code of its own, so each partition carries it.
+    topics = [
+        group_offsets.OffsetFetchResponseTopic(
+            name=topic.name,
+            partitions=[
+                group_offsets.OffsetFetchResponsePartition(partition_index=index, error_code=error)
+                for index in topic.partition_indexes
+            ],
+        )
+        for topic in (group.topics or () if version < 2 else ())
+    ]
+    return group_offsets.OffsetFetchResponseGroup(group_id=group.group_id, topics=topics, error_code=error)
+
+
+def _added_topic(
+    topic: transactions.AddPartitionsToTxnTopic, error: ErrorCode
+) -> transactions.AddPartitionsToTxnTopicResult:
+    partitions = [
+        transactions.AddPartitionsToTxnPartitionResult(partition_index=index, partition_error_code=error)
+        for index in topic.partitions
+    ]
+    return transactions.AddPartitionsToTxnTopicResult(name=topic.name, results_by_partition=partitions)

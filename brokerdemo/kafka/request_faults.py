@@ -1,0 +1,298 @@
+"""Request faults: what can happen to a single Kafka request, and which of these outcomes Apache Kafka can produce.
+
+A fault is written as a *point*, `REQUEST#NTH:WHEN:WHAT[@TOPIC]`. For example, `Produce#3:after:drop` closes the
+connection after the third Produce request has taken effect, so the client never sees the response.
+
+`LEGAL_ERRORS` follows the source of Apache Kafka 4.3: KafkaApis, Partition, GroupCoordinatorService,
+CoordinatorOperationExceptionHelper and TransactionStateManager. It has no error that describes the state of a group, a
+transaction or a log, such as UNKNOWN_MEMBER_ID or PRODUCER_FENCED. The actions `expel` and `expire` change that state,
+and the broker then returns those errors by itself.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from difflib import get_close_matches
+from enum import StrEnum
+from typing import Final, NamedTuple, Self
+
+from brokerdemo.durations import format_ms, parse_ms
+from brokerdemo.kafka.client_ids import is_internal_client
+from brokerdemo.kafka.errors import ErrorCode
+
+DURATION_MS_MAX: Final = 3_600_000
+KILL_CLIENT_AFTER_MS: Final = 250
+"""How long a client keeps running after its request is held, by default. The client thereby finishes everything that
+does not depend on the response, so the outcome does not depend on a race with its other connections."""
+
+
+class Action(StrEnum):
+    """What happens to the request."""
+
+    DROP = "drop"
+    ERROR = "error"
+    DELAY = "delay"
+    THROTTLE = "throttle"
+    KILL_BROKER = "kill_broker"
+    KILL_LEADER_AHEAD = "kill_leader_ahead"
+    KILL_CLIENT = "kill_client"
+    EXPEL = "expel"
+    EXPIRE = "expire"
+
+
+class LegalErrors(NamedTuple):
+    """The error names that Kafka can return for a request, through no mistake of the client."""
+
+    before: tuple[str, ...] = ()
+    """Transient errors of a request that had no effect."""
+    after: tuple[str, ...] = ()
+    """Transient errors of a request that took effect."""
+    lasting: tuple[str, ...] = ()
+    """Errors that a retry does not cure. The request had no effect."""
+
+
+_MOVED = ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
+_COORDINATOR = ("NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "COORDINATOR_NOT_AVAILABLE")
+_TRANSACTION = (*_COORDINATOR, "CONCURRENT_TRANSACTIONS")
+_LEADER = ("NOT_LEADER_OR_FOLLOWER", "UNKNOWN_LEADER_EPOCH", "KAFKA_STORAGE_ERROR")
+_TOPIC, _GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
+_TRANSACTIONAL_ID = "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
+
+LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
+    "Produce": LegalErrors(
+        ("NOT_LEADER_OR_FOLLOWER", "NOT_ENOUGH_REPLICAS", "KAFKA_STORAGE_ERROR"),
+        ("REQUEST_TIMED_OUT", "NOT_ENOUGH_REPLICAS_AFTER_APPEND", "NOT_LEADER_OR_FOLLOWER"),
+        ("MESSAGE_TOO_LARGE", _TOPIC, _TRANSACTIONAL_ID),
+    ),
+    "Fetch": LegalErrors(_LEADER, lasting=(_TOPIC,)),
+    "ListOffsets": LegalErrors(_LEADER, lasting=(_TOPIC,)),
+    "FindCoordinator": LegalErrors(("COORDINATOR_NOT_AVAILABLE",), lasting=(_GROUP, _TRANSACTIONAL_ID)),
+    "JoinGroup": LegalErrors(_COORDINATOR, lasting=(_GROUP,)),
+    "SyncGroup": LegalErrors(_MOVED, lasting=(_GROUP,)),
+    "Heartbeat": LegalErrors(_MOVED, lasting=(_GROUP,)),
+    "LeaveGroup": LegalErrors(_COORDINATOR, lasting=(_GROUP,)),
+    "ConsumerGroupHeartbeat": LegalErrors(_COORDINATOR, _MOVED, (_GROUP, _TOPIC)),
+    "OffsetFetch": LegalErrors(_COORDINATOR, lasting=(_GROUP,)),
+    "OffsetCommit": LegalErrors(_COORDINATOR, _MOVED, (_GROUP, _TOPIC)),
+    "InitProducerId": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, "CLUSTER_AUTHORIZATION_FAILED")),
+    "AddPartitionsToTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, _TOPIC)),
+    "AddOffsetsToTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, _GROUP)),
+    "TxnOffsetCommit": LegalErrors(_COORDINATOR, _MOVED, (_TRANSACTIONAL_ID, _GROUP, _TOPIC)),
+    "EndTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID,)),
+    # These requests take the faults of the connection and of processes, but no error.
+    **dict.fromkeys(("Metadata", "OffsetForLeaderEpoch", "CreateTopics", "DeleteTopics"), LegalErrors()),
+}
+"""Every request that a fault can strike."""
+
+_ONLY_AT: Final[Mapping[Action, tuple[str, ...]]] = {
+    Action.KILL_LEADER_AHEAD: ("Produce",),
+    Action.EXPEL: ("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat"),
+    Action.EXPIRE: ("EndTxn", "AddPartitionsToTxn", "AddOffsetsToTxn"),
+}
+_SENTENCES: Final[Mapping[tuple[Action, bool], str]] = {
+    (Action.DROP, False): "the request is lost",
+    (Action.DROP, True): "it takes effect, and the response is lost",
+    (Action.ERROR, False): "it is rejected with {error}",
+    (Action.ERROR, True): "it takes effect, and the response is {error}",
+    (Action.DELAY, True): "it takes effect, and the response is {duration} late",
+    (Action.THROTTLE, True): "the client is throttled for {duration}",
+    (Action.KILL_BROKER, False): "the broker is killed before it takes effect",
+    (Action.KILL_BROKER, True): "it takes effect, and the broker is killed before it responds",
+    (Action.KILL_LEADER_AHEAD, True): "the leader appends it, and is killed before its followers fetch",
+    (Action.KILL_CLIENT, False): "the request is held, and the client is killed",
+    (Action.KILL_CLIENT, True): "it takes effect, and the client is killed before the response",
+    (Action.EXPEL, False): "the member is first removed from its group",
+    (Action.EXPIRE, False): "the transaction first times out",
+}
+"""Every valid combination of an action and `after`."""
+_POINT = re.compile(r"(\w+)(?:#(\d{1,9}))?:(before|after):(\w+)(?:=([^@]+))?(?:@(.+))?")
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """A fault at the `nth` request of a kind, before or `after` the request takes effect.
+
+    `ms` is the duration of a delay or a throttle, or how long a client keeps running before it is killed. With a
+    `topic`, only requests that name this topic count. Raises `ValueError` for a fault that Kafka cannot produce.
+    """
+
+    request: str
+    action: Action
+    after: bool = False
+    nth: int = 1
+    error: str = ""
+    ms: int = 0
+    topic: str = ""
+
+    def __post_init__(self) -> None:
+        _require_one_of(self.request, LEGAL_ERRORS, f"no fault can strike the request {self.request!r}")
+        if self.nth < 1:
+            raise ValueError(f"nth={self.nth!r} is not valid: requests are counted from 1")
+        if self.request not in _ONLY_AT.get(self.action, (self.request,)):
+            raise ValueError(f"{self.action} cannot strike {self.request}, only {', '.join(_ONLY_AT[self.action])}")
+        if (self.action, self.after) not in _SENTENCES:
+            raise ValueError(f"{self.action} happens {'before' if self.after else 'after'} the request takes effect")
+        if self.action in (Action.DELAY, Action.THROTTLE) and not self.ms:
+            raise ValueError(f"{self.action} needs a duration, such as {self.action}=3s")
+        if self.ms and self.action not in (Action.DELAY, Action.THROTTLE, Action.KILL_CLIENT):
+            raise ValueError(f"{self._what} has no duration")
+        if not 0 <= self.ms <= DURATION_MS_MAX:
+            raise ValueError(f"the duration of {self.action} is at most {format_ms(DURATION_MS_MAX)}")
+        if self.action is Action.ERROR:
+            self._check_error()
+
+    def _check_error(self) -> None:
+        legal = LEGAL_ERRORS[self.request]
+        allowed = legal.after if self.after else legal.before + legal.lasting
+        if self.error not in allowed:
+            hint = (
+                ". An error that describes a state comes from changing that state, with expel or expire"
+                if self.error in ErrorCode.__members__
+                else ""
+            )
+            raise ValueError(
+                f"Kafka does not return {self.error} {self._when} {self.request} takes effect; "
+                f"the legal errors there are: {', '.join(allowed) or 'none'}{hint}"
+            )
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Return the point that `str()` writes as `text`. Without `#NTH` it is the first request."""
+        match = _POINT.fullmatch(text.strip())
+        if match is None:
+            raise ValueError(f"{text!r} is not REQUEST#NTH:before|after:FAULT, such as 'Produce#3:after:drop'")
+        request, nth, when, what, duration, topic = match.groups(default="")
+        error = what if what.isupper() else ""
+        if not error:
+            _require_one_of(what, [action for action in Action if action is not Action.ERROR], f"no fault {what!r}")
+        action = Action.ERROR if error else Action(what)
+        return cls(request, action, when == "after", int(nth or 1), error, parse_ms(duration) if duration else 0, topic)
+
+    def __str__(self) -> str:
+        duration = f"={format_ms(self.ms)}" if self.ms else ""
+        topic = f"@{self.topic}" if self.topic else ""
+        return f"{self.request}#{self.nth}:{self._when}:{self._what}{duration}{topic}"
+
+    @property
+    def _when(self) -> str:
+        return "after" if self.after else "before"
+
+    @property
+    def _what(self) -> str:
+        return self.error or self.action
+
+    @property
+    def effect(self) -> str:
+        """What happens to the request, as a clause: `it is rejected with NOT_COORDINATOR`."""
+        return _SENTENCES[self.action, self.after].format(error=self.error, duration=format_ms(self.ms))
+
+    @property
+    def is_lasting(self) -> bool:
+        """True if a retry does not cure the fault, so that a correct program may exit because of it."""
+        return self.action is Action.EXPIRE or self.error in LEGAL_ERRORS[self.request].lasting
+
+    @property
+    def kills_broker(self) -> bool:
+        return self.action in (Action.KILL_BROKER, Action.KILL_LEADER_AHEAD)
+
+    @property
+    def kill_client_after_s(self) -> float:
+        return (self.ms or KILL_CLIENT_AFTER_MS) / 1000
+
+    def as_python(self, process: str = "process") -> str:
+        """Return the line of a test that injects this fault. `process` is the variable that `kill_client` gets."""
+        selection = [f'"{self.request}"']
+        if self.topic:
+            selection.append(f'topic="{self.topic}"')
+        if self.nth > 1:
+            selection.append(f"nth={self.nth}")
+        method, arguments = self.action.value, []
+        match self.action:
+            case Action.DROP:
+                method = "drop_reply" if self.after else "drop_request"
+            case Action.ERROR:
+                arguments = [f'"{self.error}"', "after=True"] if self.after else [f'"{self.error}"']
+            case Action.DELAY | Action.THROTTLE:
+                arguments = [f'"{format_ms(self.ms)}"']
+            case Action.KILL_BROKER | Action.KILL_CLIENT:
+                arguments = [process] if self.action is Action.KILL_CLIENT else []
+                if not self.after:
+                    arguments.append("after=False")
+                if self.ms:
+                    arguments.append(f'delay="{format_ms(self.ms)}"')
+        return f"with brokers.on({', '.join(selection)}).{method}({', '.join(arguments)}):"
+
+
+def _require_one_of(name: str, known: Iterable[str], problem: str) -> None:
+    names = [str(one) for one in known]
+    if name not in names:
+        similar = get_close_matches(str(name), names, n=1)
+        raise ValueError(f"{problem}; " + (f"did you mean {similar[0]}?" if similar else f"use {', '.join(names)}"))
+
+
+class RequestFacts(NamedTuple):
+    """The properties of a request that decide whether a rule counts it."""
+
+    request: str
+    client_id: str
+    topics: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
+    acks: int | None = None
+    """Only a Produce request has it."""
+    transactional: bool = False
+    """Whether the request names a transactional id."""
+
+
+def unmet_condition(point: Point, facts: RequestFacts) -> str:
+    """Return what the request lacks for Kafka to produce this fault at it, or an empty string."""
+    needs_response = point.action in (Action.ERROR, Action.DELAY, Action.THROTTLE) or (
+        point.action is Action.DROP and point.after
+    )
+    if facts.acks == 0 and needs_response:
+        return "a response, which acks=0 does not have"
+    waits_for_replicas = point.error == "NOT_ENOUGH_REPLICAS" or (point.action is Action.ERROR and point.after)
+    if facts.acks == 1 and waits_for_replicas:
+        return "acks=all"
+    only_transactional = point.error == _TRANSACTIONAL_ID or (
+        point.request == "InitProducerId" and point.error in (*_MOVED, "CONCURRENT_TRANSACTIONS")
+    )
+    if only_transactional and not facts.transactional:
+        return "a transactional id"
+    if point.error in (_GROUP, "CLUSTER_AUTHORIZATION_FAILED") and not facts.groups and facts.transactional:
+        return "no transactional id"
+    return ""
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """A point that is armed in a cluster. It strikes `times` matching requests in a row, from the `nth` on."""
+
+    point: Point
+    group: str = ""
+    client: str = ""
+    times: int = 1
+
+    def __post_init__(self) -> None:
+        if self.times < 1:
+            raise ValueError(f"times={self.times!r} is not valid: a fault strikes at least once")
+
+    def watches(self, client_id: str) -> bool:
+        """Return whether the rule looks at this client. An internal client has to be selected by name."""
+        return client_id == self.client or not is_internal_client(client_id)
+
+    def selects(self, facts: RequestFacts) -> bool:
+        """Return whether the request has the kind, topic, group and client id that the rule asks for."""
+        return (
+            facts.request == self.point.request
+            and self.client in ("", facts.client_id)
+            and self.point.topic in ("", *facts.topics)
+            and self.group in ("", *facts.groups)
+        )
+
+    def strikes(self, ordinal: int) -> bool:
+        """Return whether the matching request with this number, counted from 1 over all brokers, is struck."""
+        return self.point.nth <= ordinal < self.point.nth + self.times
+
+    def __str__(self) -> str:
+        selectors = {"group": self.group, "client": self.client, "times": self.times if self.times > 1 else ""}
+        return " ".join([str(self.point), *(f"{name}={value}" for name, value in selectors.items() if value)])

@@ -1,0 +1,198 @@
+"""Sequence diagrams of messages between processes, as text for terminals and as SVG for pages.
+
+    program   broker 2
+       │────────▶│       Produce invoices/0: 4 records
+       │  ✗──────│     ! it takes effect, and the response is lost
+
+Participants become columns in the order in which they first appear. Time runs downwards, one message per row.
+"""
+
+import base64
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from html import escape
+
+from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.observe.waterfall import cut
+
+Paint = Callable[[str, str], str]
+
+
+class Kind(Enum):
+    """How a message is drawn."""
+
+    REQUEST = auto()
+    RESPONSE = auto()
+    LOST = auto()
+    """A message that does not arrive."""
+    NOTE = auto()
+    """Something that happens at the sender. It has no receiver."""
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """One row. `ms` is its time from any common origin; `marked` highlights a fault or its consequence."""
+
+    sender: str
+    receiver: str
+    text: str
+    kind: Kind = Kind.REQUEST
+    ms: float | None = None
+    marked: bool = False
+
+
+def _participants(messages: Iterable[Message]) -> list[str]:
+    return list(dict.fromkeys(name for one in messages for name in (one.sender, one.receiver) if name))
+
+
+def _time(message: Message) -> str:
+    return "" if message.ms is None else f"{message.ms:+.0f} ms"
+
+
+# --- as text
+
+_COLUMN_MAX = 16
+
+
+def render(
+    messages: Sequence[Message], *, width: int = 100, paint: Paint = lambda text, role: text, unicode: bool = True
+) -> list[str]:
+    """Return the diagram as lines. The arrows are on the left, and the text of each message is beside its arrow."""
+    names = _participants(messages)
+    if not names:
+        return []
+    step = min(_COLUMN_MAX, max(len(name) for name in names) + 2)
+    time_width = max(len(_time(message)) for message in messages)
+    position = {name: index * step + step // 2 for index, name in enumerate(names)}
+    text_width = max(30, width - time_width - step * len(names) - 3)
+    header = "".join(cut(visible_line(name), step - 1, unicode).center(step) for name in names)
+    lines = [paint(f"{'':{time_width}} {header}".rstrip(), "strong")]
+    for message in messages:
+        arrow = _arrow(message, position, step * len(names), unicode)
+        text = cut(visible_line(message.text), text_width, unicode)
+        row = f"{arrow}{'!' if message.marked else ' '} {text}".rstrip()
+        role = "bad" if message.marked else "dim" if message.kind is Kind.RESPONSE else ""
+        lines.append(f"{paint(_time(message).rjust(time_width), 'dim')} {paint(row, role)}")
+    return lines
+
+
+def _arrow(message: Message, position: dict[str, int], width: int, unicode: bool) -> str:
+    lifeline, solid, dotted, right, left, cross, note = "│─╌▶◀✗●" if unicode else "|-.><x*"
+    cells = [" "] * width
+    for column in position.values():
+        cells[column] = lifeline
+    start = position[message.sender]
+    end = position.get(message.receiver, start)
+    if message.kind is Kind.NOTE or start == end:
+        cells[start] = note
+        return "".join(cells)
+    direction = 1 if end > start else -1
+    tip = end - direction * (3 if message.kind is Kind.LOST and abs(end - start) > 4 else 1)
+    for column in range(start + direction, tip, direction):
+        cells[column] = dotted if message.kind is Kind.RESPONSE else solid
+    cells[tip] = cross if message.kind is Kind.LOST else right if direction > 0 else left
+    return "".join(cells)
+
+
+# --- as SVG
+
+_CHARACTER, _ROW, _TOP, _TEXT_MAX = 7.9, 26, 58, 110
+_STYLE = """
+  svg { color-scheme: light dark; color: #1f2328; }
+  text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, monospace; fill: currentColor; }
+  .paper { fill: #ffffff; } .name { font-weight: 700; } .life { stroke: #d1d9e0; stroke-width: 2; }
+  path, circle { stroke: currentColor; stroke-width: 1.5; fill: none; } circle { fill: currentColor; }
+  .dim { color: #59636e; } .marked { color: #b3261e; } .marked text { font-weight: 700; }
+  @media (prefers-color-scheme: dark) {
+    svg { color: #e6edf3; } .paper { fill: #0d1117; } .life { stroke: #3d444d; }
+    .dim { color: #9198a1; } .marked { color: #ff8a80; }
+  }
+""".strip("\n")
+
+
+def draw(messages: Sequence[Message], title: str = "Sequence diagram") -> str:
+    """Return the diagram as an SVG document without scripts, fonts or links."""
+    names = _participants(messages)
+    step = max([90.0, *((len(name) + 2) * _CHARACTER for name in names)])
+    left = 20 + _CHARACTER * max((len(_time(message)) for message in messages), default=0)
+    position = {name: left + (index + 0.5) * step for index, name in enumerate(names)}
+    text_x = left + step * len(names)
+    texts = [cut(visible_line(message.text), _TEXT_MAX, unicode=True) for message in messages]
+    width = round(text_x + _CHARACTER * max(map(len, texts), default=0) + 20)
+    height = _TOP + _ROW * len(messages)
+    parts = [f'<rect class="paper" width="{width}" height="{height}"/>']
+    for name, x in position.items():
+        parts.append(f'<text class="name" x="{x:.0f}" y="26" text-anchor="middle">{_escape(name)}</text>')
+        parts.append(f'<line class="life" x1="{x:.0f}" y1="36" x2="{x:.0f}" y2="{height - 10}"/>')
+    for row, (message, text) in enumerate(zip(messages, texts, strict=True)):
+        y = _TOP + row * _ROW
+        style = "marked" if message.marked else "dim" if message.kind is Kind.RESPONSE else ""
+        parts.append(
+            f'<g class="{style}"><text x="{left:.0f}" y="{y + 4}" text-anchor="end">{_time(message)}</text>'
+            f'{_shape(message, position, y)}<text x="{text_x:.0f}" y="{y + 4}">{_escape(text)}</text></g>'
+        )
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '
+        f'role="img">\n<title>{_escape(title)}</title>\n<style>\n{_STYLE}\n</style>\n' + "\n".join(parts) + "\n</svg>\n"
+    )
+
+
+def _shape(message: Message, position: dict[str, float], y: int) -> str:
+    start = position[message.sender]
+    end = position.get(message.receiver, start)
+    if message.kind is Kind.NOTE or start == end:
+        return f'<circle cx="{start:.0f}" cy="{y}" r="4"/>'
+    back = -8 if end > start else 8
+    if message.kind is Kind.LOST:
+        end += 3 * back
+        tip = f"M{end - 5:.0f} {y - 5}l10 10m0 -10l-10 10"
+    else:
+        tip = f"M{end + back:.0f} {y - 4}L{end:.0f} {y}l{back} 4"
+    dashes = ' stroke-dasharray="4 3"' if message.kind is Kind.RESPONSE else ""
+    return f'<path d="M{start:.0f} {y}H{end:.0f}"{dashes}/><path d="{tip}"/>'
+
+
+def _escape(text: str) -> str:
+    return escape(visible_line(text))
+
+
+def image_source(messages: Sequence[Message]) -> str:
+    """Return the SVG as the `src` of an image, which keeps its styles apart from those of a page."""
+    return "data:image/svg+xml;base64," + base64.b64encode(draw(messages).encode()).decode()
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """A part of a page: a heading, preformatted text, and the diagram of `messages` if there are any."""
+
+    heading: str
+    text: str = ""
+    messages: Sequence[Message] = ()
+
+
+_PAGE_STYLE = """
+  :root { color-scheme: light dark; }
+  body { font: 16px system-ui, sans-serif; max-width: 76rem; margin: 2rem auto; padding: 0 1rem; }
+  body { background: light-dark(#ffffff, #0d1117); color: light-dark(#1f2328, #e6edf3); }
+  h1, h2 { overflow-wrap: anywhere; } h1 { font-size: 1.4rem; } h2 { font-size: 1.1rem; margin-top: 2.5rem; }
+  pre { font-size: 13px; white-space: pre-wrap; overflow-wrap: anywhere; } img { max-width: 100%; }
+"""
+
+
+def page(title: str, sections: Iterable[Section]) -> str:
+    """Return an HTML page with diagrams that opens from disk and loads nothing."""
+    parts = []
+    for section in sections:
+        parts.append(f"<h2>{_escape(section.heading)}</h2>")
+        if section.text:
+            parts.append("<pre>" + "\n".join(map(_escape, section.text.split("\n"))) + "</pre>")
+        if section.messages:
+            description = _escape("Sequence diagram: " + "; ".join(one.text for one in section.messages))
+            parts.append(f'<img src="{image_source(section.messages)}" alt="{description}">')
+    return (
+        '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
+        '<meta name="viewport" content="width=device-width, initial-scale=1">\n<link rel="icon" href="data:,">\n'
+        f"<title>{_escape(title)}</title>\n<style>{_PAGE_STYLE}</style>\n</head>\n<body>\n<main>\n"
+        f"<h1>{_escape(title)}</h1>\n" + "\n".join(parts) + "\n</main>\n</body>\n</html>\n"
+    )

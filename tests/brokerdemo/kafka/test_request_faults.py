@@ -1,0 +1,112 @@
+"""Points: their text, their line in a test, and the faults that Kafka cannot produce."""
+
+from itertools import count
+
+import pytest
+
+from brokerdemo.broker.connection import HANDLERS
+from brokerdemo.broker.listener import SERVED
+from brokerdemo.kafka.error_responses import error_response
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition
+from brokerdemo.kafka.server_connection import Request
+from brokerdemo.scenario.request_faults import SelectedRequest
+from tests.brokerdemo.kafka.test_api import example
+
+POINTS = [
+    "Produce#3:after:drop",
+    "Produce#1:before:drop@orders",
+    "Produce#2:after:REQUEST_TIMED_OUT",
+    "Produce#1:after:kill_leader_ahead",
+    "Produce#1:before:kill_client=5300ms",
+    "OffsetCommit#1:before:NOT_COORDINATOR",
+    "OffsetCommit#2:after:kill_client",
+    "Fetch#1:after:throttle=2s",
+    "EndTxn#1:after:delay=1500ms",
+    "EndTxn#1:before:kill_broker",
+    "EndTxn#1:before:expire",
+    "ConsumerGroupHeartbeat#4:before:expel",
+]
+
+
+class Selector:
+    def on(self, request, topic="", nth=1):
+        return SelectedRequest(request, topic, "", "", nth, 1, None)
+
+
+@pytest.mark.parametrize("text", POINTS)
+def test_the_text_and_the_line_for_a_test_name_the_same_point(text):
+    point = Point.parse(text)
+    assert str(point) == text
+    expression = point.as_python().removeprefix("with ").removesuffix(":")
+    assert eval(expression, {"brokers": Selector(), "process": 4711}).rule.point == point
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("Produce", "is not REQUEST#NTH"),
+        ("Produze:after:drop", "did you mean Produce"),
+        ("Produce#0:after:drop", "counted from 1"),
+        ("Produce:after:dropp", "did you mean drop"),
+        ("Produce:after:MESSAGE_TOO_LARGE", "legal errors there are: REQUEST_TIMED_OUT"),
+        ("OffsetCommit:before:UNKNOWN_MEMBER_ID", "with expel or expire"),
+        ("Heartbeat:before:COORDINATOR_LOAD_IN_PROGRESS", "does not return"),
+        ("Produce:before:expel", "only OffsetCommit"),
+        ("EndTxn:after:expire", "happens before"),
+        ("Fetch:after:delay", "needs a duration"),
+        ("Fetch:after:drop=1s", "has no duration"),
+    ],
+)
+def test_an_impossible_fault_is_rejected_with_the_reason(text, message):
+    with pytest.raises(ValueError, match=message):
+        Point.parse(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "facts", "lacks"),
+    [
+        ("Produce:after:REQUEST_TIMED_OUT", {"acks": 1}, "acks=all"),
+        ("Produce:after:REQUEST_TIMED_OUT", {"acks": -1}, ""),
+        ("Produce:before:NOT_ENOUGH_REPLICAS", {"acks": 1}, "acks=all"),
+        ("Produce:after:drop", {"acks": 0}, "a response"),
+        ("Produce:before:drop", {"acks": 0}, ""),
+        ("InitProducerId:before:NOT_COORDINATOR", {}, "a transactional id"),
+        ("InitProducerId:before:COORDINATOR_LOAD_IN_PROGRESS", {}, ""),
+        ("FindCoordinator:before:GROUP_AUTHORIZATION_FAILED", {"transactional": True}, "no transactional id"),
+    ],
+)
+def test_a_fault_counts_only_requests_that_can_suffer_it(text, facts, lacks):
+    point = Point.parse(text)
+    unmet = unmet_condition(point, RequestFacts(point.request, "shop", **facts))
+    assert unmet.startswith(lacks)
+    assert bool(unmet) == bool(lacks)
+
+
+def test_a_rule_watches_an_internal_client_only_by_name():
+    point = Point.parse("Produce:after:drop")
+    clients = ["shop", "broker-ui", "brokerdemo", "prober", "broker-2", "brokerdemo-admin"]
+    assert [name for name in clients if Rule(point).watches(name)] == ["shop", "broker-ui", "brokerdemo"]
+    assert Rule(point, client="prober").watches("prober")
+
+
+def error_codes(message):
+    for name in message.__fields__:
+        value = getattr(message, name)
+        if name.endswith("error_code") and value:
+            yield value
+        for inner in value if isinstance(value, list) else [value]:
+            if hasattr(inner, "__fields__"):
+                yield from error_codes(inner)
+
+
+@pytest.mark.parametrize("name", LEGAL_ERRORS)
+def test_every_legal_error_reaches_the_client_in_every_version(name):
+    (api,) = (api for api in SERVED.by_key.values() if api.name == name)
+    assert api in HANDLERS
+    for error in map(ErrorCode.__getitem__, {error for errors in LEGAL_ERRORS[name] for error in errors}):
+        for version in range(api.first_version, api.last_version + 1):
+            request = Request(api, version, 1, "shop", example(api.request, version, count(1), full=True))
+            chunks = []
+            api.write_response(version, error_response(request, error), chunks)
+            assert set(error_codes(api.read_response(version, memoryview(b"".join(chunks))))) == {error}

@@ -1,0 +1,172 @@
+"""Each request fault on a real cluster, as librdkafka experiences it."""
+
+import json
+import subprocess
+import sys
+import time
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+
+from brokerdemo.certify.topic_reader import committed_offsets, committed_records
+from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.scenario import NotStruck
+
+pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
+PATIENCE_S = 60
+
+
+def producer(brokers, **settings):
+    return Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0, "linger.ms": 0, **settings})
+
+
+def send(client, topic, *values, partition=0):
+    """Send one request for each value, and return the error of each."""
+    errors = []
+    for value in values:
+        client.produce(topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error))
+        assert client.flush(PATIENCE_S) == 0
+    return [error and error.name() for error in errors]
+
+
+def stored(brokers, topic):
+    return [record.value for record in brokers._run(lambda: committed_records(addresses(brokers), topic))]
+
+
+def addresses(brokers):
+    return parse_bootstrap(brokers.aio.bootstrap)
+
+
+def run(brokers, *words):
+    command = [sys.executable, "-m", "brokerdemo", "--cluster", brokers.name, *words]
+    return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+
+
+@pytest.mark.parametrize(
+    ("fault", "values"),
+    [
+        (lambda on: on.drop_request(), b"abc"),
+        (lambda on: on.drop_reply(), b"abbc"),
+        (lambda on: on.error("NOT_ENOUGH_REPLICAS"), b"abc"),
+        (lambda on: on.error("REQUEST_TIMED_OUT", after=True), b"abbc"),
+        (lambda on: on.error("MESSAGE_TOO_LARGE"), b"ac"),
+    ],
+)
+def test_a_retry_duplicates_a_record_only_if_the_fault_came_after_the_write(brokers, fault, values):
+    topic = brokers.topic("orders", partitions=1)
+    with fault(brokers.on("Produce", topic=topic, nth=2)) as armed:
+        send(producer(brokers), topic, b"a", b"b", b"c")
+    assert (armed.struck, b"".join(stored(brokers, topic))) == (1, values)
+
+
+def test_requests_are_counted_over_all_brokers_and_only_where_selected(brokers):
+    topic, other = brokers.topic("orders"), brokers.topic("other", partitions=1)
+    assert len({brokers.leader(topic, number) for number in range(3)}) > 1
+    shop, bystander = producer(brokers, **{"client.id": "shop"}), producer(brokers)
+    with brokers.on("Produce", topic=topic, client="shop", nth=3, times=2).error("MESSAGE_TOO_LARGE"):
+        assert send(bystander, topic, b"x") + send(shop, other, b"x") == [None, None]
+        errors = [send(shop, topic, b"x", partition=number % 3)[0] for number in range(5)]
+    assert errors == [None, None, "MSG_SIZE_TOO_LARGE", "MSG_SIZE_TOO_LARGE", None]
+
+
+def test_a_block_whose_fault_did_not_strike_lists_the_requests(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    client = producer(brokers, acks=1)
+    expected = rf"2  Produce of client rdkafka, topic {topic} \(not counted: this fault needs acks=all\)"
+    with pytest.raises(NotStruck, match=expected), brokers.on("Produce").error("REQUEST_TIMED_OUT", after=True):
+        send(client, topic, b"a", b"b")
+    assert brokers.view().status["faults"] == []
+
+
+def test_a_response_is_delayed_and_a_client_is_throttled(brokers):
+    topic, throttles = brokers.topic("orders", partitions=1), []
+    client = producer(brokers, throttle_cb=lambda event: throttles.append(event.throttle_time))
+    send(client, topic, b"connected")
+    for fault in (brokers.on("Produce").delay("300ms"), brokers.on("Produce").throttle("300ms")):
+        with fault:
+            began = time.monotonic()
+            assert send(client, topic, b"a", b"b") == [None, None]
+            assert time.monotonic() - began >= 0.3
+    assert throttles[0] == 0.3
+
+
+@pytest.mark.parametrize(("acks", "values"), [(1, b"ac"), ("all", b"abc")])
+def test_a_leader_that_dies_ahead_of_its_followers_loses_records_only_with_acks_1(brokers, acks, values):
+    topic = brokers.topic("orders", partitions=1)
+    leader, client = brokers.leader(topic, 0), producer(brokers, acks=acks)
+    send(producer(brokers), topic, b"a")  # with acks=all, so the followers have it
+    with brokers.on("Produce", topic=topic).kill_leader_ahead() as armed:
+        assert send(client, topic, b"b", b"c") == [None, None]
+    (kill,) = armed.faults
+    assert brokers.recovered(kill, within="60s").target == leader
+    brokers.until(lambda: b"".join(stored(brokers, topic)) == values, within="60s")
+
+
+def test_a_broker_that_dies_after_the_write_has_replicated_it(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    with brokers.on("Produce", topic=topic).kill_broker() as armed:
+        send(producer(brokers), topic, b"a")
+    assert brokers.timeline(armed.faults[0].id)["signal"] == "KILL"
+    assert stored(brokers, topic) == [b"a", b"a"]
+
+
+COMMITS = """
+import sys
+from confluent_kafka import Consumer, TopicPartition
+consumer = Consumer({"bootstrap.servers": sys.argv[1], "group.id": sys.argv[2]})
+input()
+consumer.commit(offsets=[TopicPartition(sys.argv[2], 0, 7)], asynchronous=False)
+print("committed")
+"""
+
+
+@pytest.mark.parametrize("after", [False, True])
+def test_a_client_is_killed_before_it_sees_the_response(brokers, after):
+    topic = brokers.topic("orders", partitions=1)
+    command = [sys.executable, "-c", COMMITS, brokers.bootstrap, topic]
+    with (
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process,
+        brokers.on("OffsetCommit", group=topic).kill_client(process, after=after),
+    ):
+        output, _ = process.communicate(b"\n", PATIENCE_S)
+    assert (process.returncode, output) == (-9, b"")
+    offsets = brokers._run(lambda: committed_offsets(addresses(brokers), topic))
+    assert offsets == ({(topic, 0): 7} if after else {})
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_the_commit_of_an_expelled_member_is_rejected(brokers, protocol):
+    topic = brokers.topic("orders", partitions=1)
+    send(producer(brokers), topic, b"a")
+    settings = {"group.id": topic, "auto.offset.reset": "earliest", "enable.auto.commit": False, "log_level": 0}
+    with closing(Consumer({"bootstrap.servers": brokers.bootstrap, "group.protocol": protocol, **settings})) as member:
+        member.subscribe([topic])
+        assert member.poll(PATIENCE_S).value() == b"a"
+        with brokers.on("OffsetCommit", group=topic).expel(), pytest.raises(KafkaException) as failure:
+            member.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False)
+    assert failure.value.args[0].code() == KafkaError.UNKNOWN_MEMBER_ID
+
+
+def test_an_expired_transaction_is_aborted_and_its_producer_fenced(brokers):
+    topic = brokers.topic("invoices", partitions=1)
+    client = producer(brokers, **{"transactional.id": topic})
+    client.init_transactions(PATIENCE_S)
+    client.begin_transaction()
+    send(client, topic, b"a")
+    with brokers.on("EndTxn").expire(), pytest.raises(KafkaException, match="fenced"):
+        client.commit_transaction(PATIENCE_S)
+    assert stored(brokers, topic) == []
+
+
+def test_the_shell_arms_lists_shows_and_heals_a_fault(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    assert run(brokers, "on", "Produce#2:after:drop", "--topic", topic).returncode == 0
+    (spare,) = json.loads(run(brokers, "on", "EndTxn:before:expire", "--json").stdout)["faults"]
+    assert f"Produce#2:after:drop@{topic} is armed" in run(brokers, "status").stdout
+    send(producer(brokers), topic, b"a", b"b")
+    brokers.event("fault_recovered", within="60s")
+    assert "Produce of client rdkafka: it takes effect, and the response is lost" in run(brokers, "timeline").stdout
+    assert run(brokers, "heal").stdout == f"healed: {spare['fault']}\n"
+    refused = run(brokers, "on", "Produce:before:PRODUCER_FENCED")
+    assert (refused.returncode, "NOT_ENOUGH_REPLICAS" in refused.stderr) == (2, True)
