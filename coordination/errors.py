@@ -85,6 +85,10 @@ class BadArgumentsError(KeeperError):
     what = "arguments rejected (a path that is not valid?)"
 
 
+class RequestTooLargeError(BadArgumentsError):
+    """The server closed the connection on a request above the default `jute.maxbuffer`. Do not repeat the request."""
+
+
 class UnknownSessionError(KeeperError):
     code = -12
     what = "the server does not know this session"

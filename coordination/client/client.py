@@ -42,16 +42,18 @@ from coordination.client.watches import TreeWatch, WatchStream
 from coordination.errors import (
     BadArgumentsError,
     ConnectionClosedError,
+    NoAuthError,
     NodeExistsError,
     NoNodeError,
     SessionExpiredError,
 )
 from coordination.secret import Secret
+from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.wire.opcodes import CONTAINER, PERSISTENT_SEQUENTIAL
 
 T = TypeVar("T")
 
-JUTE_MAXBUFFER = 0xFFFFF  # the largest request, in bytes, that a server takes unless it is told otherwise
+JUTE_MAXBUFFER = FRAME_BYTES_MAX  # the largest request, in bytes, that a server accepts by default
 
 
 @asynccontextmanager
@@ -65,14 +67,17 @@ async def connect(
     read_only: bool = False,
     tls: ssl.SSLContext | None = None,
     sasl: tuple[str, str | Secret] | None = None,
-    jute_maxbuffer: int = JUTE_MAXBUFFER,
+    jute_maxbuffer: int | None = None,
 ) -> AsyncIterator["Client"]:
     """Connect, and close the session at the end of the block.
 
     `hosts` is ZooKeeper's connect string, `host:port,host:port[/chroot]`. The server may grant another session timeout
     than the requested one. `auth` contains (scheme, credential) pairs. `tls` is for the server's secure port, and
-    `sasl` a user and a password for DIGEST-MD5. A larger request than `jute_maxbuffer` bytes is rejected before it is
-    sent, because a server cuts the connection of a client that sends one.
+    `sasl` a user and a password for DIGEST-MD5.
+
+    A server closes the connection of a client whose request exceeds its `jute.maxbuffer`, 1 MB by default. The request
+    then raises BadArgumentsError, and is not repeated. With `jute_maxbuffer`, a request of more bytes raises the same
+    error without being sent, which spares the connection.
 
     NotConnectedError: no server answered within `connect_timeout_ms`, or none has a certificate that `tls` trusts.
     AuthFailedError: a credential was rejected.
@@ -408,10 +413,17 @@ class Client:
 
     async def wait_for_change(self, path: str) -> bool:
         """Wait until the znode at `path` may have changed. Return False at once if it does not exist."""
-        async with self._watch(path, watches.look_until_deleted) as changes:
-            if await anext(changes) is None:
+        with suppress(NoAuthError):
+            async with self._watch(path, watches.look_until_deleted) as changes:
+                if await anext(changes) is None:
+                    return False
+                await changes.wait()
+                return True
+        # Recent servers deny even `exists` on a znode that the client may not read. Its parent still lists it.
+        async with self.watch_children(paths.parent_of(path)) as siblings:
+            if paths.name_of(path) not in (await anext(siblings) or ()):
                 return False
-            await changes.wait()
+            await siblings.wait()
             return True
 
     async def wait_until_deleted(self, path: str) -> None:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
-from typing import Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar, cast
 
 import trio
 
@@ -53,17 +53,21 @@ class Changes(Generic[T]):
 
 
 class Publisher(Generic[T]):
-    """Tells each change to all followers and listeners."""
+    """Delivers each change to all followers and listeners."""
 
     def __init__(self) -> None:
         # Weak: a reader that leaves its loop is forgotten.
         self._followers: weakref.WeakSet[Changes[T]] = weakref.WeakSet()
         self._listeners: list[Callable[[T], object]] = []
+        self._has_ended = False
 
-    def follow(self, first: Iterable[T] = ()) -> Changes[T]:
-        """A new stream that begins with `first`."""
-        changes = Changes(first)
-        self._followers.add(changes)
+    def follow(self, first: Iterable[T] = (), kind: type[Changes[T]] = Changes) -> Changes[T]:
+        """Return a new stream that begins with `first`. After the end of `publishing` it has nothing else."""
+        changes = kind(first)
+        if self._has_ended:
+            changes.end()
+        else:
+            self._followers.add(changes)
         return changes
 
     def listen(self, listener: Callable[[T], object]) -> None:
@@ -76,9 +80,16 @@ class Publisher(Generic[T]):
         for listener in list(self._listeners):
             listener(change)
 
-    def end(self) -> None:
-        for changes in list(self._followers):
-            changes.end()
+    @contextmanager
+    def publishing(self) -> Iterator[None]:
+        """End all streams when the block ends, including those that are requested later."""
+        self._has_ended = False
+        try:
+            yield
+        finally:
+            self._has_ended = True
+            for changes in list(self._followers):
+                changes.end()
 
 
 class ConnectionState(Enum):
@@ -89,8 +100,8 @@ class ConnectionState(Enum):
     LOST = "lost"  # the session has expired, was closed, or was rejected
 
 
-StateChanges = Changes[ConnectionState]
-"""An endless async iterator over the present state and every later one. It need not be closed."""
+class StateChanges(Changes[ConnectionState]):
+    """An endless async iterator over the present state and every later one. It need not be closed."""
 
 
 class ConnectionStateManager:
@@ -119,7 +130,7 @@ class ConnectionStateManager:
             scope.deadline = over_at_s - margin_s
 
     def follow(self) -> StateChanges:
-        return self._changes.follow([self.state])
+        return cast("StateChanges", self._changes.follow([self.state], StateChanges))
 
     async def wait_until(self, reached: Callable[[ConnectionState], bool]) -> ConnectionState:
         """Wait for a state for which `reached` is true, and return it. The present state counts."""

@@ -34,6 +34,7 @@ from coordination.errors import (
     NodeExistsError,
     NoNodeError,
     OperationTimeoutError,
+    RequestTooLargeError,
     SessionExpiredError,
     ThrottledOpError,
 )
@@ -139,6 +140,7 @@ async def _execute(
     zk: Client, counter: _Counter, operations: Sequence[Operation], caller_has_gone: Callable[[], bool]
 ) -> Executed | None:
     """None if nothing was executed, and nobody waits for it any more."""
+    too_large: RequestTooLargeError | None = None
     while zk.session_id == counter.session_id:
         try:
             results = await zk.multi([Set(counter.path, b"", counter.version), *operations])
@@ -152,6 +154,9 @@ async def _execute(
             # The counter has moved on: an earlier try was executed after all.
         except (ConnectionLossError, OperationTimeoutError):
             await zk.sync(counter.path)  # another server of an ensemble may be behind the one that has executed it
+        except RequestTooLargeError as error:
+            too_large = error  # unless the counter shows that the connection was lost for another reason
+            await zk.sync(counter.path)
         else:
             counter.version += 1
             assert isinstance(results[0], Stat)
@@ -164,6 +169,8 @@ async def _execute(
             counter.version = stat.version
             created = await _find_created(zk, operations, stat.mzxid)
             return Executed(stat.mzxid, stat.mtime_ms, counter.session_id, created)
+        if too_large is not None:
+            raise too_large
         if caller_has_gone():
             return None
     raise SessionExpiredError(counter.path)

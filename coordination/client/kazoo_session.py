@@ -30,7 +30,7 @@ from kazoo.retry import KazooRetry
 
 from coordination import connect_string
 from coordination.client.connection_state import ConnectionState, ConnectionStateManager
-from coordination.client.kazoo_handler import CallbackQueue, KazooConnection, KazooHandler, KazooLogger
+from coordination.client.kazoo_handler import SILENCE, CallbackQueue, KazooConnection, KazooHandler, KazooLogger
 from coordination.client.operations import EncodedRequest
 from coordination.client.watches import WatchTable
 from coordination.errors import (
@@ -42,10 +42,12 @@ from coordination.errors import (
     NotConnectedError,
     OperationTimeoutError,
     RemoteProtocolError,
+    RequestTooLargeError,
     SessionExpiredError,
     translate,
 )
 from coordination.secret import Secret
+from coordination.wire.jute import FRAME_BYTES_MAX
 
 T = TypeVar("T")
 
@@ -101,7 +103,7 @@ class KazooSession:
         read_only: bool,
         tls: ssl.SSLContext | None,
         sasl: tuple[str, Secret] | None,
-        jute_maxbuffer: int,
+        jute_maxbuffer: int | None,
         states: ConnectionStateManager,
         began: "Callable[[KazooSession], None]",
     ) -> None:
@@ -110,6 +112,7 @@ class KazooSession:
         self.servers = connect_string.parse(hosts.rstrip("/"))
         self.watches = WatchTable(self._send, self.servers)
         self._request_bytes_max = jute_maxbuffer
+        self._accepted_bytes = FRAME_BYTES_MAX  # servers are known to accept requests of this size
         self._has_credentials = bool(auth or sasl)
         self._states = states
         self._began = began  # called when the session has begun, before any other task can see the state CONNECTED
@@ -208,7 +211,12 @@ class KazooSession:
         self._calls.add(call)
         try:
             self.kazoo._call(encoded, call)  # kazoo's thread sends it, and gives the answer to `call.set`
-            return await trio.lowlevel.wait_task_rescheduled(call.abandon)
+            answer = await trio.lowlevel.wait_task_rescheduled(call.abandon)
+            self._accepted_bytes = max(self._accepted_bytes, encoded.size_bytes)
+            return answer
+        except ConnectionLossError:
+            self._raise_if_too_large(encoded, path)
+            raise
         except NoNodeError:
             await self._look_for_chroot(path)
             raise
@@ -216,6 +224,21 @@ class KazooSession:
             self._calls.discard(call)
             if not self._calls:
                 self._idle.set()
+
+    def _raise_if_too_large(self, request: EncodedRequest, path: str) -> None:
+        """Blame a lost connection on the size of a request, if that is the likely cause.
+
+        A server gives no reason when it closes a connection. Callers repeat requests after ConnectionLossError, and
+        would repeat one that is too large for ever.
+        """
+        timed_out = time.monotonic() - self.last_heard_s >= self._handler.session_timeout_s * SILENCE
+        if request.was_sent and request.size_bytes > self._accepted_bytes and not timed_out:
+            raise RequestTooLargeError(
+                path,
+                f"the server closed the connection on a request of {request.size_bytes} bytes, as it does when a "
+                f"request exceeds its jute.maxbuffer ({FRAME_BYTES_MAX} by default); send less, or raise that setting "
+                "(if the server failed instead, the request may have been executed)",
+            ) from None
 
     async def until_answered(self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Repeat a read after each lost connection, until it is answered or the session has ended.

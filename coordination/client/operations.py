@@ -150,15 +150,14 @@ class EncodedRequest:
     """One of kazoo's requests in bytes, encoded in the task that makes it.
 
     kazoo encodes a request when it sends it. An argument that cannot be encoded would end the session of the whole
-    program, and a request that is too large would cut its connection, again and again if the caller repeats it. kazoo
-    notes no watcher for this request; `WatchTable` has all of them.
+    program. kazoo notes no watcher for this request; `WatchTable` has all of them.
     """
 
-    __slots__ = ("_body", "deserialize", "type")
+    __slots__ = ("_body", "deserialize", "size_bytes", "type", "was_sent")
 
-    def __init__(self, request: Any, path: str, bytes_max: int) -> None:
-        """BadArgumentsError: a number does not fit into its field, or the request is larger than `bytes_max`.
-        TypeError: an argument has the wrong type.
+    def __init__(self, request: Any, path: str, bytes_max: int | None) -> None:
+        """Raise BadArgumentsError if a number does not fit into its field or the request is larger than `bytes_max`,
+        and TypeError if an argument has the wrong type.
         """
         try:
             self._body = bytes(request.serialize())
@@ -166,14 +165,15 @@ class EncodedRequest:
             raise BadArgumentsError(
                 path, f"the request has a number that the protocol cannot express ({error})"
             ) from None
-        if len(self._body) + HEADER_BYTES > bytes_max:
+        self.size_bytes = len(self._body) + HEADER_BYTES
+        if bytes_max is not None and self.size_bytes > bytes_max:
             raise BadArgumentsError(
-                path,
-                f"the request has {len(self._body) + HEADER_BYTES} bytes, and servers take at most {bytes_max}; "
-                "if their jute.maxbuffer is higher, give it to connect(jute_maxbuffer=...)",
+                path, f"the request has {self.size_bytes} bytes, more than connect(jute_maxbuffer={bytes_max}) allows"
             )
+        self.was_sent = False
         self.type = request.type
         self.deserialize = request.deserialize
 
     def serialize(self) -> bytes:
+        self.was_sent = True  # kazoo calls this when it writes the request
         return self._body

@@ -1,4 +1,4 @@
-"""Runs a command with all processes that it starts, and ends them together."""
+"""Runs a command in a process group of its own, and ends the whole group if the command is interrupted."""
 
 import os
 import signal
@@ -19,12 +19,11 @@ _GUARD = 'read -r group && { read -r line; kill -s TERM -- "-$group"; sleep 1; k
 
 
 async def run_group(command: list[str], environ: Mapping[str, str], termination_s: float) -> int:
-    """Run a command that ends with this program, and with it all processes that it has started. Return its exit status,
-    as a shell would. OSError: the command cannot be started.
+    """Run a command and return its exit status, as a shell would. Raises OSError if it cannot be started.
 
     (1) The command has a process group of its own. Signals that this program gets are passed on to the group.
-    (2) What is left of the group when the command has ended, or when what it relied on is lost, gets SIGTERM, and
-        SIGKILL after `termination_s`.
+    (2) After a cancellation or a signal, what is left of the group gets SIGTERM, and SIGKILL after `termination_s`.
+        After a normal exit it keeps running, because a script may have been run in order to start a service.
     (3) A guard outside the group ends it when this program dies, even by SIGKILL. It sees the end of a pipe.
     (4) At a terminal, the group reads and is interrupted as if it ran alone. It cannot be suspended with Ctrl-Z,
         because it would go on later without what it held.
@@ -46,21 +45,26 @@ async def run_group(command: list[str], environ: Mapping[str, str], termination_
                 guard.kill()
                 await guard.wait()
                 raise
+        signals: list[int] = []
+        exited_normally = False
         try:
             give_terminal(process.pid)
-            async with beside(partial(_pass_signals_on, process.pid)):
+            async with beside(partial(_pass_signals_on, process.pid, signals)):
                 status = await process.wait()
+            exited_normally = status >= 0 and not signals
         finally:
             with trio.CancelScope(shield=True):
-                await _end_group(process, termination_s)
+                if not exited_normally:
+                    await _end_group(process, termination_s)
                 guard.kill()
                 await guard.wait()
     return status if status >= 0 else 128 - status
 
 
-async def _pass_signals_on(group: int) -> None:
+async def _pass_signals_on(group: int, signals: list[int]) -> None:
     with trio.open_signal_receiver(*PASSED_ON) as received:
         async for number in received:
+            signals.append(number)
             with suppress(*_GONE):
                 os.killpg(group, number)
 

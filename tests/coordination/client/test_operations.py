@@ -11,18 +11,19 @@ import trustme
 
 import coordination
 from coordination import ConnectionState
+from coordination.client.exactly_once import RetryPolicy, exactly_once
+from coordination.testing import server
 from tests.coordination.client.conftest import secure_server
 
 
 async def test_an_impossible_request_harms_nobody_else(zk: coordination.Client, root: str) -> None:
     states = zk.states()
+    assert isinstance(states, coordination.StateChanges)
     assert await anext(states) is ConnectionState.CONNECTED
     for request in (
         lambda: zk.set(root, b"", 2**32 + 5),
         lambda: zk.delete(root, 2**32 + 5),
         lambda: zk.set_acl(root, [("read", "world", "anyone")]),  # type: ignore[list-item]
-        lambda: zk.create(f"{root}/a", bytes(1 << 20)),
-        lambda: zk.multi([coordination.Set(root, bytes(600_000))] * 2),
     ):
         with pytest.raises(coordination.BadArgumentsError):
             await request()
@@ -32,6 +33,31 @@ async def test_an_impossible_request_harms_nobody_else(zk: coordination.Client, 
     with trio.move_on_after(0.1) as quiet:
         await anext(states)
     assert quiet.cancelled_caught
+
+
+async def test_a_request_that_the_server_drops_for_its_size_is_not_repeated(zk: coordination.Client, root: str) -> None:
+    session_id = zk.session_id
+    for request in (
+        lambda: RetryPolicy(tries=1000).call(lambda: zk.set(root, bytes(20 << 20))),
+        lambda: exactly_once(zk, [coordination.Set(root, bytes(600_000))] * 2),
+        lambda: zk.get("/" + "a" * (1 << 20)),
+    ):
+        with pytest.raises(coordination.BadArgumentsError, match=r"jute\.maxbuffer"):
+            await request()
+        await zk.sync()
+    await exactly_once(zk, [coordination.Set(root, b"small")])
+    assert ((await zk.get(root))[0], zk.session_id) == (b"small", session_id)
+
+
+async def test_a_large_value_is_sent_unless_the_client_was_given_a_limit(tmp_path: Path) -> None:
+    (tmp_path / "props").write_text("jute.maxbuffer=4000000")
+    with server.serve(options=["--props", str(tmp_path / "props")]) as running:
+        async with coordination.connect(running.connect) as zk:
+            await zk.create("/large", bytes(2_000_000))
+        async with coordination.connect(running.connect, jute_maxbuffer=1_500_000) as zk:
+            with pytest.raises(coordination.BadArgumentsError, match="jute_maxbuffer=1500000"):
+                await zk.set("/large", b"x" * 2_000_000)
+            assert (await zk.get("/large"))[0] == bytes(2_000_000)
 
 
 async def test_a_write_cancelled_during_an_outage_is_never_sent(own: Any) -> None:

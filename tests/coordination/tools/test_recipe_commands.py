@@ -97,6 +97,15 @@ def test_no_part_of_a_command_outlives_its_lock(
         assert run("lock", "-c", zk.connect, "--timeout", "0s", top, "--", "true").code == 0
 
 
+def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: server.Server, top: str) -> None:
+    """The service echoes a line that it gets after the command has ended."""
+    command = [sys.executable, "-m", "coordination", "lock", "-c", zk.connect, top, "--"]
+    script = "exec 3<&0; head -n 1 <&3 &"
+    with subprocess.Popen([*command, "sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.wait(60) == 0
+        assert process.communicate(b"alive\n")[0] == b"alive\n"
+
+
 def test_mistakes_have_messages(run: Run, zk: server.Server, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect)
     assert run("cli", "-c", zk.connect, "create", f"{top}/n", "abc").code == 0
