@@ -19,8 +19,8 @@ from coordination.client.client import Client
 from coordination.client.connection_state import Changes, ConnectionState
 from coordination.client.operations import Set
 from coordination.discovery.instance import ServiceInstance, ServiceType, decode, encode
-from coordination.errors import NoNodeError, SessionExpiredError
-from coordination.recipes.base import Block, OwnZnode, all_at_once, beside, children_of, in_each_session, values_below
+from coordination.errors import BadVersionError, NoAuthError, NoNodeError, SessionExpiredError
+from coordination.recipes.base import Block, OwnZnode, all_at_once, beside, children_of, in_each_session
 from coordination.recipes.cache import CacheView, Change, ChildrenCache, Kind
 
 BASE_PATH = "/services"
@@ -83,6 +83,22 @@ class ServiceDiscovery(Block):
         elif (stat := await self.zk.exists(path)) is not None:
             await OwnZnode(self.zk, path, stat.czxid, self.zk.session_id).delete()
 
+    async def unregister_stale(self, lifetime_ms: int) -> None:
+        """Unregister the STATIC instances of all programs that were not registered again for `lifetime_ms`.
+
+        The age is that of the znode's last write. `registration_time_utc` is chosen by the program that registers, and
+        may be the same each time.
+        """
+        for name in await self.query_for_names():
+            for id_ in await children_of(self.zk, paths.join(self.base_path, name)):
+                path = self.path_of(name, id_)
+                with suppress(ValueError, NoNodeError, NoAuthError, BadVersionError):  # the last: just registered again
+                    value, stat = await self.zk.get(path)
+                    age_ms = time.time_ns() // 1_000_000 - stat.mtime_ms
+                    if decode(value).service_type is ServiceType.STATIC and age_ms > lifetime_ms:
+                        await self.zk.delete(path, stat.version)
+                        self._registered.pop(path, None)
+
     async def query_for_names(self) -> list[str]:
         """The services that have or had instances."""
         return await children_of(self.zk, self.base_path)
@@ -139,11 +155,14 @@ class ServiceDiscovery(Block):
             await registration.own.delete()
 
     async def _read(self, directory: str, names: list[str]) -> list[ServiceInstance]:
-        instances = []
-        for value in (await values_below(self.zk, directory, names)).values():
-            with suppress(ValueError):  # it is no instance, and must not hide the others
-                instances.append(decode(value))
-        return instances
+        async def read(path: str) -> ServiceInstance | None:
+            try:
+                return decode((await self.zk.get(path))[0])
+            except (NoNodeError, NoAuthError, ValueError):  # one unreadable znode must not hide the others
+                return None
+
+        results = await all_at_once(read, [paths.join(directory, name) for name in names])
+        return [instance for _, instance in results if instance is not None]
 
 
 class InstanceChange(NamedTuple):

@@ -11,9 +11,9 @@ import json
 import random
 import re
 import socket
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -29,8 +29,9 @@ from starlette.routing import Route
 
 from coordination.client.client import Client
 from coordination.discovery.discovery import BASE_PATH, ServiceDiscovery
-from coordination.discovery.instance import ServiceInstance, ServiceType, check_ports, encode, fields_of, from_fields
+from coordination.discovery.instance import ServiceInstance, check_ports, encode, fields_of, from_fields
 from coordination.errors import BadArgumentsError, ConnectionLossError, SessionExpiredError
+from coordination.text_files import parse_json
 
 OUTAGE_WAIT_S = 2.0
 BODY_BYTES_MAX = 1 << 20  # a znode holds no more
@@ -38,8 +39,19 @@ NO_CONTENT_FIELDS = ("port", "sslPort", "uriSpec")  # left out when they are nul
 
 
 def shown(instance: ServiceInstance) -> dict[str, Any]:
-    """An instance as the REST server of Curator writes it, whose payload has no type information."""
-    return {name: value for name, value in fields_of(instance).items() if not (name in NO_CONTENT_FIELDS and not value)}
+    """Return an instance as the REST server of Curator writes it, whose payload has no type information.
+
+    Another program may have stored a payload that JSON cannot express. NaN and the like become null, so that one such
+    instance does not make the whole service unreadable.
+    """
+    fields = {name: value for name, value in fields_of(instance).items() if value or name not in NO_CONTENT_FIELDS}
+    try:
+        text = json.dumps(fields, ensure_ascii=False).encode(errors="replace")  # replaces lone surrogates
+        fields = json.loads(text, parse_constant=lambda _constant: None)
+        parse_json(json.dumps(fields), "instance")
+    except (ValueError, RecursionError):  # nested too deeply
+        return shown(replace(instance, payload=None))
+    return fields
 
 
 def openapi() -> dict[str, Any]:
@@ -126,12 +138,12 @@ class _Routes:
             if len(body) > BODY_BYTES_MAX:
                 return _error(f"an instance has at most {BODY_BYTES_MAX} bytes", 413)
         try:
-            record = json.loads(body)
+            record = parse_json(body, "the request body")
             if not isinstance(record, dict):
                 raise ValueError("a service instance is a JSON object")
             instance = check_ports(from_fields(record))
             encode(instance)  # ValueError for a text that is not Unicode, and for a URI template with wrong braces
-        except (ValueError, RecursionError) as error:
+        except ValueError as error:
             return _error(str(error))
         if (instance.name, instance.id) != (name, id_):
             return _error("name and id of the instance are those of the path")
@@ -198,8 +210,4 @@ async def _delete_old(discovery: ServiceDiscovery, lifetime_ms: int) -> None:
     while True:
         await trio.sleep(lifetime_ms / 2000)
         with suppress(ConnectionLossError, SessionExpiredError):  # an outage; the block of `discovery` ends it
-            for name in await discovery.query_for_names():
-                for instance in await discovery.query_for_instances(name):
-                    age_ms = time.time_ns() // 1_000_000 - instance.registration_time_utc
-                    if instance.service_type is ServiceType.STATIC and age_ms > lifetime_ms:
-                        await discovery.unregister(instance)
+            await discovery.unregister_stale(lifetime_ms)

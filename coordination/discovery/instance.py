@@ -133,10 +133,12 @@ def from_fields(record: dict[str, Any]) -> ServiceInstance:
 
 
 def check_ports(instance: ServiceInstance) -> ServiceInstance:
-    """Returns an instance that is to be registered. ValueError: nobody could reach it."""
+    """Return an instance that is to be registered. Raise ValueError if one of its numbers is out of range."""
     for port in (instance.port, instance.ssl_port):
         if port is not None and not 0 < port < 65536:
             raise ValueError(f"{port} is not a port; a port is 1 to 65535")
+    if abs(instance.registration_time_utc) >= 1 << 63:
+        raise ValueError("registrationTimeUTC is too large; it is the time in ms since 1970")
     return instance
 
 

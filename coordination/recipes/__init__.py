@@ -10,7 +10,7 @@ from coordination.recipes.barrier import Barrier, DoubleBarrier
 from coordination.recipes.cache import Change, ChildrenCache, ConfigWatcher, Kind, NodeCache, TreeCache, Znode
 from coordination.recipes.counter import Counter
 from coordination.recipes.election import Election, Stage
-from coordination.recipes.lease import Lease
+from coordination.recipes.lease import Lease, LeaseExpiredError
 from coordination.recipes.lock import Lock, ReadWriteLock, Semaphore, SimpleLock
 from coordination.recipes.master_worker import MasterWorker
 from coordination.recipes.party import Partitioner, Party
@@ -29,6 +29,7 @@ __all__ = [
     "Item",
     "Kind",
     "Lease",
+    "LeaseExpiredError",
     "Lock",
     "LockingQueue",
     "MasterWorker",

@@ -90,7 +90,7 @@ class TreeCache(Block):
         return len(self._znodes)
 
     def changes(self) -> Changes[Change]:
-        """Everything that is there now, as added, and then each change."""
+        """Return everything that is cached, as added, and then each change until the cache's block ends."""
         return self._publisher.follow([Change(Kind.ADDED, znode) for znode in self])
 
     def listen(self, listener: Callable[[Change], object]) -> None:
@@ -104,12 +104,10 @@ class TreeCache(Block):
     @asynccontextmanager
     async def _run(self) -> AsyncIterator[None]:
         self._loaded = trio.Event()
-        async with beside(partial(in_each_session, self._zk, self._follow)):
-            await self._loaded.wait()
-            try:
+        with self._publisher.publishing():
+            async with beside(partial(in_each_session, self._zk, self._follow)):
+                await self._loaded.wait()
                 yield
-            finally:
-                self._publisher.end()
 
     async def _follow(self) -> None:
         async with self._zk.watch_tree(self.path, recursive=self._max_depth > 0) as changes:
@@ -206,11 +204,9 @@ class CacheView(Block, Generic[T]):
 
     @asynccontextmanager
     async def _run(self) -> AsyncIterator[None]:
-        async with self._cache:
-            try:
+        with self._publisher.publishing():
+            async with self._cache:
                 yield
-            finally:
-                self._publisher.end()
 
 
 class ConfigWatcher(CacheView[T]):

@@ -10,8 +10,12 @@ from coordination import paths
 from coordination.client.client import Client
 from coordination.client.exactly_once import Executed, exactly_once
 from coordination.client.operations import Set
-from coordination.errors import BadVersionError, NodeExistsError, NoNodeError
+from coordination.errors import BadVersionError, CoordinationError, NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode
+
+
+class LeaseExpiredError(CoordinationError):
+    """The lease ran out before its block ended. The block was cancelled, and another holder may have the lease."""
 
 
 def lease_value(holder: str, duration_ms: int) -> bytes:
@@ -25,7 +29,7 @@ def free_in_ms(value: bytes, written_at_ms: int, now_ms: int, holder: str) -> in
     try:
         lease = json.loads(value)
         return 0 if lease["holder"] == holder else max(written_at_ms + int(lease["duration_ms"]) - now_ms, 0)
-    except (ValueError, LookupError, TypeError, OverflowError):
+    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
         return 0
 
 
@@ -34,7 +38,7 @@ class Lease(Block):
 
     The holder keeps the lease until its time is over, also when its program ends; `obtain` again renews it. All times
     are taken from the server's clock, so the clients' clocks may differ. `async with lease:` waits for the lease, and
-    cancels the block when the time is over. kazoo counterpart: NonBlockingLease.
+    when the time is over it cancels the block and raises `LeaseExpiredError`. kazoo counterpart: NonBlockingLease.
     """
 
     def __init__(self, zk: Client, path: str, holder: str, *, duration_ms: int) -> None:
@@ -44,6 +48,7 @@ class Lease(Block):
         self._holder = holder
         self._duration_ms = duration_ms
         self._ends_at_s = 0.0
+        self._blocks: set[trio.CancelScope] = set()
 
     async def obtain(self) -> bool:
         """True if the lease is this holder's for `duration_ms` from now on."""
@@ -71,6 +76,8 @@ class Lease(Block):
                 continue  # another client was quicker
             self.fencing_token = executed.zxid
             self._ends_at_s = began_s + self._duration_ms / 1000
+            for block in self._blocks:
+                block.deadline = self._ends_at_s
             return 0
 
     async def _give_back(self, executed: Executed) -> None:
@@ -86,5 +93,14 @@ class Lease(Block):
                 async with self._zk.watch_exists(self._path) as changes:
                     await anext(changes)
                     await anext(changes)  # it was renewed or deleted
-        with trio.CancelScope(deadline=self._ends_at_s):
-            yield
+        with trio.CancelScope(deadline=self._ends_at_s) as block:
+            self._blocks.add(block)
+            try:
+                yield
+            finally:
+                self._blocks.remove(block)
+        if block.cancelled_caught:
+            raise LeaseExpiredError(
+                f"the lease {self._path} expired after {self._duration_ms} ms, so its block was cancelled; "
+                "raise duration_ms, or renew the lease with obtain() inside the block"
+            )

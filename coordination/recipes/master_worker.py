@@ -98,16 +98,14 @@ class MasterWorker(Block):
     @asynccontextmanager
     async def _run(self) -> AsyncIterator[None]:
         async with AsyncExitStack() as stack:
+            stack.enter_context(self._mine.publishing())
             await stack.enter_async_context(self._cache)
             if self._is_worker:
                 me = PersistentNode(self._zk, paths.join(self._at("workers"), self.name), self._address)
                 await stack.enter_async_context(me)
             if self._is_candidate:
                 await stack.enter_async_context(beside(partial(in_each_session, self._zk, self._be_master)))
-            try:
-                yield
-            finally:
-                self._mine.end()
+            yield
 
     async def _be_master(self) -> None:
         async with SimpleLock(self._zk, self._at("master"), self._address):
@@ -157,5 +155,5 @@ def _decode(znode: Znode | None) -> Assignments:
     try:
         found = json.loads(b"{}" if znode is None else znode.value)
         return {worker: [str(task) for task in tasks] for worker, tasks in found.items()}
-    except (ValueError, AttributeError, TypeError):
+    except (ValueError, AttributeError, TypeError, RecursionError):
         return {}

@@ -1,7 +1,7 @@
 """`coordination discovery register|resolve|list|dns|serve`: service discovery for scripts, and for other programs."""
 
 import argparse
-import json
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -10,6 +10,7 @@ import trio
 
 import coordination
 from coordination.discovery import ServiceDiscovery, ServiceInstance
+from coordination.text_files import TextFileError, parse_json
 from coordination.tools import recipe_commands
 from coordination.tools.commands import Exit, fail, port_number
 
@@ -30,7 +31,7 @@ def run(argv: list[str]) -> int:
     register = actions.add_parser("register", help="register an instance until Ctrl-C, or while a command runs")
     register.add_argument("name")
     register.add_argument("address", metavar="HOST:PORT")
-    register.add_argument("--payload", type=json.loads, help="any JSON")
+    register.add_argument("--payload", type=_payload, help="any JSON")
     register.add_argument("command", nargs=argparse.REMAINDER, metavar="-- COMMAND")
     actions.add_parser("resolve", help="the addresses of a service").add_argument("name")
     actions.add_parser("list", help="the services")
@@ -40,13 +41,26 @@ def run(argv: list[str]) -> int:
         server.add_argument("--port", type=port_number, default=port, help="default %(default)s; 0: any")
         if action == "dns":
             server.add_argument("--domain", default="services.internal", help="default %(default)s")
-            server.add_argument("--ttl", type=int, default=1, metavar="SECONDS", help="how long resolvers may keep it")
+            server.add_argument("--ttl", type=_ttl, default=1, metavar="SECONDS", help="how long resolvers may keep it")
     options = made.parse_args(argv)
     try:
         return recipe_commands.run(options, partial(ACTIONS[options.action], options))
     except ModuleNotFoundError as error:
         hint = "pip install 'brokerdemo[discovery]'"
         return fail(f"{options.action} needs the package {error.name}", hint, Exit.ENVIRONMENT, options.json)
+
+
+def _payload(text: str) -> object:
+    try:
+        return parse_json(os.fsencode(text), "--payload")
+    except TextFileError as error:
+        raise argparse.ArgumentTypeError(error.reason) from None
+
+
+def _ttl(text: str) -> int:
+    if not 0 <= (seconds := int(text)) < 1 << 31:
+        raise argparse.ArgumentTypeError(f"{text} is out of range; DNS allows 0 to {(1 << 31) - 1} seconds")
+    return seconds
 
 
 async def _register(options: argparse.Namespace, zk: coordination.Client) -> int:

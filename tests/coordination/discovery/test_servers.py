@@ -1,6 +1,7 @@
 """Discovery over DNS and HTTP: asked by other people's clients, and with names and values that anybody may register."""
 
 import json
+import math
 import urllib.error
 import urllib.request
 from functools import partial
@@ -86,6 +87,9 @@ async def test_a_resolver_finds_a_service(zk: coordination.Client, path: str) ->
         nursery.cancel_scope.cancel()
 
 
+DEEP = json.loads("[" * 500 + "]" * 500)
+
+
 def ask(method: str, url: str, record: Any = None, host: str | None = None) -> tuple[int, Any]:
     data = None if record is None else json.dumps(record).encode()
     request = urllib.request.Request(url, data, {"Host": host} if host else {}, method=method)
@@ -102,7 +106,7 @@ async def test_the_routes_of_curators_server(zk: coordination.Client, path: str)
     shop = {"name": "shop", "id": "1", "address": "10.0.0.1", "port": 80, "payload": {"a": [1]}}
     shop |= {"registrationTimeUTC": 1 << 42, "serviceType": "STATIC"}
     async with trio.open_nursery() as nursery:
-        serve = partial(http_server.serve, zk, port=0, base_path=path, static_lifetime_ms=200)
+        serve = partial(http_server.serve, zk, port=0, base_path=path)
         url = await nursery.start(serve)
 
         async def call(method: str, route: str, *rest: Any) -> tuple[int, Any]:
@@ -114,18 +118,34 @@ async def test_the_routes_of_curators_server(zk: coordination.Client, path: str)
         assert await call("GET", "/v1/service/shop") == (200, [shop])
         assert await call("GET", "/v1/service/shop/1") == await call("GET", "/v1/anyservice/shop") == (200, shop)
         wrong = ({"id": "2"}, {"serviceType": "DYNAMIC"}, {"uriSpec": 3}, {"uriSpec": "{a"}, {"address": "\ud800"})
+        wrong += ({"payload": [math.nan]}, {"payload": DEEP}, {"registrationTimeUTC": 1 << 63})
         for bad in (*(shop | each for each in wrong), {}, []):
             assert (await call("PUT", "/v1/service/shop/1", bad))[0] == 400
         assert await call("DELETE", "/v1/service/shop/1") == (200, None)
         assert (await call("GET", "/v1/service/shop/1"))[0] == (await call("GET", "/v1/anyservice/shop"))[0] == 404
         assert (await call("GET", "/v1/service", None, "evil.example"))[0] == 400
         assert "/v1/service/{name}/{id}" in (await call("GET", "/openapi.json"))[1]["paths"]
-        async with zk.watch_children(f"{path}/shop") as changes:
-            del shop["registrationTimeUTC"]
-            assert await anext(changes) == []
-            await call("PUT", "/v1/service/shop/1", shop)
-            with trio.fail_after(10):
-                assert [await anext(changes), await anext(changes)] == [["1"], []]  # it was not registered again
+        # What another program has stored does not hide the other instances.
+        for id_, payload in {"a": {"mean": math.nan}, "b": DEEP, "c": "\ud800"}.items():
+            await zk.create(f"{path}/odd/{id_}", json.dumps(shop | {"payload": payload}).encode(), makepath=True)
+        await zk.create(f"{path}/odd/private", acl=[(31, "digest", "java:x")])
+        assert [each["payload"] for each in (await call("GET", "/v1/service/odd"))[1]] == [{"mean": None}, None, "?"]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_static_instance_is_as_old_as_its_last_registration(zk: coordination.Client, path: str) -> None:
+    discovery = ServiceDiscovery(zk, path)
+    for id_, time_ms in (("past", 1), ("future", 1 << 42)):
+        static = ServiceInstance("shop", "a", id=id_, service_type=ServiceType.STATIC, registration_time_utc=time_ms)
+        await discovery.register(static)
+    await discovery.register(ServiceInstance("shop", "a", id="permanent", service_type=ServiceType.PERMANENT))
+    await discovery.unregister_stale(600_000)
+    assert await zk.children(f"{path}/shop") == ["future", "past", "permanent"]
+    async with trio.open_nursery() as nursery, zk.watch_children(f"{path}/shop") as changes:
+        await nursery.start(partial(http_server.serve, zk, port=0, base_path=path, static_lifetime_ms=100))
+        with trio.fail_after(30):
+            while await anext(changes) != ["permanent"]:
+                pass
         nursery.cancel_scope.cancel()
 
 

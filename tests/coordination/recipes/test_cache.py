@@ -204,3 +204,17 @@ async def test_a_party(zk: coordination.Client, other: coordination.Client, path
         with trio.fail_after(10):
             assert await anext(changes) == [b"one"]
         assert len(party) == 1
+
+
+@pytest.mark.parametrize("kind", [NodeCache, Party])
+async def test_changes_end_with_the_block_and_resume_with_the_next(
+    zk: coordination.Client, path: str, kind: Any
+) -> None:
+    async with kind(zk, path) as cache:
+        pass
+    with trio.fail_after(30):
+        assert len([change async for change in cache.changes()]) <= 1
+        async with cache:
+            changes = cache.changes()
+            await zk.create(f"{path}/a", b"member", makepath=True)
+            assert await anext(changes) or await anext(changes)

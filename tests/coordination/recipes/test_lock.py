@@ -9,8 +9,8 @@ import trio.testing
 import coordination
 from coordination.recipes.base import in_order
 from coordination.recipes.election import Election, Stage
-from coordination.recipes.lease import Lease, free_in_ms, lease_value
-from coordination.recipes.lock import Lock, ReadWriteLock, Semaphore, last_writer_before, lock_prefix
+from coordination.recipes.lease import Lease, LeaseExpiredError, free_in_ms, lease_value
+from coordination.recipes.lock import Lock, ReadWriteLock, Semaphore, SimpleLock, last_writer_before, lock_prefix
 from tests.coordination.recipes.conftest import ends_with_the_session, grants, until_children
 
 
@@ -197,7 +197,7 @@ async def test_a_lease_outlives_its_session(zk: coordination.Client, other: coor
     await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)
     theirs = Lease(other, path, "them", duration_ms=50)
     assert not await theirs.obtain()
-    with trio.fail_after(10):
+    with trio.fail_after(10), pytest.raises(LeaseExpiredError, match="expired after 50 ms"):  # noqa: PT012
         async with theirs:
             assert theirs.fencing_token > mine.fencing_token
             await trio.sleep_forever()  # the block ends with the lease
@@ -206,9 +206,30 @@ async def test_a_lease_outlives_its_session(zk: coordination.Client, other: coor
 @pytest.mark.parametrize("kind", ["read", "lease"])
 async def test_lost_replies(other: coordination.Client, unlucky: coordination.Client, path: str, kind: str) -> None:
     if kind == "lease":
-        async with Lease(unlucky, path, "me", duration_ms=500):
+        async with Lease(unlucky, path, "me", duration_ms=60_000):
             assert not await Lease(other, path, "they", duration_ms=500).obtain()
     else:
         async with ReadWriteLock(unlucky, path).read():
             pass
         assert await ReadWriteLock(other, path).write().acquire(timeout_ms=5000)
+
+
+@pytest.mark.parametrize(("kind", "holder"), [(Lock, "/x-1-0000000000"), (SimpleLock, "")])
+async def test_a_lock_waits_behind_a_znode_that_it_may_not_read(
+    zk: coordination.Client, other: coordination.Client, path: str, kind: Any, holder: str
+) -> None:
+    await other.create(path + holder, acl=[(31, "digest", "java:x")], makepath=True)
+    lock = kind(zk, path)
+    assert not await lock.acquire(timeout_ms=100)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lock.acquire)
+        await trio.testing.wait_all_tasks_blocked(0.05)
+        await other.delete(path + holder)
+    assert lock.is_owner
+
+
+async def test_renewing_a_lease_moves_the_deadline_of_its_block(zk: coordination.Client, path: str) -> None:
+    async with Lease(zk, path, "host1", duration_ms=60_000) as lease:
+        deadline_s = trio.current_effective_deadline()
+        assert await lease.obtain()
+        assert trio.current_effective_deadline() > deadline_s
