@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from coordination.text_files import JAVA, TextFileError, read_text
 from coordination.tools.commands import COMMANDS, duration_ms, port_number
 from coordination.tools.commands import run as run_tool
 
@@ -56,7 +57,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _serve(options: argparse.Namespace) -> int:
-    from coordination.properties import decode, lines_of, parse_properties
+    from coordination.properties import lines_of, parse_properties
     from coordination.server.ensemble_config import version_of
     from coordination.server.server_config import ConfigError, build
 
@@ -65,7 +66,7 @@ def _serve(options: argparse.Namespace) -> int:
     config_file: Path | None = options.check or options.config
 
     def read(file: Path) -> dict[str, str]:
-        text = decode(file.read_bytes())
+        text = read_text(file, legacy=JAVA)
         for key, line in lines_of(text).items():
             places.setdefault(key.removeprefix("-D").removeprefix("zookeeper."), f"{file}:{line}")  # the first one wins
         return parse_properties(text)
@@ -80,15 +81,16 @@ def _serve(options: argparse.Namespace) -> int:
         properties = read(options.props) if options.props else {}
         login = "java.security.auth.login.config"
         jaas_file = zoo_cfg.get(login) or properties.get(login) or properties.get("-D" + login)
-        jaas_text = Path(jaas_file).read_text() if jaas_file else None
+        jaas_text = read_text(jaas_file) if jaas_file else None
         config = build(zoo_cfg, properties, given, jaas_text=jaas_text, dynamic=dynamic, my_id=my_id, places=places)
         config = replace(config, file=config_file)
         if options.check:
             from coordination.server.main import check
 
             report = "\n".join(check(config))
-    except (OSError, UnicodeDecodeError) as error:
-        print(f"Cannot read the settings: {error}. Check the paths given, and those inside the files.", file=sys.stderr)
+    except (OSError, TextFileError) as error:
+        hint = " Check the paths given, and those inside the files." if isinstance(error.__cause__, OSError) else ""
+        print(f"Cannot read the settings: {str(error).removesuffix('.')}.{hint}", file=sys.stderr)
         return EXIT_USAGE
     except ConfigError as error:
         print(f"Cannot use the settings: {error.located(places)}", file=sys.stderr)
@@ -110,7 +112,7 @@ def _serve(options: argparse.Namespace) -> int:
 def _my_id(data_dir: str | None) -> str | None:
     """Return the first line of the file `myid` of an ensemble's member, or None if there is none."""
     file = None if data_dir is None else Path(data_dir, "myid")
-    return file.read_text().partition("\n")[0].rstrip("\r") if file is not None and file.is_file() else None
+    return read_text(file).partition("\n")[0].strip() if file is not None and file.is_file() else None
 
 
 def _with_directories(words: list[str]) -> list[str]:
@@ -118,9 +120,12 @@ def _with_directories(words: list[str]) -> list[str]:
     file = next((word for word in words if not word.startswith("-") and Path(word).is_file()), None)
     if file is None:
         return words
-    from coordination.properties import decode, parse_properties
+    from coordination.properties import parse_properties
 
-    settings = parse_properties(decode(Path(file).read_bytes()))
+    try:
+        settings = parse_properties(read_text(file, legacy=JAVA))
+    except TextFileError:
+        return words  # not a zoo.cfg, and `doctor` will say that it is not a directory either
     if "dataDir" not in settings:
         return words
     logs = ["--log-dir", settings["dataLogDir"]] if settings.get("dataLogDir") and "--log-dir" not in words else []

@@ -8,7 +8,7 @@ backslash is dropped. If a key occurs twice, the later value wins.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NoReturn
 
 _LINE_END = re.compile(r"\r\n|[\r\n]")  # str.splitlines would also split at eight other characters
@@ -27,7 +27,7 @@ def decode(data: bytes) -> str:
 def parse_properties(text: str) -> dict[str, str]:
     """Parse a text into keys and values, without the blanks around them. Invalid escapes are taken literally."""
     found: dict[str, str] = {}
-    for _, line in _logical_lines(text):
+    for _, _, line in _logical_lines(text):
         key, value = _split(line)
         found[_unescape(key).strip(_BLANKS)] = _unescape(value).strip(_BLANKS)
     return found
@@ -35,11 +35,27 @@ def parse_properties(text: str) -> dict[str, str]:
 
 def lines_of(text: str) -> dict[str, int]:
     """The number of the line that each key's value comes from, counted from 1."""
-    return {_unescape(_split(line)[0]).strip(_BLANKS): number for number, line in _logical_lines(text)}
+    return {_key_of(line): first for first, _, line in _logical_lines(text)}
 
 
-def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
-    pending, begin = "", 0
+def without_keys(text: str, unwanted: Callable[[str], bool]) -> str:
+    """Return `text` without the lines of some keys. Comments and all other lines stay as they are."""
+    dropped = {
+        number
+        for first, last, line in _logical_lines(text)
+        if unwanted(_key_of(line))
+        for number in range(first, last + 1)
+    }
+    return "\n".join(line for number, line in enumerate(_LINE_END.split(text), 1) if number not in dropped)
+
+
+def _key_of(line: str) -> str:
+    return _unescape(_split(line)[0]).strip(_BLANKS)
+
+
+def _logical_lines(text: str) -> Iterator[tuple[int, int, str]]:
+    """Yield each entry with its continuation lines joined, after the numbers of its first and last line."""
+    pending, begin, number = "", 0, 0
     for number, raw in enumerate(_LINE_END.split(text), 1):
         line = raw.lstrip(" \t\f")
         if not pending:
@@ -51,9 +67,9 @@ def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
             pending = line[:-1]
         else:
             pending = ""
-            yield begin, line
+            yield begin, number, line
     if pending:
-        yield begin, pending
+        yield begin, number, pending
 
 
 def _split(line: str) -> tuple[str, str]:
@@ -93,6 +109,7 @@ def _unescape(text: str) -> str:
 JAVA_INT_MAX = (1 << 31) - 1
 PORT_MAX = 65535
 ALL_ADDRESSES = "0.0.0.0"
+ALL_ADDRESSES_IPV6 = "::"  # includes IPv4
 _UNITS = {"": 1, "B": 1, "K": 1 << 10, "KB": 1 << 10, "M": 1 << 20, "MB": 1 << 20, "G": 1 << 30, "GB": 1 << 30}
 _INTEGER = re.compile(r"[+-]?([0-9]{1,40}|0[xX][0-9a-fA-F]{1,32})")  # 0x... as Java's Integer.getInteger takes it
 _LEADING_KEY = re.compile(r"[\w.-]*\w")
@@ -165,6 +182,10 @@ class ConfigReader:
         """A port number; 0 lets the system choose one."""
         return self.integer(key, default, at_least=0, at_most=PORT_MAX)
 
+    def host(self, key: str, default: str) -> str:
+        """Return a host name or address. An IPv6 address may stand in brackets."""
+        return self.text(key, default).removeprefix("[").removesuffix("]") or default
+
     def flag(self, key: str, default: bool) -> bool:
         raw = self.text(key, "yes" if default else "no").lower()
         if raw in ("yes", "true"):
@@ -178,7 +199,7 @@ class ConfigReader:
         raw = self.text(key, default).upper()
         digits = raw.rstrip("BKMG ")
         unit = raw[len(digits) :].strip()
-        if not digits.isdecimal() or unit not in _UNITS or int(digits) == 0:
+        if not digits.isdecimal() or len(digits) > 40 or unit not in _UNITS or int(digits) == 0:
             self._reject(key, raw, "is not a size such as 256MB")
         return int(digits) * _UNITS[unit]
 

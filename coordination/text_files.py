@@ -63,11 +63,19 @@ def read_stream(stream: BinaryIO, name: str = "stdin", *, bytes_max: int = FILE_
 
 def read_bytes(path: _Path, *, bytes_max: int = FILE_BYTES_MAX) -> bytes:
     """Return the bytes of a file that may be binary, such as a key store. Raises as `read_text` does."""
+    if "\0" in os.fspath(path):
+        raise TextFileError(repr(os.fspath(path)), "a file name cannot contain NUL")
     try:
         with open(path, "rb") as file:
             return _read_at_most(file, path, bytes_max)
     except OSError as error:
         raise TextFileError(path, error.strerror or str(error)) from error
+
+
+def without_bom(data: bytes) -> bytes:
+    """Convert text that begins with a BOM to plain UTF-8, and return all other bytes unchanged. For secrets and PEM."""
+    bom = next(filter(data.startswith, _BOMS), None)
+    return data if bom is None else data[len(bom) :].decode(_BOMS[bom], "replace").encode()
 
 
 def _read_at_most(stream: BinaryIO, name: _Path, bytes_max: int) -> bytes:

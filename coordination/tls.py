@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination.secret import Secret
+from coordination.text_files import TextFileError, read_bytes, without_bom
 
 NEED, WANT, NONE = "need", "want", "none"
 _VERIFY = {NEED: ssl.CERT_REQUIRED, WANT: ssl.CERT_OPTIONAL, NONE: ssl.CERT_NONE}
@@ -138,10 +139,10 @@ def _password(values: Mapping[str, str], store: str) -> Secret | None:
     path = values.get(f"{store}.passwordPath", "").strip()
     if path:
         try:
-            return Secret(Path(path).read_bytes().strip())
-        except OSError as error:
+            return Secret(without_bom(read_bytes(path)).strip())
+        except TextFileError as error:
             raise TlsError(
-                f"{store}.passwordPath={path}: {error.strerror}. Correct the path, or give .password"
+                f"{store}.passwordPath={path}: {error.reason}. Correct the path, or give .password"
             ) from None
     text = values.get(f"{store}.password", "")
     return Secret(text.encode()) if text else None
@@ -243,9 +244,9 @@ def _load_trust(context: ssl.SSLContext, settings: TlsSettings) -> None:
 
 def _read(path: Path, where: str) -> bytes:
     try:
-        return path.read_bytes()
-    except OSError as error:
-        raise TlsError(f"{where}: {error.strerror}. Correct the path, or its permissions") from None
+        return without_bom(read_bytes(path))
+    except TextFileError as error:
+        raise TlsError(f"{where}: {error.reason}. Correct the path, or its permissions") from None
 
 
 def _type_of(data: bytes, configured: str, where: str) -> str:

@@ -47,11 +47,10 @@ def shown(instance: ServiceInstance) -> dict[str, Any]:
     fields = {name: value for name, value in fields_of(instance).items() if value or name not in NO_CONTENT_FIELDS}
     try:
         text = json.dumps(fields, ensure_ascii=False).encode(errors="replace")  # replaces lone surrogates
-        fields = json.loads(text, parse_constant=lambda _constant: None)
-        parse_json(json.dumps(fields), "instance")
+        finite = json.dumps(json.loads(text, parse_constant=lambda _constant: None))
+        return dict(parse_json(finite, "instance"))
     except (ValueError, RecursionError):  # nested too deeply
         return shown(replace(instance, payload=None))
-    return fields
 
 
 def openapi() -> dict[str, Any]:

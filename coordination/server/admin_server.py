@@ -33,6 +33,7 @@ from coordination.server.four_letter_words import ACTIONS, PRIMARY_NAMES, QUERIE
 from coordination.server.server_config import AdminSettings, Config, ConfigError, MetricsSettings
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import ServerStats
+from coordination.text_files import TextFileError, read_bytes, without_bom
 
 HEADERS = (
     (b"cache-control", b"no-store"),
@@ -269,7 +270,9 @@ def read_token(path: Path) -> Secret:
     try:
         if os.stat(path).st_mode & 0o077:
             raise ConfigError(f"admin.tokenFile={path} can be read by others. Run: chmod 600 {path}")
-        token = path.read_bytes().strip()
+        token = without_bom(read_bytes(path)).strip()
+    except TextFileError as error:
+        raise ConfigError(f"admin.tokenFile={path} cannot be read: {error.reason}. Check the path.") from None
     except OSError as error:
         raise ConfigError(f"admin.tokenFile={path} cannot be read: {error.strerror}. Check the path.") from None
     if len(token) < TOKEN_LENGTH_MIN:

@@ -12,12 +12,12 @@ import json
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TextIO
 
 from coordination.durations import parse_ms
+from coordination.text_files import JAVA, TextFileError, read_bytes, read_lines, read_text, without_bom
 
 if TYPE_CHECKING:
     import ssl
@@ -120,17 +120,37 @@ def add_tls_options(parser: argparse.ArgumentParser) -> None:
 
 
 def tls_context(options: Namespace) -> "ssl.SSLContext | None":
-    """The context for these options; None without TLS. OSError: a file cannot be read, or is not PEM."""
+    """Return the context for these options, or None without TLS. Raises `TextFileError` if a file cannot be used."""
     if not (options.tls or options.tls_ca or options.tls_cert):
         return None
     import ssl
 
-    context = ssl.create_default_context(cafile=options.tls_ca)
+    files = filter(None, (options.tls_ca, options.tls_cert, options.tls_key))
+    pem = {name: without_bom(read_bytes(name)).decode("ascii", "ignore") for name in files}  # ssl's errors name no file
+    try:
+        context = ssl.create_default_context(cadata=(pem[options.tls_ca] or "\n") if options.tls_ca else None)
+    except ssl.SSLError:
+        raise TextFileError(options.tls_ca, "--tls-ca needs certificates in PEM, and the file has none") from None
     if options.tls_no_hostname:
         context.check_hostname = False
     if options.tls_cert:
-        context.load_cert_chain(options.tls_cert, options.tls_key)
+        try:
+            context.load_cert_chain(options.tls_cert, options.tls_key)
+        except OSError as error:
+            where = options.tls_key or "the same file"
+            reason = f"--tls-cert needs a certificate in PEM, with its private key in {where} ({error.strerror})"
+            raise TextFileError(options.tls_cert, reason) from None
     return context
+
+
+def stdin_lines() -> Iterator[str]:
+    """Yield the lines of stdin as they arrive. Raises `TextFileError`.
+
+    Values and passwords need not be UTF-8, so other bytes are kept as surrogates, as in argv.
+    """
+    if not isinstance(sys.stdin, io.TextIOWrapper):  # a program that calls `run` has replaced it
+        return (line.rstrip("\r\n") for line in sys.stdin or ())
+    return map(os.fsdecode, read_lines(sys.stdin.buffer))
 
 
 def context_of_file(path: str) -> "ssl.SSLContext | None":
@@ -140,7 +160,7 @@ def context_of_file(path: str) -> "ssl.SSLContext | None":
     """
     from coordination import properties, tls
 
-    found = properties.parse_properties(properties.decode(Path(path).read_bytes()))
+    found = properties.parse_properties(read_text(path, legacy=JAVA))
     values = {key.removeprefix("zookeeper."): value for key, value in found.items()}
     if values.get("client.secure", "false").lower() != "true":
         return None
@@ -172,6 +192,8 @@ def run(name: str, argv: list[str]) -> int:
         sys.stdout.flush()
     except KeyboardInterrupt:
         return Exit.INTERRUPTED
+    except TextFileError as error:
+        return fail(str(error), as_json="--json" in argv)
     except BrokenPipeError:
         # The reader of a pipe has ended, like `head`. This is not an error, but the exit must not write again.
         _write_no_more()
@@ -229,7 +251,7 @@ def digest(argv: list[str]) -> int:
     options = parser.parse_args(argv)
     text: str = options.text
     if text == "-":
-        text = getpass.getpass("USER:PASSWORD ") if sys.stdin.isatty() else sys.stdin.readline().rstrip("\r\n")
+        text = getpass.getpass("USER:PASSWORD ") if sys.stdin.isatty() else next(stdin_lines(), "")
     if ":" not in text:
         return fail("there is no colon: write USER:PASSWORD", "coordination digest alice:secret", as_json=options.json)
     if options.algorithm.upper() not in DIGEST_ALGORITHMS:

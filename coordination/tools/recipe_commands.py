@@ -20,6 +20,7 @@ import coordination
 from coordination.durations import parse_ms
 from coordination.recipes import Barrier, Counter, Election, Lock, Party, Queue
 from coordination.recipes.base import beside
+from coordination.text_files import TextFileError
 from coordination.tools.commands import DEFAULT_CONNECT, Exit, Parser, add_tls_options, fail, tls_context
 from coordination.tools.process_group import PASSED_ON, run_group
 from coordination.tools.shell import zkcli_texts
@@ -107,6 +108,8 @@ def run(options: argparse.Namespace, work: Callable[[coordination.Client], Await
         return fail(str(error), hint, code, options.json)
     except coordination.CoordinationError as error:
         return fail(str(error), as_json=options.json)
+    except TextFileError as error:
+        return fail(str(error), "", Exit.ENVIRONMENT, options.json)
     except OSError as error:
         return fail(error.strerror or str(error), "", Exit.ENVIRONMENT, options.json)
 

@@ -89,8 +89,8 @@ class Shell:
             self.client.close()
 
     def run_line(self, line: str) -> int:
-        """Execute a line, add it to the history, and return its exit code."""
-        if not line.strip():
+        """Execute a line, add it to the history, and return its exit code. A line that begins with # is a comment."""
+        if not line.strip() or line.lstrip().startswith("#"):
             return self.exit_code
         self.history[self.count] = line
         try:

@@ -24,6 +24,7 @@ from coordination.tools.commands import (
     context_of_file,
     duration_ms,
     fail,
+    stdin_lines,
     tls_context,
 )
 from coordination.tools.shell import zkcli_texts
@@ -140,9 +141,9 @@ def complete(line: str, text: str, children: Callable[[str], list[str]]) -> list
 
 def run_stream(shell: Shell) -> int:
     """Execute every line of stdin without a prompt, as zkCli does without a terminal."""
-    for line in sys.stdin:
+    for line in stdin_lines():
         try:
-            shell.run_line(line.rstrip("\n"))
+            shell.run_line(line)
         except QuitError:
             break
     return shell.exit_code

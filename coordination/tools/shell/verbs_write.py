@@ -8,12 +8,13 @@ at the first error and names the znode.
 
 import base64
 import binascii
+import re
 from collections import deque
 from collections.abc import Iterator
-from pathlib import Path
 
 from coordination.errors import KeeperError, NoNodeError, RuntimeInconsistencyError
 from coordination.paths import join
+from coordination.text_files import JAVA, TextFileError, read_text
 from coordination.tools.shell import zkcli_texts
 from coordination.tools.shell.verb import Call, Options, Verb, VerbError, as_given
 from coordination.tools.shell.verbs_read import walk
@@ -215,11 +216,18 @@ def _reconfig(call: Call) -> None:
 
 def _members_in(name: str) -> str:
     """Return the server lines of a dynamic configuration file, joined for the request."""
+    from coordination.properties import lines_of, parse_properties
+
     try:
-        lines = Path(name).read_text().splitlines()
-    except (OSError, UnicodeDecodeError) as error:
-        raise VerbError(f"Error processing {name}: {error}") from None
-    members = [line.strip() for line in lines if line.strip().startswith(("server.", "group.", "weight."))]
+        text = read_text(name, legacy=JAVA)
+    except TextFileError as error:
+        raise VerbError(f"Error processing {error}") from None
+    members = []
+    for key, value in parse_properties(text).items():
+        if key.startswith(("server.", "group.", "weight.")):
+            members.append(f"{key}={value}")
+        elif re.search(r":\d+:\d+(:[a-z]+)?([;|]|$)", value):  # skipping this line would remove its member
+            raise VerbError(f"Error processing {name}:{lines_of(text)[key]}: {key} is not of the form server.N")
     if not members:
         raise VerbError(f"Error processing {name}: it has no server.N= line")
     return ",".join(members)

@@ -1,6 +1,7 @@
 """A server, data directories, and the commands as functions, for the tests of the tools."""
 
 import io
+import os
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -130,8 +131,9 @@ Run = Callable[..., Ran]
 def run(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
     """`run("cli", "-c", ..., stdin="...")` runs a command in this process."""
 
-    def running(name: str, *argv: object, stdin: str = "") -> Ran:
-        monkeypatch.setattr(sys, "stdin", io.StringIO(stdin))
+    def running(name: str, *argv: object, stdin: str | bytes = "") -> Ran:
+        data = os.fsencode(stdin)
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
         capfd.readouterr()
         try:
             code = commands.run(name, [str(each) for each in argv])
