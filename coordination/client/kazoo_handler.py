@@ -29,9 +29,10 @@ from contextlib import suppress
 from typing import Any
 
 import trio
-from kazoo.exceptions import AuthFailedError, ConnectionDropped
+from kazoo.exceptions import AuthFailedError, ConnectionDropped, ConnectionLoss, SessionExpiredError, SessionMovedError
 from kazoo.protocol.connection import WATCH_XID, ConnectionHandler
-from kazoo.protocol.serialization import SASL, Connect, Watch
+from kazoo.protocol.serialization import SASL, Connect, Sync, Watch
+from kazoo.protocol.states import KeeperState
 
 from coordination.auth import sasl
 from coordination.client.kazoo_sockets import BufferedSocket, TlsSocket, WakeupTokens
@@ -306,6 +307,9 @@ class KazooConnection(ConnectionHandler):
 
     def _connect(self, host: str, hostip: str, port: int) -> Any:
         try:
+            silent_s = time.monotonic() - self._kazoo_handler.last_heard_s
+            if self.client.last_zxid and silent_s > self._kazoo_handler.session_timeout_s:
+                return self._connect_after_outage(host, hostip, port)
             return super()._connect(host, hostip, port)
         except (ConnectionDropped, ServerSilentError) as error:
             cause = error.__context__ or error
@@ -318,6 +322,29 @@ class KazooConnection(ConnectionHandler):
                 if len(self._untrusted) >= self._kazoo_handler.host_count:
                     raise AuthFailedError from None  # no later attempt can succeed
             raise
+
+    def _connect_after_outage(self, host: str, hostip: str, port: int) -> Any:
+        """Connect, and end the session if the service has lost writes that this client has seen.
+
+        A server that was restored from a backup closes the connection of a client with a newer zxid, without a reason.
+        The client would retry for ever, and its caches would show data that no longer exists. So after a whole session
+        timeout without an answer it claims no zxid, and compares the zxids itself before it sends any other request.
+        """
+        seen_zxid, self.client.last_zxid = self.client.last_zxid, 0
+        try:
+            timeouts = super()._connect(host, hostip, port)
+            if self.client.client_state == KeeperState.CONNECTED_RO:
+                return timeouts  # such a server cannot sync, and the program has accepted stale data
+            zxid = self._invoke(self._kazoo_handler.session_timeout_s, Sync("/"), xid=1)
+        except (ConnectionLoss, SessionMovedError) as error:
+            raise ConnectionDropped from error
+        finally:
+            self.client.last_zxid = seen_zxid
+        if (zxid or 0) < seen_zxid:
+            message = "%s:%d is at zxid 0x%x, but this session has seen 0x%x: its data was restored or lost"
+            log.warning(message, host, port, zxid or 0, seen_zxid)
+            raise SessionExpiredError
+        return timeouts
 
     def _invoke(self, timeout: float, request: Any, xid: int | None = None) -> Any:
         answer = super()._invoke(timeout, request, xid)

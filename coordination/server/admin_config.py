@@ -75,7 +75,7 @@ def admin_settings(reader: ConfigReader) -> AdminSettings | None:
             )
     token_file, url = reader.text("admin.tokenFile", ""), reader.text("admin.commandURL", "/commands").rstrip("/")
     settings = AdminSettings(
-        host=reader.text("admin.serverAddress", "127.0.0.1"),
+        host=reader.host("admin.serverAddress", "127.0.0.1"),
         port=reader.port("admin.serverPort", 8080),
         command_url=url,
         idle_timeout_ms=reader.integer("admin.idleTimeout", 30_000, at_least=1),
@@ -95,7 +95,7 @@ def metrics_settings(reader: ConfigReader, default_host: str = "127.0.0.1") -> M
     The host name in a request protects only a loopback address, which web pages could reach through the operator's
     browser. On a port that is open to the network it is checked where the settings ask for it.
     """
-    host, allowed_hosts = reader.text("metricsProvider.httpHost", default_host), "metricsProvider.allowedHosts"
+    host, allowed_hosts = reader.host("metricsProvider.httpHost", default_host), "metricsProvider.allowedHosts"
     any_name = not is_loopback(host) and not reader.has(allowed_hosts)
     provider = reader.text("metricsProvider.className", _OTHER_PROVIDERS[0])
     settings = MetricsSettings(

@@ -21,6 +21,7 @@ from coordination.server.client_sockets import Client, Listener, Poller, Traffic
 from coordination.server.server_config import ClientPortSettings, Config, ConfigError
 from coordination.server.server_log import ServerLog
 from coordination.server.tls_socket import HANDSHAKE, ReloadedContext, TlsSocket, failure_reason
+from coordination.zab.membership import Address
 
 BACKLOG = 1024
 
@@ -29,11 +30,12 @@ class PortTakenError(Exception):
     """The server cannot listen on a port; the message says why and what to do."""
 
 
-def listen(host: str, port: int, backlog: int = -1) -> socket.socket:
+def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket.socket:
     """Open a listening socket. With port 0 the system chooses the port; `backlog` <= 0 stands for BACKLOG.
 
-    Raises `PortTakenError`.
+    Raises `PortTakenError`, whose message ends with `hint` if there is one.
     """
+    where = Address(host, port)
     try:
         info = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, kind, protocol, _, address = info[0]
@@ -41,6 +43,8 @@ def listen(host: str, port: int, backlog: int = -1) -> socket.socket:
         try:
             # Without this option a server that was killed could not listen on its port again for a minute.
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
             listener.setblocking(False)
             listener.bind(address)
             listener.listen(BACKLOG if backlog <= 0 else backlog)
@@ -48,12 +52,15 @@ def listen(host: str, port: int, backlog: int = -1) -> socket.socket:
             listener.close()
             raise
     except UnicodeError:
-        raise PortTakenError(f"Cannot listen on {host}:{port}: {host!r} is not a host name. Correct it.") from None
+        raise PortTakenError(f"Cannot listen on {where}: {host!r} is not a host name. Correct it.") from None
     except OSError as error:
-        raise PortTakenError(
-            f"Cannot listen on {host}:{port}: {error.strerror or error}. Another server may hold the port. "
-            "Choose one with --port, or stop the other."
-        ) from None
+        if isinstance(error, socket.gaierror):
+            advice = "The host name cannot be resolved. Correct it."
+        elif error.errno == errno.EADDRNOTAVAIL:
+            advice = hint or "This machine does not have that address. Correct it."
+        else:
+            advice = hint or "Another server may hold the port. Choose one with --port, or stop the other."
+        raise PortTakenError(f"Cannot listen on {where}: {error.strerror or error}. {advice}") from None
     return listener
 
 

@@ -6,8 +6,8 @@ ZooKeeper counterpart: QuorumPeerConfig.parseDynamicConfig, QuorumServer and Quo
 
 (1) A zoo.cfg with which ZooKeeper would not start is rejected. One for a single server is accepted. As in Java's
     String.split, a separator at the end of a value is ignored.
-(2) If there is no clientPort, the client address of the single `server.N` line is used. If there is one, and `myid`
-    says that the line is this server's own, the two must be equal.
+(2) Clients are served on the address at the end of the server's own line, whose port must equal clientPort. A
+    standalone server without clientPort uses its single `server.N` line even without a `myid`.
 """
 
 import re
@@ -19,11 +19,17 @@ from pathlib import Path
 from coordination import tls
 from coordination.durable_file import replace_file
 from coordination.errors import RemoteProtocolError
-from coordination.properties import JAVA_INT_MAX, PORT_MAX, ConfigError, ConfigReader
+from coordination.properties import JAVA_INT_MAX, PORT_MAX, ConfigError, ConfigReader, without_keys
+from coordination.text_files import JAVA, read_bytes, read_text, rewrite
+from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.zab.learner_handler import TXNS_MAX
-from coordination.zab.membership import Address, Configuration, Timing, parse_configuration
+from coordination.zab.membership import VOTERS_MIN, Address, Configuration, Timing, parse_configuration
+from coordination.zab.packets import DATA_BYTES_MAX
 
 QUORUM = "ssl.quorum."
+# A txn can be much larger than its request: the ACL `auth` becomes one entry for each identity of the client. Members
+# may also differ in jute.maxbuffer during a rolling restart. Rejecting a txn would only cost the ensemble its leader.
+_PACKET_BYTES_AT_LEAST = 256 << 20
 _MEMBERSHIP = ("server.", "group", "weight")
 _JAVA_LONG_MAX = (1 << 63) - 1
 _JAVA_NUMBER = re.compile(r"[+-]?\d{1,40}")
@@ -56,6 +62,20 @@ class EnsembleSettings:
     """A member that is more txns behind gets a snapshot (commitLogCount)."""
     tls: MemberTlsSettings | None = None
     """None: the ensemble's ports are plain."""
+    voters_min: int = VOTERS_MIN
+    """A reconfig must leave this many voters: one with standaloneEnabled=false."""
+    votes_when_empty: bool = True
+    """False: with an empty database the member only joins a leader that others have elected (db.autocreate)."""
+    packet_bytes_max: int = DATA_BYTES_MAX
+    """The largest txn or forwarded request that is accepted from another member."""
+    connect_timeout_ms: int = 5000
+    """For connections to the election ports of other members (cnxTimeout)."""
+    keep_alive: bool = False
+    """SO_KEEPALIVE on the connections between members (tcpKeepAlive)."""
+
+    @property
+    def hosts(self) -> set[str]:
+        return {member.quorum_address.host for member in self.configuration.members.values()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +131,7 @@ def read_ensemble_lines(
     for member in members.values():
         if own_id in members and member.client is not None:
             _check_client_port(static, member.client, member.key)
-        return EnsembleLines(member.client)
+        return EnsembleLines(member.client if own_id in members or "clientPort" not in static else None)
     return EnsembleLines(None)
 
 
@@ -215,7 +235,7 @@ def _check_client_port(static: Mapping[str, str], client: Address, key: str) -> 
     if "clientPort" not in static:
         return
     port = static["clientPort"]
-    if port.isdecimal() and int(port) != client.port:
+    if _JAVA_NUMBER.fullmatch(port) and int(port) != client.port:
         raise ConfigError(f"clientPort={port} and {key} (port {client.port}) differ. Make them equal, or drop one.")
     host = static.get("clientPortAddress", "")
     if host and _are_different(host, client.host or "0.0.0.0"):
@@ -247,6 +267,8 @@ def ensemble_settings(
         if not value:
             raise ConfigError(f"{key} is not set, and an ensemble needs it. Add a line such as {key}=5 (in ticks).")
     timing = Timing(tick_ms, limits["initLimit"], limits["syncLimit"])
+    request_bytes_max = reader.integer("jute.maxbuffer", FRAME_BYTES_MAX)
+    extra_bytes = reader.integer("jute.maxbuffer.extrasize", request_bytes_max)
     return EnsembleSettings(
         my_id,
         configuration,
@@ -255,6 +277,11 @@ def ensemble_settings(
         read_only_enabled=reader.flag("readonlymode.enabled", False),
         committed_txns_max=reader.integer("commitLogCount", TXNS_MAX, at_least=1),
         tls=_member_tls(reader, merged),
+        voters_min=VOTERS_MIN if reader.flag("standaloneEnabled", True) else 1,
+        votes_when_empty=reader.text("db.autocreate", "true").lower() in ("true", "yes"),
+        packet_bytes_max=max(request_bytes_max + max(extra_bytes, request_bytes_max), _PACKET_BYTES_AT_LEAST),
+        connect_timeout_ms=max(0, reader.integer("cnxTimeout", 5000)) or 5000,
+        keep_alive=reader.text("tcpKeepAlive", "false").lower() in ("true", "yes"),
     )
 
 
@@ -348,21 +375,24 @@ def version_of(dynamic_file: str) -> str | None:
 
 
 def write_dynamic_configuration(config_file: Path, my_id: int, configuration: Configuration) -> Path:
-    """Write the configuration into a new file, then make zoo.cfg name that file; return its path. Raises `OSError`.
+    """Write the configuration into a new file, then make zoo.cfg name that file; return its path.
 
+    zoo.cfg keeps its comments, encoding and mode, and so does its backup. Raises `OSError` and `TextFileError`.
     A crash in between leaves zoo.cfg with the old file, and the member learns the new configuration from the others.
     """
     config_file = config_file.absolute()
     dynamic_file = config_file.with_name(f"{config_file.name}.dynamic.{configuration.version:x}")
     lines = str(configuration).splitlines()[:-1]  # without the version
     replace_file(dynamic_file, "\n".join(lines) + "\n", mode=0o644)
-    text = config_file.read_text()
+    text = read_text(config_file, legacy=JAVA)
     backup = config_file.with_name(f"{config_file.name}.bak")
     if not backup.exists():
-        replace_file(backup, text, mode=0o644)
+        replace_file(backup, read_bytes(config_file), like=config_file.stat())
     own = configuration.members.get(my_id)
-    has_client_address = own is not None and own.client_address is not None
-    left_out = (*_MEMBERSHIP_KEYS, *(("clientPort=", "clientPortAddress=") if has_client_address else ()))
-    kept = [line for line in text.splitlines() if not line.replace(" ", "").startswith(left_out)]
-    replace_file(config_file, "\n".join([*kept, f"dynamicConfigFile={dynamic_file}"]) + "\n", mode=0o644)
+    replaced = ("clientPort", "clientPortAddress") if own is not None and own.client_address is not None else ()
+    kept = without_keys(text, lambda key: key.startswith(_MEMBERSHIP_KEYS) or key in replaced)
+    if kept.endswith("\\\n"):
+        kept += "\n"  # or the new line would continue the last one
+    escaped = str(dynamic_file).replace("\\", "\\\\")
+    rewrite(config_file, f"{kept}dynamicConfigFile={escaped}\n", legacy=JAVA)
     return dynamic_file

@@ -11,6 +11,7 @@ that runs alone has `Standalone` in this place.
 import socket
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import lru_cache
 
 import trio
@@ -36,6 +37,7 @@ from coordination.server.snapshots_and_recovery import (
 from coordination.server.tls_socket import MemberTls
 from coordination.storage import TxnSnapLog
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, write_epoch
+from coordination.text_files import TextFileError
 from coordination.tree.data_tree import CONFIG_PATH
 from coordination.wire import opcodes
 from coordination.wire.requests import Reconfig
@@ -70,6 +72,8 @@ from coordination.zab.peer_output import (
 from coordination.zab.quorum_peer import QuorumPeer
 
 READ_ONLY_AFTER_MS = 2000
+INITIALIZE = "initialize"
+"""With db.autocreate=false, this file lets a member vote although its database is empty: the ensemble is new."""
 
 
 class EnsembleMember:
@@ -96,6 +100,9 @@ class EnsembleMember:
         reconfig_enabled = config.pipeline.reconfig_enabled
         self._config_file = config.file if reconfig_enabled else None
         """The zoo.cfg to be changed by a reconfig."""
+        self._client_port = config.port
+        directories = () if ensemble.votes_when_empty else (store.directory, store.log.directory)
+        self._initialize_files = {directory.parent / INITIALIZE for directory in directories}
         accepted_epoch, current_epoch = read_epochs(store)
         logged_configuration = pipeline.tree.get(CONFIG_PATH).data if reconfig_enabled else None
         self.peer = QuorumPeer(
@@ -109,6 +116,8 @@ class EnsembleMember:
             heard_sessions=pipeline.ensemble.take_touched_sessions,
             reconfig_enabled=reconfig_enabled,
             logged_configuration=parse_configuration(logged_configuration.decode()) if logged_configuration else None,
+            votes_when_empty=ensemble.votes_when_empty or any(file.exists() for file in self._initialize_files),
+            packet_bytes_max=ensemble.packet_bytes_max,
         )
         self._read_only_at_ms: int | None = None
         self.first_served = trio.Event()
@@ -139,8 +148,11 @@ class EnsembleMember:
             if (settings is None or settings.accepts_plain) and not is_loopback(host):
                 # Everyone who reaches a plain quorum port has all rights: its packets say who their client is.
                 self._server_log.write("quorum_port_open", host=host, port=port)
-        self._sockets = MemberSockets(poller, nursery, on_event, tls, self._server_log)
-        self._election_port = ElectionPort(self.peer, election_listener, self._sockets, self._server_log)
+        self._sockets = MemberSockets(
+            poller, nursery, on_event, tls, self._server_log, keep_alive=self._ensemble.keep_alive
+        )
+        timeout_ms = self._ensemble.connect_timeout_ms
+        self._election_port = ElectionPort(self.peer, election_listener, self._sockets, self._server_log, timeout_ms)
         self._quorum_port = QuorumPort(self.peer, quorum_listener, self._sockets)
         self._snapshotter.pause()
         self._pipeline.ensemble.stop_serving()
@@ -149,6 +161,12 @@ class EnsembleMember:
         self.peer.now_ms = self._pipeline.now_ms
         self._await_read_only()
         self.peer.start()
+        if self.peer.abstains:
+            what = (
+                "db.autocreate=false and the database is empty, so this member does not vote until it has copied a "
+                f"leader's data. If the ensemble is new, create {self._store.directory.parent / INITIALIZE} and restart"
+            )
+            self._server_log.write("empty_database", what=what)
         self._report_missing()
 
     @property
@@ -249,7 +267,8 @@ class EnsembleMember:
     def _reconfigure(self, request: Reconfig, zxid: int) -> str:
         if self.peer.leader is None:
             raise ReconfigInProcessError
-        return str(reconfigure(self.peer.membership, self.peer.leader.synced_members, request, zxid))
+        synced = self.peer.leader.synced_members
+        return str(reconfigure(self.peer.membership, synced, request, zxid, self._ensemble.voters_min))
 
     def _show_configuration(self) -> None:
         configuration = self.peer.configuration
@@ -289,13 +308,14 @@ class EnsembleMember:
                     "configuration", version=f"{configuration.version:x}", members=sorted(configuration.members)
                 )
                 self._save_configuration(configuration)
+                self._report_moved_ports(configuration)
             case HungUp(reason, violation):
                 server_log.write("member_violation" if violation else "member_refused", reason=reason)
 
     def _log_vote(self, sent: Notification) -> None:
         """Log a vote once, not for each member that hears of it. The first one of an election is for this member."""
         vote = (sent.round, sent.leader, sent.zxid)
-        if sent.state is ServerState.LOOKING and vote != self._last_vote and not self.peer.observes:
+        if sent.state is ServerState.LOOKING and vote != self._last_vote and not self.peer.observes and sent.zxid != -1:
             self._last_vote = vote
             self._server_log.write("voted", leader=sent.leader, epoch=sent.peer_epoch, zxid=sent.zxid, round=sent.round)
 
@@ -304,16 +324,29 @@ class EnsembleMember:
             names = ("member " if len(missing) == 1 else "members ") + ", ".join(map(str, missing))
             self._server_log.write("waiting_for_members", members=missing, what=f"no quorum yet: waiting for {names}")
 
+    def _report_moved_ports(self, configuration: Configuration) -> None:
+        """Warn if a reconfig has changed this member's own addresses: it listens on the old ones until a restart."""
+        old, new = (each.members.get(self.peer.my_id) for each in (self._ensemble.configuration, configuration))
+        if old is None or new is None:
+            return
+        old_ports = old.quorum_address.port, old.election_address.port, self._client_port
+        client_port = self._client_port if new.client_address is None else new.client_address.port
+        if old_ports != (new.quorum_address.port, new.election_address.port, client_port):
+            self._server_log.write("restart_needed", what=f"restart this member so that it listens as in {new}")
+
     def _save_configuration(self, configuration: Configuration) -> None:
         """Write the files from which this member starts next time. Without them it asks the other members."""
         if self._config_file is None:
             return
         try:
             write_dynamic_configuration(self._config_file, self.peer.my_id, configuration)
-        except OSError as error:
+        except (OSError, TextFileError) as error:
             self._server_log.write("configuration_not_saved", what=str(error))
 
     def _begin_to_serve(self) -> None:
+        while self._initialize_files:  # from now on an empty database means a lost disk
+            with suppress(OSError):
+                self._initialize_files.pop().unlink()
         if self.peer.election_ms is not None:
             self.elections.election_ms.observe(self.peer.election_ms)
         if self._unavailable_since_ms is not None:

@@ -7,7 +7,7 @@ ZooKeeper counterpart: QuorumPeerConfig.parseProperties, and the settings in the
 (2) A key that ZooKeeper parses as a number or a flag must have such a value here, too (`check_ignored`).
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from coordination import tls
 from coordination.auth import authentication
@@ -56,9 +56,12 @@ IGNORED = frozenset(_ENSEMBLE.split()) | frozenset(_INTERNALS.split())
 
 OF_MEMBERS = frozenset(
     (
+        "cnxTimeout",
         "commitLogCount",
+        "db.autocreate",
         "electionAlg",
         "initLimit",
+        "jute.maxbuffer.extrasize",
         "leaderServes",
         "peerType",
         "portUnification",
@@ -68,6 +71,7 @@ OF_MEMBERS = frozenset(
         "sslQuorumReloadCertFiles",
         "standaloneEnabled",
         "syncLimit",
+        "tcpKeepAlive",
     )
 )
 """Keys that are ignored only where a server runs alone."""
@@ -75,7 +79,6 @@ OF_MEMBERS = frozenset(
 EXPLAINED = {
     "connection_throttle_freeze_time": "no client is rejected by chance, only without connection_throttle_tokens",
     "connection_throttle_weight_enabled": "every client that connects takes one token",
-    "db.autocreate": "an empty data directory is a new database",
     "sslQuorum": "there is no quorum to encrypt",
     "requireClientAuthScheme": "Apache ZooKeeper does not read it, either. sessionRequireClientSASLAuth=true rejects "
     "clients that have not authenticated with SASL",
@@ -84,8 +87,28 @@ EXPLAINED = {
     "largeRequestMaxBytes": "requests are limited by jute.maxbuffer only",
     "ssl.allowReverseDnsLookup": "a certificate must contain the client's address; DNS is not used",
     "IPAuthenticationProvider.usexforwardedfor": "the address of a client is that of its connection",
+    "admin.restore.enabled": "there is no command restore; stop the server and replace its files",
+    "connectToLearnerMasterLimit": "a member tries to reach its leader eight times, and then votes again",
+    "electionPortBindRetry": "the server exits with code 6 if it cannot listen on its election port",
+    "fips-mode": "TLS is that of the system's OpenSSL, and SASL still offers DIGEST-MD5",
+    "forceSnapshotSync": "a member gets a snapshot only if it is too far behind; see commitLogCount",
+    "leader.maxConcurrentDiffSyncs": "all members that need to synchronise do so at once",
+    "leader.maxConcurrentSnapSyncs": "all members that need to synchronise do so at once",
+    "localSessionsEnabled": "every session is global, and may create ephemeral znodes",
+    "multiAddress.enabled": "only the first address of a member is used",
+    "observerMasterPort": "observers connect to the leader, and this port is not opened",
+    "oraclePath": "a quorum is always a majority, so an ensemble of two stops when one member fails",
+    "quorumCnxnTimeoutMs": "cnxTimeout and syncLimit limit the wait for another member",
 }
 """Ignored keys whose effect a user would miss, with what this server does instead. They are logged if they are on."""
+
+EXPLAINED_IF_OFF = {
+    "closeSessionTxn.enabled": "the txn that closes a session lists its ephemeral znodes, as from ZooKeeper 3.6 on",
+    "db.autocreate": "for a standalone server an empty data directory is a new database; see datadir.autocreate",
+    "snapshot.trust.empty": "a log that begins with the first txn is replayed even if there is no snapshot",
+    "syncEnabled": "an observer writes its txn log like every member",
+}
+"""The same for keys that are logged if they are off."""
 
 _INTEGERS = """
 initLimit syncLimit connectToLearnerMasterLimit electionAlg observerMasterPort quorum.cnxn.threads.size
@@ -118,7 +141,7 @@ _GUIDE_NAMES = {
     "maxTimeToWaitForEpoch": "leader.maxTimeToWaitForEpoch",
 }
 
-_PREFIXES = ("group.", "weight.", "ssl.quorum.", "jvm.", "quorum.auth.", "metricsProvider.ssl.")
+_PREFIXES = ("group.", "weight.", "jvm.", "quorum.auth.", "metricsProvider.ssl.")
 # Properties for the JVM and its libraries.
 _JVM = ("java.", "javax.", "jdk.", "sun.", "com.sun.", "logback.", "log4j", "org.", "io.netty.", "user.", "file.")
 
@@ -129,6 +152,14 @@ def check_ignored(reader: ConfigReader, settings: Mapping[str, str]) -> None:
         reader.integer(key, 0)
     for key in filter(settings.__contains__, _FLAGS.split()):
         reader.flag(key, False)
+
+
+def explanations(settings: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each ignored setting whose effect a user would miss."""
+    for key, value in settings.items():
+        is_off = value.lower() in ("false", "no", "0", "-1", "")
+        if instead := (EXPLAINED_IF_OFF if is_off else EXPLAINED).get(key):
+            yield f"{key}={value} has no effect here: {instead}"
 
 
 def of_members(settings: Iterable[str]) -> frozenset[str]:
@@ -143,7 +174,9 @@ def is_known(key: str) -> bool:
 
 def has_no_effect(key: str) -> bool:
     """Whether ZooKeeper knows `key` (without "zookeeper.") and this server ignores it."""
-    return key in IGNORED or key in EXPLAINED or key.startswith(_PREFIXES) or key.startswith(_JVM)
+    if key.startswith(QUORUM):  # a mistyped key must be reported as unknown
+        return is_known(key.replace(QUORUM, "ssl.", 1))
+    return key in IGNORED or key in EXPLAINED or key in EXPLAINED_IF_OFF or key.startswith((*_PREFIXES, *_JVM))
 
 
 def nearest(key: str, read: Iterable[str]) -> str | None:

@@ -19,7 +19,7 @@ import trio
 
 from coordination.processors.audit import AUDIT, INVOKED, SERVER_START, SERVER_STOP, SUCCESS
 from coordination.processors.pipeline import Pipeline
-from coordination.properties import ALL_ADDRESSES, is_loopback
+from coordination.properties import ALL_ADDRESSES, ALL_ADDRESSES_IPV6, is_loopback
 from coordination.server.admin_config import user_name
 from coordination.server.client_listeners import (
     PortTakenError,
@@ -33,7 +33,7 @@ from coordination.server.client_sockets import Listener
 from coordination.server.ensemble_member import EnsembleMember
 from coordination.server.four_letter_words import FourLetterWords
 from coordination.server.group_commit import LogWriter
-from coordination.server.member_ports import open_member_listeners
+from coordination.server.member_ports import listen_host, open_member_listeners
 from coordination.server.server_config import Config, ConfigError
 from coordination.server.server_log import ServerLog
 from coordination.server.server_loop import ServerLoop, Standalone
@@ -42,6 +42,7 @@ from coordination.server.snapshots_and_recovery import Snapshotter, collector_of
 from coordination.server.tls_socket import load_member_certificates
 from coordination.storage import LogWriteError, MemoryLog, StorageError, TxnSnapLog
 from coordination.zab.learner_handler import CommittedLog
+from coordination.zab.membership import Address
 
 EXIT_OK, EXIT_SETTINGS, EXIT_STORAGE, EXIT_PORT = 0, 2, 5, 6
 
@@ -280,8 +281,7 @@ def _addresses(config: Config) -> Iterator[str]:
     if config.ensemble is not None:
         own = config.ensemble.configuration.members[config.ensemble.my_id]
         for name, address in (("quorum port", own.quorum_address), ("election port", own.election_address)):
-            host = ALL_ADDRESSES if config.ensemble.listen_on_all_addresses or not address.host else address.host
-            yield f"other members, {name}: {_address(host, address.port)}"
+            yield f"other members, {name}: {_address(listen_host(config.ensemble, address), address.port)}"
     if config.admin is not None:
         yield f"admin server: {_address(config.admin.host, config.admin.port)}"
     if config.metrics is not None:
@@ -289,5 +289,11 @@ def _addresses(config: Config) -> Iterator[str]:
 
 
 def _address(host: str, port: int) -> str:
-    reach = "only this machine" if is_loopback(host) else "every address" if host in (ALL_ADDRESSES, "::") else ""
-    return f"{host}:{port}" + (f" ({reach})" if reach else "")
+    reach = (
+        "only this machine"
+        if is_loopback(host)
+        else "every address"
+        if host in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6)
+        else ""
+    )
+    return str(Address(host, port)) + (f" ({reach})" if reach else "")

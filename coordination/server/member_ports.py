@@ -4,7 +4,7 @@ import socket
 import ssl
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
 
@@ -13,9 +13,10 @@ import trio
 from coordination.errors import RemoteProtocolError
 from coordination.faults.sockets import accept as accept_connection
 from coordination.faults.sockets import network
-from coordination.properties import ALL_ADDRESSES
+from coordination.properties import ALL_ADDRESSES, ALL_ADDRESSES_IPV6
 from coordination.server.client_listeners import listen
 from coordination.server.client_sockets import READABLE, WRITABLE, Poller
+from coordination.server.ensemble_config import EnsembleSettings
 from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.tls_socket import MemberTls, TlsSocket, failure_reason
@@ -175,12 +176,16 @@ class MemberSockets:
         on_event: Callable[[], None],
         tls: MemberTls | None,
         server_log: ServerLog,
+        *,
+        keep_alive: bool = False,
     ) -> None:
         """`on_event`: called when the server loop must take a turn though no socket is ready. `tls` None: the
         connections are plain.
         """
         self.tls = tls
         self.server_log = server_log
+        self._keep_alive = keep_alive
+        self._unresolved: set[str] = set()  # host names that were reported
         self._poller = poller
         self._nursery = nursery
         self._on_event = on_event
@@ -207,6 +212,9 @@ class MemberSockets:
                 self._accept(*listeners[fd])
 
     def add(self, connection: MemberSocket) -> None:
+        if self._keep_alive:
+            with suppress(OSError):  # macOS, if the other side has closed already
+                connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         fd = connection.sock.fileno()
         self._connections[fd] = connection
         self._poller.add(fd)
@@ -242,6 +250,12 @@ class MemberSockets:
             sock: socket.socket | None = None
             try:
                 sock = await trio.to_thread.run_sync(dial, abandon_on_cancel=True)
+                self._unresolved.discard(address.host)
+            except (socket.gaierror, UnicodeError) as error:
+                if address.host not in self._unresolved:
+                    self._unresolved.add(address.host)
+                    what = f"cannot resolve the host name {address.host} ({error}). Check its server.N line and DNS"
+                    self.server_log.write("member_unresolved", host=address.host, what=what)
             except OSError:
                 pass
             self._results.append((connected, sock))
@@ -256,14 +270,19 @@ def open_member_listeners(config: Config, ports: ExitStack) -> list[socket.socke
     if ensemble is None:
         return []
     own = ensemble.configuration.members[ensemble.my_id]
-    listeners: list[socket.socket] = []
-    for address in (own.quorum_address, own.election_address):
-        host = "" if ensemble.listen_on_all_addresses else address.host
-        listeners.append(ports.enter_context(listen(host or ALL_ADDRESSES, address.port)))
-    return listeners
+    hint = f"It is the address of server.{own.id}: check that line, and that no other member has {own.id} in myid."
+    return [
+        ports.enter_context(listen(listen_host(ensemble, address), address.port, hint=hint))
+        for address in (own.quorum_address, own.election_address)
+    ]
 
 
-CONNECT_TIMEOUT_MS = 5000  # cnxTimeout
+def listen_host(ensemble: EnsembleSettings, own: Address) -> str:
+    """Return the host for one of this member's ports. "All addresses" includes IPv6 unless every member has IPv4."""
+    if not ensemble.listen_on_all_addresses and own.host not in ("", ALL_ADDRESSES):
+        return own.host
+    only_ipv4 = all(set(host) <= set("0123456789.") for host in ensemble.hosts)
+    return ALL_ADDRESSES if only_ipv4 or not socket.has_dualstack_ipv6() else ALL_ADDRESSES_IPV6
 
 
 class ElectionPort:
@@ -274,8 +293,9 @@ class ElectionPort:
     """
 
     def __init__(
-        self, peer: QuorumPeer, listener: socket.socket, sockets: MemberSockets, server_log: ServerLog
+        self, peer: QuorumPeer, listener: socket.socket, sockets: MemberSockets, server_log: ServerLog, timeout_ms: int
     ) -> None:
+        self._timeout_ms = timeout_ms
         self._peer = peer
         self._sockets = sockets
         self._server_log = server_log
@@ -303,7 +323,7 @@ class ElectionPort:
         if address is None or member in self._connecting:
             return
         self._connecting.add(member)
-        self._sockets.connect(address, CONNECT_TIMEOUT_MS, partial(self._opened, member, address.host))
+        self._sockets.connect(address, self._timeout_ms, partial(self._opened, member, address.host))
 
     def _opened(self, member: int, host: str, sock: socket.socket | None) -> None:
         self._connecting.discard(member)
@@ -346,11 +366,17 @@ class ElectionPort:
             self._keep(member, connection, rest)
             return
         connection.close()
-        if member != self._peer.my_id:
-            if older := self._connections.pop(member, None):
-                older.close()
-                self._peer.member_disconnected(member)
-            self._connect(member)
+        if member == self._peer.my_id:
+            what = (
+                f"a server that calls itself {opening.address} has the same id as this one, {member}. Give each member "
+                "its own number in the file myid, and check that no two server.N lines have the same address"
+            )
+            self._server_log.write("duplicate_myid", member=member, what=what)
+            return
+        if older := self._connections.pop(member, None):
+            older.close()
+            self._peer.member_disconnected(member)
+        self._connect(member)
 
     def _keep(self, member: int, connection: MemberSocket, received: bytes, opening: bytes = b"") -> None:
         if older := self._connections.get(member):

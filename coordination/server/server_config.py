@@ -20,6 +20,7 @@ from coordination.auth.authentication import AuthSettings
 from coordination.processors.context import Settings
 from coordination.properties import (
     ALL_ADDRESSES,
+    ALL_ADDRESSES_IPV6,
     JAVA_INT_MAX,
     ConfigError,
     ConfigReader,
@@ -175,8 +176,10 @@ def build(
     )
     _remove_member_line(merged, members.client_address)
     others = members.configuration.members.values() if members.configuration is not None else ()
-    # As Apache ZooKeeper: clients come from where the members are.
-    default_host = "127.0.0.1" if all(is_loopback(each.quorum_address.host) for each in others) else ALL_ADDRESSES
+    remote_hosts = [each.quorum_address.host for each in others if not is_loopback(each.quorum_address.host)]
+    # As in Apache ZooKeeper, clients come from where the members are. Java's 0.0.0.0 includes IPv6.
+    everywhere = ALL_ADDRESSES_IPV6 if any(":" in host for host in remote_hosts) else ALL_ADDRESSES
+    default_host = everywhere if remote_hosts else "127.0.0.1"
     config = Config(
         ssl={key: value for key, value in merged.items() if key.startswith("ssl.")},
         log=log_settings(reader),
@@ -188,6 +191,10 @@ def build(
         places=dict(places or {}),
     )
     config = _with_clients(config, reader, options, default_host)
+    own_host = "" if members.client_address is None else members.client_address.host
+    if own_host and (config.host_is_default or config.host in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6)):
+        host = reader.effective["clientPortAddress"] = everywhere if own_host == ALL_ADDRESSES else own_host
+        config = replace(config, host=host, host_is_default=False)
     config = _with_files(config, reader)
     # ZooKeeper's default is 3000. Without a zoo.cfg, the value of ZooKeeper's sample file is used.
     tick_ms = reader.integer("tickTime", 3000 if zoo_cfg else 2000, at_least=1)
@@ -213,10 +220,10 @@ def _with_clients(config: Config, reader: ConfigReader, options: Mapping[str, An
     requests_max = reader.integer("request_throttle_max_requests", 0, at_least=0) or JAVA_INT_MAX
     return replace(
         config,
-        host=reader.text("clientPortAddress", default_host),
+        host=reader.host("clientPortAddress", default_host),
         host_is_default=not reader.has("clientPortAddress"),
         port=None if only_secure else reader.port("clientPort", 2181),
-        secure_host=reader.text("secureClientPortAddress", reader.text("clientPortAddress", default_host)),
+        secure_host=reader.host("secureClientPortAddress", reader.host("clientPortAddress", default_host)),
         secure_port=reader.port("secureClientPort", 0) if secure else None,
         listen_backlog=reader.integer("clientPortListenBacklog", -1, at_least=-1),
         port_unification=reader.flag("client.portUnification", False),
@@ -326,6 +333,10 @@ def _with_remarks(
     if config.ensemble is not None:
         if not {"clientPort", "secureClientPort"} & merged.keys() and options.get("port") is None:
             warnings.append("clientPort is not set: clients are served on 2181, where Apache ZooKeeper serves none")
+        own = config.ensemble.configuration.members[config.ensemble.my_id]
+        role = "observer" if own.observes else "participant"
+        if merged.get("peerType", role).lower() != role:
+            warnings.append(f"peerType={merged['peerType']} has no effect: the line server.{own.id} says {role}")
         ensemble_keys = ignored_config_keys.of_members(merged)
     without_effect = filter(ignored_config_keys.has_no_effect, merged.keys() - ensemble_keys)
     return replace(
@@ -342,9 +353,11 @@ def _warnings(
     merged: Mapping[str, str], ensemble_keys: Container[str], zoo_cfg: Mapping[str, str], properties: Mapping[str, str]
 ) -> Iterator[str]:
     """Settings that do not have the effect that a user would expect."""
-    for key, instead in ignored_config_keys.EXPLAINED.items():
-        if key not in ensemble_keys and merged.get(key, "false").lower() not in ("false", "no", "0", "-1", ""):
-            yield f"{key}={merged[key]} has no effect here: {instead}"
+    yield from ignored_config_keys.explanations({key: merged[key] for key in merged if key not in ensemble_keys})
+    if "secureClientPortAddress" in merged and "secureClientPort" not in merged:
+        yield "secureClientPortAddress has no effect without secureClientPort"
+    if merged.get("skipACL", "no").lower() not in ("no", "false") and merged["skipACL"] != "yes":
+        yield f"skipACL={merged['skipACL']} has no effect: as in Apache ZooKeeper, only skipACL=yes turns ACLs off"
     for key, value in zoo_cfg.items():
         if _COMMENT.search(value) and not any(each in key.lower() for each in _SECRETS):
             yield f"{key}={value}: what follows the # belongs to the value. A comment needs a line of its own"
@@ -376,6 +389,8 @@ def _remove_member_line(merged: dict[str, str], address: Address | None) -> None
 
 def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
     given = {key: options[key] for key in ("host", "port") if options.get(key) is not None}
+    if "host" in given:
+        given["host"] = given["host"].removeprefix("[").removesuffix("]")
     if options.get("data") is not None:
         given["data_dir"] = Path(options["data"])
         given["data_log_dir"] = None

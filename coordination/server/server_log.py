@@ -34,9 +34,11 @@ _EVENTS = {
     answers_out_of_order answers_too_large auth_failed client_port_open config_unknown_key config_without_effect
     connection_refused digest_mismatch exposed log_gap log_lines_lost log_repaired loopback_only operation_refused
     protocol_violation quorum_port_open quota_exceeded request_malformed request_refused revalidation_unasked
+    configuration_not_saved empty_database member_unresolved restart_needed
     slow_reader_closed slow_sync snapshot_ahead_of_log snapshot_passed_over tls_refused waiting_for_members
     """,
     "error": """
+    duplicate_myid
     http_failed http_request_failed log_write_failed purge_failed snapshot_failed storage_failed tls_reload_failed
     """,
 }
@@ -47,6 +49,7 @@ _RATE_LIMITED = [
     "auth_failed",
     "client_ahead",
     "connection_refused",
+    "duplicate_myid",
     "operation_refused",
     "protocol_violation",
     "quota_exceeded",

@@ -263,5 +263,5 @@ class MemberTls:
         hosts: list[str] = []
         if self._settings.certificates.verify_host:
             members = self._peer.membership.newest.members.values()
-            hosts = [sock.getpeername()[0], *(member.quorum_address.host for member in members)]
+            hosts = [sock.getpeername()[0].removeprefix("::ffff:"), *(member.quorum_address.host for member in members)]
         return TlsSocket(sock, self._accepting.current(), client_hosts=hosts)

@@ -136,7 +136,8 @@ class Leader:
             if learner.summary > self._summary:
                 # It may hold what was committed. Later, a quorum will have vouched for this history.
                 raise RejectedError(f"{learner!r} has a newer history than its leader")
-            if current_epoch != -1:  # -1: it accepted this epoch before, perhaps from another leader
+            # Epoch -1: it accepted this epoch before, perhaps from another leader. zxid -1: it has lost its database.
+            if -1 not in learner.summary:
                 self._epoch_accepted_by.add(learner.server_id)
             self._establish_epoch()
         else:

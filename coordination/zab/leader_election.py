@@ -123,6 +123,10 @@ FINALIZE_WAIT_MS = 200
 RESEND_MS, RESEND_MS_MAX = 200, 60_000
 NO_VOTE = -(1 << 63)
 """What an observer says in each field of its vote."""
+EMPTY_ZXID = -1
+"""The zxid in the vote of a member that abstains, because its database is unexpectedly empty."""
+ABSTAINING_RESEND_MS_MAX = 1000
+"""Nobody announces the outcome of an election, so a member that took no part in it has to ask."""
 
 
 class Vote(NamedTuple):
@@ -186,14 +190,19 @@ class LeaderElection:
 
     def receive(self, sender: int, heard: Notification, now_ms: int) -> None:
         """A notification from a voter came while this member looks for a leader."""
-        if heard.zxid == -1 or heard.leader not in self._membership.voters:
-            return  # -1: a disk that is empty and was not meant to be
+        if heard.zxid == EMPTY_ZXID or heard.leader not in self._membership.voters:
+            return
         vote = Vote(heard.peer_epoch, heard.zxid, heard.leader)
         if heard.state is ServerState.LOOKING:
             self._outside.pop(sender, None)  # it has left the leader that it followed
-            self._receive_vote(sender, _Heard(vote, heard.round, heard.state), now_ms)
+            if not self._abstains:
+                self._receive_vote(sender, _Heard(vote, heard.round, heard.state), now_ms)
         elif heard.state is not ServerState.OBSERVING:
             self._receive_outcome(sender, _Heard(vote, heard.round, heard.state))
+
+    @property
+    def _abstains(self) -> bool:
+        return self._first_vote.zxid == EMPTY_ZXID
 
     def _receive_vote(self, sender: int, heard: _Heard, now_ms: int) -> None:
         if heard.round < self.round:
@@ -218,7 +227,7 @@ class LeaderElection:
         """Has a quorum this member's vote? If another member may still send a better one, it is waited for."""
         voters = self._membership.voters
         same = {id_ for id_, heard in self._votes.items() if heard.vote == self.vote}
-        if self._my_id in voters:
+        if self._my_id in voters and not self._abstains:
             same.add(self._my_id)
         if not self._membership.has_quorum(same):
             self._agreed_ms = None
@@ -272,7 +281,8 @@ class LeaderElection:
             else:
                 self._count(now_ms)  # a member that was waited for may be gone
         elif now_ms >= self._resend_at_ms:
-            self._resend_after_ms = min(2 * self._resend_after_ms, RESEND_MS_MAX)
+            longest_ms = ABSTAINING_RESEND_MS_MAX if self._abstains else RESEND_MS_MAX
+            self._resend_after_ms = min(2 * self._resend_after_ms, longest_ms)
             self._notify_all(now_ms)
 
     def next_deadline(self) -> int:

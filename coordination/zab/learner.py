@@ -76,9 +76,11 @@ class Learner:
         observes: bool = False,
         heard_sessions: Callable[[], Iterable[tuple[int, int]]] = tuple,
         snapshot_epoch: int = 0,
+        abstains: bool = False,
     ) -> None:
         """`connection`: to the leader's quorum port, just opened. `heard_sessions`: id and timeout in ms of each
         session whose client was heard since this was last asked. `snapshot_epoch`: see `SnapshotNeededError`.
+        `abstains`: see `QuorumPeer.abstains`.
         """
         self._my_id = my_id
         self.leader = leader
@@ -92,6 +94,7 @@ class Learner:
         self._timing = timing
         self._heard_sessions = heard_sessions
         self._snapshot_epoch = snapshot_epoch
+        self._abstains = abstains
         self._sync: Packet | None = None
         """DIFF, TRUNC or SNAP."""
         self._proposed: deque[Txn] = deque()
@@ -136,8 +139,9 @@ class Learner:
         out, epoch = self._out, packet.zxid >> 32
         if epoch < out.accepted_epoch:
             raise RejectedError(f"the leader's epoch {epoch} is older than {out.accepted_epoch}, accepted before")
-        # An epoch is accepted once: the answer for a second time does not count towards the leader's quorum.
-        current_epoch = out.current_epoch if epoch > out.accepted_epoch else -1
+        # An epoch is accepted once: the answer for a second time does not count towards the leader's quorum. Nor
+        # does that of a member with an emptied disk, which cannot vouch for the leader's history.
+        current_epoch = out.current_epoch if epoch > out.accepted_epoch and not self._abstains else -1
         self.epoch = epoch
         self.phase = Phase.HISTORY
         if epoch > out.accepted_epoch:

@@ -239,7 +239,9 @@ def configuration_of(payload: bytes) -> Configuration | None:
 VOTERS_MIN = 2
 
 
-def reconfigure(membership: Membership, synced: Collection[int], request: Reconfig, zxid: int) -> Configuration:
+def reconfigure(
+    membership: Membership, synced: Collection[int], request: Reconfig, zxid: int, voters_min: int = VOTERS_MIN
+) -> Configuration:
     """The configuration that a request asks for. Raises the `KeeperError` with which it is rejected.
 
     `new_members` replaces all members; otherwise `leaving` go, then `joining` come or change. `from_config` is the
@@ -260,8 +262,8 @@ def reconfigure(membership: Membership, synced: Collection[int], request: Reconf
             found = Configuration(_changed(dict(current.members), request.joining or "", request.leaving or ""), zxid)
     except (ValueError, RemoteProtocolError) as error:
         raise BadArgumentsError(message=str(error)) from None
-    if len(found.voters) < VOTERS_MIN:
-        raise BadArgumentsError(message=f"the ensemble would have fewer than {VOTERS_MIN} voters")
+    if len(found.voters) < voters_min:
+        raise BadArgumentsError(message=f"the ensemble would have fewer than {voters_min} voters")
     if not found.has_quorum(synced):
         raise NewConfigNoQuorumError
     return found

@@ -182,7 +182,8 @@ def encode_each(type_: int, zxids: Iterable[int]) -> bytes:
 class PacketReader:
     """Turns the bytes of one connection into packets, however they are cut."""
 
-    def __init__(self) -> None:
+    def __init__(self, data_bytes_max: int = DATA_BYTES_MAX) -> None:
+        self._data_bytes_max = data_bytes_max
         self._kept = bytearray()
         self._needed = 0
         self._snapshot: SnapshotScanner | None = None
@@ -202,7 +203,7 @@ class PacketReader:
             self._kept.clear()
         packets: list[Packet] = []
         pos, size = 0, len(data)
-        add, head, head_bytes, limit = packets.append, _HEAD.unpack_from, _HEAD.size, DATA_BYTES_MAX
+        add, head, head_bytes, limit = packets.append, _HEAD.unpack_from, _HEAD.size, self._data_bytes_max
         needed = 0
         while size - pos >= _BARE.size:
             type_, zxid, length = head(data, pos)

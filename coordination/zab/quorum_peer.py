@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable
 
 from coordination.errors import RemoteProtocolError
 from coordination.zab.leader import Leader
-from coordination.zab.leader_election import NO_VOTE, LeaderElection, Notification, ServerState, Vote
+from coordination.zab.leader_election import EMPTY_ZXID, NO_VOTE, LeaderElection, Notification, ServerState, Vote
 from coordination.zab.learner import Learner, SnapshotNeededError
 from coordination.zab.learner import Phase as LearnerPhase
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.learner_handler import Phase as LeaderPhase
 from coordination.zab.membership import Configuration, Membership, Timing, parse_configuration
-from coordination.zab.packets import PacketReader
+from coordination.zab.packets import DATA_BYTES_MAX, PacketReader
 from coordination.zab.peer_output import ConfigurationChanged, HungUp, Looking, Outgoing, RejectedError, Txn
 
 FAILURE_PAUSE_MS, FAILURE_PAUSE_MS_MAX = 10, 1000
@@ -36,6 +36,8 @@ class QuorumPeer:
         heard_sessions: Callable[[], Iterable[tuple[int, int]]] = tuple,
         reconfig_enabled: bool = False,
         logged_configuration: Configuration | None = None,
+        votes_when_empty: bool = True,
+        packet_bytes_max: int = DATA_BYTES_MAX,
     ) -> None:
         """`accepted_epoch`, `current_epoch`: of the files. `log`: ends with the last txn on disk, committed or not.
         `snapshot_zxid`: of the newest snapshot on disk. `heard_sessions`: see `Learner`. `logged_configuration`: the
@@ -54,6 +56,8 @@ class QuorumPeer:
         """The time of the next event, in ms of a clock that never goes back."""
         self.serves_read_only = False
         """Clients may read though there is no leader; `EnsembleMember` decides it."""
+        self._votes_when_empty = votes_when_empty
+        self._packet_bytes_max = packet_bytes_max
         self._heard_sessions = heard_sessions
         self._reconfig_enabled = reconfig_enabled
         self.output = Outgoing(
@@ -95,6 +99,14 @@ class QuorumPeer:
         return member is not None and member.observes
 
     @property
+    def abstains(self) -> bool:
+        """Whether this member must stay out of elections, because it may have lost writes that it acknowledged.
+
+        It has never had a leader's history, and `votes_when_empty` is False (db.autocreate).
+        """
+        return not self._votes_when_empty and not self.output.current_epoch and not self.output.last_zxid
+
+    @property
     def missing_voters(self) -> list[int]:
         """The members that this one cannot reach, if there is no quorum without them."""
         reached = {self.my_id, *self._connected}
@@ -114,7 +126,7 @@ class QuorumPeer:
 
         def begin() -> None:
             out = self.output
-            vote = Vote(out.current_epoch, out.last_zxid, self.my_id)
+            vote = Vote(out.current_epoch, EMPTY_ZXID if self.abstains else out.last_zxid, self.my_id)
             votes = self.my_id in self.membership.voters
             if not self._electing:
                 self.looking_count += 1
@@ -239,7 +251,7 @@ class QuorumPeer:
         if self.learner is not None or self.state not in (ServerState.FOLLOWING, ServerState.OBSERVING):
             self.output.close.append(connection)  # it took too long
             return
-        self._readers[connection] = PacketReader()
+        self._readers[connection] = PacketReader(self._packet_bytes_max)
         self.learner = Learner(
             self.my_id,
             leader,
@@ -252,6 +264,7 @@ class QuorumPeer:
             observes=self.observes,
             heard_sessions=self._heard_sessions,
             snapshot_epoch=self._snapshot_epoch,
+            abstains=self.abstains,
         )
 
     def leader_unreachable(self) -> None:
@@ -267,10 +280,10 @@ class QuorumPeer:
     def learner_connected(self, connection: int) -> None:
         """A learner has connected to this member's quorum port."""
         if self.leader is not None:
-            self._readers[connection] = PacketReader()
+            self._readers[connection] = PacketReader(self._packet_bytes_max)
             self.leader.connected(connection, self.now_ms)
         elif self.state is ServerState.LOOKING:
-            self._readers[connection] = PacketReader()
+            self._readers[connection] = PacketReader(self._packet_bytes_max)
             self._early[connection] = []
         else:
             self.output.close.append(connection)

@@ -1,6 +1,8 @@
 """Requests that cannot be sent or are not wanted any more, missing chroots, and sessions that end."""
 
+import shutil
 import ssl
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -133,3 +135,23 @@ async def test_tls_names_a_certificate_that_it_rejects(tmp_path: Path) -> None:
         with pytest.raises(coordination.NotConnectedError, match="certificate"):
             async with coordination.connect(server.connect, tls=trusting_theirs):
                 pass
+
+
+@pytest.mark.parametrize("restored", [True, False])
+async def test_after_a_long_outage_the_session_ends_only_if_writes_were_lost(tmp_path: Path, restored: bool) -> None:
+    data, backup = tmp_path / "data", tmp_path / "backup"
+    with server.serve(data) as running:
+        async with coordination.connect(running.connect, session_timeout_ms=2000) as zk:
+            await zk.create("/early")
+            shutil.copytree(data, backup)  # which has the session
+            for _ in range(10):
+                await zk.set("/early", b"later")
+            running.kill()
+            with zk.while_connected(ends_on=ConnectionState.LOST):
+                await trio.sleep_forever()  # until the session timeout has passed
+            if restored:
+                shutil.rmtree(data)
+                backup.rename(data)
+            await trio.to_thread.run_sync(running.serve)
+            with trio.fail_after(30), pytest.raises(coordination.SessionExpiredError) if restored else nullcontext():
+                assert (await zk.get("/early"))[0] == b"later"

@@ -1,5 +1,7 @@
 """Three server processes as one ensemble: what its clients see while members die and come back."""
 
+import shutil
+import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -9,6 +11,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
 
+from coordination.server.client_listeners import PortTakenError, listen
 from coordination.testing import apache, ephemeral_owner
 from coordination.testing.server import member_command
 
@@ -128,3 +131,81 @@ def test_a_member_is_removed_and_added_while_clients_write(stores: Path) -> None
         with client(leaving) as reader:
             assert reader.get("/zookeeper/config")[0].decode() == added
             assert {"with-two", "with-three-again"} <= set(reader.get_children("/"))
+
+
+def await_line(member: apache.Member, event: str) -> None:
+    for _ in range(int(TIMEOUT_S / 0.05)):
+        if f'"{event}"' in member.output.read_text():
+            return
+        assert not member.ended_within(0.05)
+    pytest.fail(f"no {event} in {member.output.read_text()}")
+
+
+def members_at(home: Path, hosts: list[str], ids: list[int], settings: dict[str, str]) -> list[apache.Member]:
+    """Return members that are not started. Each has its own ports in the line of its id, as in containers."""
+    ports = apache.free_ports(3 * len(hosts))
+    addresses = [f"{host}:{ports[3 * n + 1]}:{ports[3 * n + 2]}" for n, host in enumerate(hosts)]
+    members = []
+    for n, my_id in enumerate(ids):
+        lines = addresses.copy()
+        lines[n], lines[my_id - 1] = lines[my_id - 1], lines[n]
+        own = {f"server.{id_}": line for id_, line in enumerate(lines, 1)}
+        own |= {"tickTime": "500", "initLimit": "40", "syncLimit": "40", "clientPortAddress": "127.0.0.1", **settings}
+        members.append(apache.Member(home / str(n), ports[3 * n], own, my_id, member_command))
+    return members
+
+
+def test_a_member_with_an_emptied_disk_does_not_vote(tmp_path: Path) -> None:
+    """Members 1 and 2 have a large value, then 2 loses its disk. With 3, which lacks the value, it elects no leader."""
+    host = "[::1]" if socket.has_dualstack_ipv6() and can_listen("::1") else "127.0.0.1"
+    settings = {"db.autocreate": "false", "jute.maxbuffer": "10000000", "quorumListenOnAllIPs": "true"}
+    first, second, third = members = members_at(tmp_path, [host] * 3, [1, 2, 3], settings)
+    with ExitStack() as stack:
+        for member in members:
+            stack.callback(member.kill)
+            (member.data_dir / "initialize").touch()
+        apache.Ensemble([first, second]).serve()
+        with client(first) as writer:
+            writer.create("/paid", bytes(3_000_000))
+        first.kill()
+        second.kill()
+        shutil.rmtree(second.data_dir / "version-2")
+        second.start()
+        third.start()
+        await_line(second, "empty_database")
+        await_line(third, "voted")
+        assert not second.ended_within(0.5)  # longer than an election; a slow machine only weakens this check
+        assert (second.mode(), third.mode()) == ("", "")
+        first.start()
+        second.await_ready()
+        with client(second) as reader:
+            assert len(reader.get("/paid")[0]) == 3_000_000
+
+
+def can_listen(host: str) -> bool:
+    try:
+        listen(host, 0).close()
+    except PortTakenError:
+        return False
+    return True
+
+
+def test_the_log_names_a_duplicate_id_and_an_unresolvable_host(tmp_path: Path) -> None:
+    members = members_at(tmp_path, ["127.0.0.1", "127.0.0.1", "empty..label"], [1, 1], {})
+    with ExitStack() as stack:
+        for member in members:
+            stack.callback(member.kill)
+            member.start()
+        await_line(members[0], "duplicate_myid")
+        await_line(members[0], "member_unresolved")
+
+
+def test_without_standalone_mode_one_voter_may_remain() -> None:
+    settings = {"reconfigEnabled": "true", "standaloneEnabled": "false", "skipACL": "yes"}
+    with apache.ensemble(2, tick_time_ms=500, settings=settings, program=member_command) as ensemble:
+        leader = ensemble.leader()
+        follower = next(member for member in ensemble.members if member is not leader)
+        with client(leader) as admin:
+            admin.reconfig(None, str(ensemble.members.index(follower) + 1), None)
+            follower.kill()
+            assert admin.create("/alone")

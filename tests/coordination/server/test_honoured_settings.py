@@ -1,0 +1,67 @@
+"""A setting of ZooKeeper is honoured or reported, whatever editor has saved its file."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.cli import main
+from coordination.server.ensemble_config import write_dynamic_configuration
+from coordination.zab.membership import parse_configuration
+from tests.coordination.server.test_operators_files import REMOTE, configure
+
+
+@pytest.mark.parametrize(
+    ("zoo_cfg", "warning"),
+    [
+        ({"db.autocreate": "false"}, "an empty data directory is a new database"),
+        ({**REMOTE, "oraclePath": "/oracle"}, "a quorum is always a majority"),
+        ({**REMOTE, "peerType": "observer"}, "server.1 says participant"),
+        ({"skipACL": "true"}, "only skipACL=yes"),
+        ({"secureClientPortAddress": "10.0.0.1"}, "without secureClientPort"),
+    ],
+)
+def test_a_setting_whose_effect_would_be_missed_is_a_warning(zoo_cfg: dict[str, str], warning: str) -> None:
+    (only,) = configure({"dataDir": "/data", **zoo_cfg}).warnings
+    assert warning in only
+
+
+def test_an_ipv6_ensemble_serves_ipv6_clients() -> None:
+    zoo_cfg = REMOTE | {"server.3": "[2001:db8::3]:2888:3888"}
+    assert configure(zoo_cfg).host == "::"
+    assert configure(zoo_cfg | {"clientPortAddress": "[::1]"}).host == "::1"
+
+
+def test_a_mistyped_tls_key_of_members_is_unknown() -> None:
+    assert configure(REMOTE | {"ssl.quorum.clientauth": "none"}).unknown_keys == ("ssl.quorum.clientauth",)
+
+
+def test_the_client_address_of_the_own_line_leaves_the_secure_port_open() -> None:
+    config = configure(REMOTE | {"server.1": "zk1:2888:3888;127.0.0.1:2181", "secureClientPort": "2281"})
+    assert (config.host, config.secure_host) == ("127.0.0.1", "0.0.0.0")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
+def test_every_file_of_a_server_may_come_from_windows(tmp_path: Path, capsys: Any, encoding: str) -> None:
+    files = {
+        "zoo.cfg": f"maxCnxns=7\n# \xe4\ndataDir={tmp_path}\ndynamicConfigFile={tmp_path}/members\ninitLimit=1",
+        "members": "server.2=127.0.0.1:2:3;127.0.0.2:4\nserver.1=127.0.0.1:5:6",
+        "myid": "2 \n",
+        "props": f"-Dzookeeper.syncLimit=9\njava.security.auth.login.config={tmp_path}/jaas",
+        "jaas": 'Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_a="\xe4"; };',
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text, encoding, newline="\r\n")
+    assert main(["serve", "--check", str(tmp_path / "zoo.cfg"), "--props", str(tmp_path / "props")]) == 0
+    assert {"maxCnxns=7", "syncLimit=9", "127.0.0.2:4"} <= set(capsys.readouterr().out.split())
+
+
+def test_a_reconfig_changes_only_the_members_in_zoo_cfg(tmp_path: Path) -> None:
+    file, kept = tmp_path / "zoo.cfg", "# server.1 is in Z\xfcrich\r\nssl.keyStore.password=secret\r\n"
+    original = f"clientPort : 2181\r\n{kept}\tserver.1 = a:1:\\\r\n  2".encode("latin-1")
+    file.write_bytes(original)
+    file.chmod(0o600)
+    dynamic_file = write_dynamic_configuration(file, 1, parse_configuration("server.1=a:1:2;2181\nversion=a"))
+    assert file.read_bytes() == f"{kept}dynamicConfigFile={dynamic_file}\r\n".encode("latin-1")
+    assert (tmp_path / "zoo.cfg.bak").read_bytes() == original
+    assert [(tmp_path / name).stat().st_mode & 0o777 for name in ("zoo.cfg", "zoo.cfg.bak")] == [0o600, 0o600]
