@@ -18,12 +18,15 @@ _GONE = (ProcessLookupError, PermissionError)
 _GUARD = 'read -r group && { read -r line; kill -s TERM -- "-$group"; sleep 1; kill -s KILL -- "-$group"; }'
 
 
-async def run_group(command: list[str], environ: Mapping[str, str], termination_s: float) -> int:
+async def run_group(
+    command: list[str], environ: Mapping[str, str], termination_s: float, *, always_end_group: bool = False
+) -> int:
     """Run a command and return its exit status, as a shell would. Raises OSError if it cannot be started.
 
     (1) The command has a process group of its own. Signals that this program gets are passed on to the group.
     (2) After a cancellation or a signal, what is left of the group gets SIGTERM, and SIGKILL after `termination_s`.
-        After a normal exit it keeps running, because a script may have been run in order to start a service.
+        After a normal exit it keeps running, because a script may have been run in order to start a service;
+        `always_end_group` ends it then, too.
     (3) A guard outside the group ends it when this program dies, even by SIGKILL. It sees the end of a pipe.
     (4) At a terminal, the group reads and is interrupted as if it ran alone. It cannot be suspended with Ctrl-Z,
         because it would go on later without what it held.
@@ -54,7 +57,7 @@ async def run_group(command: list[str], environ: Mapping[str, str], termination_
             exited_normally = status >= 0 and not signals
         finally:
             with trio.CancelScope(shield=True):
-                if not exited_normally:
+                if always_end_group or not exited_normally:
                     await _end_group(process, termination_s)
                 guard.kill()
                 await guard.wait()
