@@ -8,7 +8,7 @@
 (2) Tests with the same marker arguments (`@pytest.mark.brokers(n=5, session_timeout="1s")`) share a cluster per worker
     process. It starts with the first test that needs it and ends with the session, also after Ctrl-C.
 (3) After each test the cluster is healed, and what the test has changed is undone. If that fails, the test fails,
-    and the next one gets a new cluster.
+    and the next one gets a new cluster. With `isolate=False` the cluster is healed, and keeps the changes.
 
 Pytest loads this module wherever brokerdemo is installed. So it imports only pytest and the standard library until a
 test uses a fixture, and `Brokers`, the class of the cluster that a test gets, is in `synchronous_cluster`.
@@ -83,7 +83,8 @@ def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
 def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
     external = external_options(request.config, "brokers")
     keep = request.config.getoption("--brokers-keep")
-    clusters = Clusters(keep=keep) if external is None else ExternalClusters(external)
+    isolate = request.config.getini("brokers_isolate")
+    clusters = Clusters(keep=keep, isolate=isolate) if external is None else ExternalClusters(external)
     try:
         yield clusters
     finally:
@@ -119,8 +120,9 @@ def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
 class Clusters:
     """The clusters of one pytest session, by the arguments of the `brokers` marker."""
 
-    def __init__(self, *, keep: bool = False) -> None:
+    def __init__(self, *, keep: bool = False, isolate: bool = True) -> None:
         self._keep = keep
+        self._isolate = isolate
         self._by_shape: dict[str, tuple[Brokers, ExitStack]] = {}
         self._numbers = itertools.count(1)
         self._has_failed = False
@@ -129,6 +131,7 @@ class Clusters:
 
     def get(self, **shape: Any) -> "Brokers":
         """The cluster with these arguments, started if there is none."""
+        shape.setdefault("isolate", self._isolate)
         key = repr(sorted(shape.items()))
         if key not in self._by_shape:
             self._by_shape[key] = self.start(**shape)
@@ -144,6 +147,9 @@ class Clusters:
         tls: bool = False,
         sasl: str = "",
         settings: Mapping[str, str] | None = None,
+        isolate: bool = True,
+        host: str = "127.0.0.1",
+        advertise: str | None = None,
     ) -> tuple["Brokers", ExitStack]:
         """Start a cluster, and what ends it. These are the arguments of the marker."""
         import trio
@@ -151,7 +157,7 @@ class Clusters:
         from brokerdemo.cluster.processes import launcher
         from brokerdemo.cluster.up_options import TopicSpec, UpOptions
         from brokerdemo.durations import parse_ms
-        from brokerdemo.scenario.runner import fresh_cluster
+        from brokerdemo.scenario.fresh_cluster import fresh_cluster
         from brokerdemo.scenario.synchronous_cluster import Brokers
 
         # The worker's name keeps xdist's processes apart in logs; the pid alone would do for safety.
@@ -162,7 +168,7 @@ class Clusters:
             specs = tuple(TopicSpec(name=t, partitions=p, rf=rf) for t, (p, rf) in topics.items())
         options = UpOptions(
             name=name, brokers=n, session_timeout_ms=parse_ms(session_timeout), topics=specs, base_port=0, seed=seed,
-            certificates=certificates, tls=tls, sasl=sasl, certifies=True,
+            certificates=certificates, tls=tls, sasl=sasl, host=host, advertise=advertise, certifies=True,
         )  # fmt: skip
         with ExitStack() as stack:
             if self._keep:
@@ -172,6 +178,7 @@ class Clusters:
             else:
                 stack.enter_context(fresh_cluster(options))
             brokers = Brokers(name, seed)
+            brokers.isolate = isolate
             if settings and (rejected := trio.run(brokers.aio.config.set, "cluster", settings).rejected):
                 raise ValueError(f"{rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
             brokers.steady()  # `up` does not wait for full ISRs

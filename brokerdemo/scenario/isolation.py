@@ -8,6 +8,7 @@ It does not matter who made a change, or how: the znodes of topics and settings 
 brokers know. The cluster must be in its steady state at both times.
 """
 
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 
@@ -17,9 +18,8 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.cluster import cluster_state
-from brokerdemo.cluster.cluster_state import Partition
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.waiting import NotInTime
 
@@ -27,7 +27,14 @@ _LATEST = -1
 _WITHIN_S = 20.0
 _NO_SETTINGS = znodes.Config().encode()
 
-Topic = dict[int, Partition]
+
+@dataclass(frozen=True, slots=True)
+class Topic:
+    """The size of a topic, and the replicas and the leader of each partition. `placement` is None if it is unknown."""
+
+    partitions: int
+    rf: int
+    placement: Mapping[int, tuple[tuple[int, ...], int]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +58,11 @@ class Baseline:
                 groups = await _groups(admin)
         return cls(settings, topics, groups)
 
+    @classmethod
+    def at_start(cls, topics: Mapping[str, Topic]) -> "Baseline":
+        """Return the baseline of a cluster that was started with these topics and without data."""
+        return cls({znodes.CONFIG_CLUSTER: _NO_SETTINGS}, dict(topics), frozenset())
+
     def limited_to(self, first: "Baseline") -> "Baseline":
         """The same without what was not there at `first`: a client of an earlier test may have made it since."""
         topics = {name: topic for name, topic in self.topics.items() if name in first.topics}
@@ -60,19 +72,19 @@ class Baseline:
         """Remove new topics and groups, bring back topics that are gone, and restore settings.
 
         Unless `keep_records`, the other topics are created again if anything was written to them, or if their replicas
-        or leaders have moved.
+        or leaders have moved. The topic of a running prober is left alone.
         """
         await cluster.refresh()
         async with coordination.connect(cluster.zookeeper) as zk:
             topics = await _topics(zk)
-            unwanted = topics.keys() - self.topics.keys()
+            spared = {PROBER_TOPIC} if cluster.view.status["prober"] else set()
+            unwanted = topics.keys() - self.topics.keys() - spared
             if not keep_records:
                 unwanted |= await self._used(cluster, topics)
             await _delete(zk, unwanted)
             for name in self.topics.keys() - (topics.keys() - unwanted):
-                replicas = max(len(partition.replicas) for partition in self.topics[name].values())
-                await cluster.create_topic(name, partitions=len(self.topics[name]), rf=replicas)
-            await self._restore_settings(cluster, zk)
+                await cluster.create_topic(name, partitions=self.topics[name].partitions, rf=self.topics[name].rf)
+            await self._restore_settings(cluster, zk, {znodes.topic_config_path(name) for name in spared})
         if OFFSETS_TOPIC in self.topics:  # else the groups went with it
             async with _admin(cluster) as admin:
                 for group in await _groups(admin) - self.groups:
@@ -81,15 +93,15 @@ class Baseline:
     async def _used(self, cluster: Cluster, topics: dict[str, Topic]) -> set[str]:
         """The topics that a test has written to, or whose partitions have moved."""
         known = topics.keys() & self.topics.keys() - set(INTERNAL_TOPICS)
-        used = {name for name in known if _places(topics[name]) != _places(self.topics[name])}
-        if asked := {(name, number): _LATEST for name in known - used for number in topics[name]}:
+        used = {name for name in known if topics[name] != self.topics[name]}
+        if asked := {(name, number): _LATEST for name in known - used for number in range(topics[name].partitions)}:
             async with _admin(cluster) as admin:
                 used |= {name for (name, _), end_offset in (await admin.offsets(asked)).items() if end_offset > 0}
         return used
 
-    async def _restore_settings(self, cluster: Cluster, zk: coordination.Client) -> None:
+    async def _restore_settings(self, cluster: Cluster, zk: coordination.Client, spared: set[str]) -> None:
         now = await _settings(zk)
-        for znode in sorted(now.keys() | self.settings.keys()):
+        for znode in sorted((now.keys() | self.settings.keys()) - spared):
             if now.get(znode) == self.settings.get(znode):
                 continue
             value = self.settings.get(znode) or _NO_SETTINGS
@@ -107,16 +119,15 @@ class Baseline:
                 await zk.delete(znode)
 
 
-def _places(topic: Topic) -> dict[int, tuple[tuple[int, ...], int]]:
-    return {number: (partition.replicas, partition.leader) for number, partition in topic.items()}
-
-
 async def _topics(zk: coordination.Client) -> dict[str, Topic]:
     state = await cluster_state.read(zk)
-    found: dict[str, Topic] = {name: {} for name in state.topics}
+    placements: dict[str, dict[int, tuple[tuple[int, ...], int]]] = {name: {} for name in state.topics}
     for (name, number), partition in state.partitions.items():
-        found[name][number] = partition
-    return found
+        placements[name][number] = (partition.replicas, partition.leader)
+    return {
+        name: Topic(len(placement), max((len(replicas) for replicas, _ in placement.values()), default=1), placement)
+        for name, placement in placements.items()
+    }
 
 
 async def _settings(zk: coordination.Client) -> dict[str, bytes]:

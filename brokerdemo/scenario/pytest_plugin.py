@@ -20,13 +20,14 @@ KEPT = pytest.StashKey[list[str]]()
 """The clusters that `--brokers-keep` leaves running."""
 _MARKER = (
     "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
-    "settings={'min.insync.replicas': '2'}): "
+    "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None): "
     "the cluster the `brokers` fixture gives"
 )
 _COMMANDS = ("kill", "restart", "pause", "resume")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addini("brokers_isolate", "undo each test's topics, groups and settings", type="bool", default=True)
     group = parser.getgroup("brokerdemo", "broker clusters and scenarios")
     group.addoption("--brokers-keep", action="store_true", help="leave clusters running, the first failed one as it is")
     group.addoption(

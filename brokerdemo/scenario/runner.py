@@ -28,13 +28,13 @@ import trio
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
-from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.supervisor import Needs, supervised
 from brokerdemo.observe import metrics
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.declare import Scenario, why_impossible
+from brokerdemo.scenario.fresh_cluster import fresh_cluster as fresh_cluster
 from brokerdemo.scenario.report import Result, Run, Trouble, environment_of, html, junit
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 from brokerdemo.scenario.waiting import Event, NotInTime
@@ -287,25 +287,6 @@ def _external(scenario: Scenario, one: Run, options: ExternalOptions) -> Iterato
                 if error.code != Code.CONFLICT:  # one that is there already is used, and stays
                     raise
         yield place.socket_path
-
-
-@contextmanager
-def fresh_cluster(options: UpOptions) -> Iterator[str]:
-    """Start a cluster, yield its name, and remove it and its files afterwards, also if this process is killed."""
-    place = state_dir.layout(options.name)
-    with state_dir.own(place):
-        for _ in launcher.start(replace(options, ends_with_owner=True)):
-            pass
-        try:
-            yield options.name
-        finally:
-            # Forced, because the scenario may have left its brokers in any state.
-            with suppress(ClusterError), ControlClient.find(options.name).request("down", force=True) as answers:
-                _ = answers.result
-                answers.wait_closed()
-            state_dir.wait_released(place)
-            # Logs of a failed run were copied before.
-            shutil.rmtree(place.state_dir, ignore_errors=True)
 
 
 def keep_logs(place: state_dir.StateDir, to: Path) -> None:

@@ -119,6 +119,8 @@ class Brokers:
         self._watch: Watch | None = None
         self.failed = False
         """Whether the present test has failed."""
+        self.isolate = True
+        """Whether all changes of a test are undone. If not, only the topics with generated names are deleted."""
         self.kept = False
         """Whether a fixture of the whole session uses the cluster: then tests leave its records alone."""
 
@@ -238,11 +240,14 @@ class Brokers:
     def begin_test(self) -> None:
         """Remember what the cluster holds before a test; `clean_up` brings it back to that."""
         self.failed = False
-        now = self._run(partial(Baseline.read, self.aio))
-        self._first = self._first or now
-        self._before = now if self.kept else now.limited_to(self._first)
-        if now.topics.keys() - self._before.topics.keys() or now.groups - self._before.groups:
-            self._undo()  # a client that the test before has left running has made them
+        self.aio.unique_topics.clear()  # those of a fixture of the session stay
+        self.refresh()
+        if self.isolate:
+            now = self._run(partial(Baseline.read, self.aio))
+            self._first = self._first or now
+            self._before = now if self.kept else now.limited_to(self._first)
+            if now.topics.keys() - self._before.topics.keys() or now.groups - self._before.groups:
+                self._undo()  # a client that the test before has left running has made them
         self._begin = self._run(partial(LogPositions.now, self.aio, self.name))
         self._watch = self.aio.watch()
         self._run(self._watch.__aenter__)
@@ -264,7 +269,12 @@ class Brokers:
         try:
             self.heal()
             self.load("0")
-            self._undo()
+            if self.isolate:
+                self._undo()
+            else:
+                for topic in self.view().status["topics"]:
+                    if topic["name"] in self.aio.unique_topics:
+                        self.delete_topic(topic["name"])
             self.steady()
         except Exception as error:
             return _message_of(error)

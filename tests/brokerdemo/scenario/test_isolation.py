@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.scenario.fresh_cluster import fresh_cluster
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 # Each test does damage, after it has checked that nothing is left of the others'. They run in both orders.
@@ -184,6 +187,53 @@ def test_a_fixture_of_the_session_keeps_what_is_its_own(project: Path) -> None:
     (project / "test_service.py").write_text(SERVICE)
     code, out = run(project, *PLAIN, "test_service.py")
     assert code == 0, out
+
+
+ORDERED = """
+import pytest
+import trio
+
+SHAPE = {"n": 1, "session_timeout": "8s", "topics": {}, "advertise": "localhost"}
+
+
+def topics(brokers):
+    return [topic["name"] for topic in brokers.view().status["topics"]]
+
+
+@pytest.mark.brokers(**SHAPE)
+def test_first(brokers):
+    assert brokers.bootstrap.startswith("localhost:")
+    brokers.topic("shared", rf=1, exact=True)
+    brokers.topic("own", rf=1)
+    brokers.configure("topic:shared", {"max.message.bytes": "2000"})
+    brokers.kill(1)
+
+
+@pytest.mark.brokers(**SHAPE, isolate=True)
+def test_an_isolated_test_has_another_cluster(brokers):
+    assert topics(brokers) == []
+
+
+@pytest.mark.brokers(**SHAPE, isolate=False)
+def test_second(brokers):
+    assert (topics(brokers), brokers.live) == (["shared"], (1,))
+    assert trio.run(brokers.aio.config.get, "topic:shared") == {"max.message.bytes": "2000"}
+"""
+
+
+def test_without_isolation_tests_share_what_has_a_fixed_name(project: Path) -> None:
+    (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
+    (project / "test_ordered.py").write_text(ORDERED)
+    code, out = run(project, *PLAIN)
+    assert code == 0, out
+
+
+@pytest.mark.parametrize(
+    ("advertise", "message"), [("two words", "cannot be resolved"), ("127.0.0.2", "listen on 127.0.0.1 only")]
+)
+def test_an_address_at_which_brokers_cannot_reach_each_other_is_rejected(advertise: str, message: str) -> None:
+    with pytest.raises(ClusterError, match=message), fresh_cluster(UpOptions(advertise=advertise)):
+        pass
 
 
 HANGS = """
