@@ -4,24 +4,31 @@
 which is version 0. They cannot tell either that a directory is newer, but they reject one whose `owner` is not a file.
 A migration to a format that they would misread has to make it a directory.
 
+`meta.properties` also names the cluster that the data belongs to. Data of an earlier release gets that id when its
+broker first joins. This needs no new version: earlier releases ignore the line.
+
 The version in /master_epoch is that of the whole cluster. No broker, not even one of the first release, becomes the
 controller where it does not know that version.
 
 Kafka counterpart: BrokerMetadataCheckpoint.
 """
 
-from collections.abc import Callable
+import uuid
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import coordination
 from brokerdemo import znodes
 from brokerdemo.znode_value import VALUE_VERSION
-from brokerdemo.znodes import Config, MasterEpoch, ZnodeValueError
+from brokerdemo.znodes import ClusterId, Config, MasterEpoch, ZnodeValueError
 from coordination.durable_file import replace_file
 from coordination.storage.errors import StorageError, check_version
 
 VERSION_FILE = "meta.properties"
+
+T = TypeVar("T")
 
 
 def migrate(directory: Path) -> None:
@@ -36,17 +43,36 @@ def migrate(directory: Path) -> None:
         if found < VERSION:
             for migration in MIGRATIONS[found:]:
                 migration(directory)
-            replace_file(path, f"version={VERSION}\n", sync=False)
+            _write_properties(path, {"version": str(VERSION)}, sync=False)
     except OSError as error:
         raise StorageError(f"cannot bring {directory} to the format of this release: {error}") from error
 
 
 def _version(path: Path) -> int:
+    text = _properties(path).get("version", "")
+    return int(text) if text.isdecimal() else 0
+
+
+def _properties(path: Path) -> dict[str, str]:
     try:
         lines = path.read_text(errors="replace").splitlines()
     except FileNotFoundError:
-        return 0
-    return next((int(line[8:]) for line in lines if line.startswith("version=") and line[8:].isdecimal()), 0)
+        return {}
+    return dict(line.split("=", 1) for line in lines if "=" in line)
+
+
+def _write_properties(path: Path, changes: dict[str, str], *, sync: bool) -> None:
+    replace_file(path, "".join(f"{key}={value}\n" for key, value in (_properties(path) | changes).items()), sync=sync)
+
+
+def stored_cluster_id(directory: Path) -> str:
+    """Return the id of the cluster that a data directory belongs to; empty if it has none yet."""
+    return _properties(directory / VERSION_FILE).get("cluster.id", "")
+
+
+def store_cluster_id(directory: Path, cluster_id: str) -> None:
+    if stored_cluster_id(directory) != cluster_id:
+        _write_properties(directory / VERSION_FILE, {"cluster.id": cluster_id}, sync=True)
 
 
 def _let_logs_keep_their_clean_offsets(directory: Path) -> None:
@@ -72,13 +98,37 @@ async def make_parents(zk: "coordination.Client") -> None:
     Brokers of earlier releases do not mind znodes that they do not know. `NewerFormatError`: a later release has
     changed the cluster's format.
     """
+    await retrying(zk, lambda: _check_version(zk))
+    await retrying(zk, lambda: _make_missing(zk))
+
+
+async def retrying(zk: "coordination.Client", call: Callable[[], Awaitable[T]]) -> T:
+    """Await `call`, and again after each lost connection. It must be safe to repeat."""
     while True:
         try:
-            await _check_version(zk)
-            await _make_missing(zk)
-            return
+            return await call()
         except (coordination.ConnectionLossError, coordination.OperationTimeoutError):
             await zk.wait_for(coordination.ConnectionState.CONNECTED)
+
+
+async def read_cluster_id(zk: "coordination.Client") -> str:
+    """Return the cluster id; empty if the coordination service holds no cluster yet.
+
+    Earlier releases derived the id for their clients from the creation of /topics, and their clusters keep that id.
+    """
+    with suppress(coordination.NoNodeError, ZnodeValueError):
+        return ClusterId.decode((await zk.get(znodes.CLUSTER_ID))[0]).id
+    stat = await zk.exists(znodes.TOPICS)
+    return "" if stat is None else str(uuid.uuid5(uuid.NAMESPACE_OID, f"{stat.ctime_ms}-{stat.czxid}"))
+
+
+async def make_cluster_id(zk: "coordination.Client") -> str:
+    """Return the cluster id, and create its znode if there is none. Call it after `make_parents`."""
+    cluster_id = await read_cluster_id(zk)
+    if await zk.exists(znodes.CLUSTER_ID) is None:
+        with suppress(coordination.NodeExistsError):  # another broker has derived the same id
+            await zk.create(znodes.CLUSTER_ID, ClusterId(cluster_id).encode())
+    return cluster_id
 
 
 async def _check_version(zk: "coordination.Client") -> None:

@@ -56,6 +56,9 @@ class Reader:
             if version != VALUE_VERSION or isinstance(version, bool):
                 raise ZnodeValueError(znode, "version", version, f"only version {VALUE_VERSION} is known here")
 
+    def __contains__(self, key: str) -> bool:
+        return key in self._fields
+
     def take(self, key: str, default: object = _MISSING) -> object:
         value = self._fields.pop(key, default)
         if value is _MISSING:
@@ -72,6 +75,12 @@ class Reader:
         value = self.take(key, default)
         if not isinstance(value, str):
             raise ZnodeValueError(self._znode, self._prefix + key, value, "text is wanted")
+        return value
+
+    def flag(self, key: str) -> bool:
+        value = self.take(key, False)
+        if not isinstance(value, bool):
+            raise ZnodeValueError(self._znode, self._prefix + key, value, "true or false is wanted")
         return value
 
     def ids(self, key: str, default: object = _MISSING) -> tuple[int, ...]:

@@ -15,6 +15,8 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, `/workers` its `/brok
     /admin/stopping/<id>                    a broker asks to hand over its leaderships before it stops
     /admin/lost_brokers/<id>                since when a broker is away that still holds replicas
     /producer_ids                           the next free producer id
+    /cluster_id                             the id of the cluster, which its brokers keep with their data
+    /data_directories/<id>                  every broker that has joined, and which process last used its data
 
 (1) A value is a JSON object with `"version": 1`. A higher version is rejected.
 (2) `decode(encode(record))` equals the record. Unknown fields are kept in `extra`.
@@ -22,8 +24,9 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, `/workers` its `/brok
 """
 
 import re
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, field
+from collections.abc import Container, Iterable, Mapping
+from dataclasses import asdict, dataclass, field, replace
+from typing import NamedTuple, TypeVar
 
 from brokerdemo.znode_value import VALUE_VERSION as VALUE_VERSION
 from brokerdemo.znode_value import Reader, to_json
@@ -44,13 +47,19 @@ DELETE_TOPICS = "/admin/delete_topics"
 STOPPING = "/admin/stopping"
 LOST_BROKERS = "/admin/lost_brokers"
 PRODUCER_IDS = "/producer_ids"
+CLUSTER_ID = "/cluster_id"
+DATA_DIRECTORIES = "/data_directories"
 
 # The first broker of a cluster creates them in this order, parents first.
 PERSISTENT_PARENTS = (
     WORKERS, TOPICS, CONFIG, CONFIG_BROKERS, CONFIG_TOPICS, ADMIN, DELETE_TOPICS, STOPPING, LOST_BROKERS,
+    DATA_DIRECTORIES,
 )  # fmt: skip
 
 NO_LEADER = -1
+THIS_REGISTRATION = -1
+PARTITIONS_MAX = 10_000
+"""The most partitions that the users' topics of a cluster may have together."""
 # Kafka's rule (Topic.java): the name becomes a directory name with "-<partition>" after it.
 TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -105,6 +114,10 @@ def delete_topic_path(topic: str) -> str:
 
 def lost_broker_path(broker_id: int) -> str:
     return f"{LOST_BROKERS}/{broker_id}"
+
+
+def data_directory_path(broker_id: int) -> str:
+    return f"{DATA_DIRECTORIES}/{broker_id}"
 
 
 def parse_id(name: str) -> int | None:
@@ -187,7 +200,8 @@ class MasterEpoch:
 class Worker:
     """/workers/<id>: a live broker. `owner` is stable with its data directory, `incarnation` is new at each start.
 
-    `secure_port` is the port for TLS and SASL, 0 without one.
+    `secure_port` is the port for TLS and SASL, 0 without one. `intact_since` is the broker epoch since which the broker
+    has provably lost no record: `THIS_REGISTRATION` after a possible loss, and 0 for a broker of an earlier release.
     """
 
     host: str
@@ -197,19 +211,55 @@ class Worker:
     incarnation: str
     secure_port: int = 0
     extra: Mapping[str, object] = field(default_factory=dict)
+    intact_since: int = 0
 
     def encode(self) -> bytes:
-        secure = {"secure_port": self.secure_port} if self.secure_port else {}
+        optional = {"secure_port": self.secure_port, "intact_since": self.intact_since}
+        optional = {key: value for key, value in optional.items() if value}
         fields = {"host": self.host, "port": self.port, "rack": self.rack}
-        return to_json(self.extra, **fields, owner=self.owner, incarnation=self.incarnation, **secure)
+        return to_json(self.extra, **fields, owner=self.owner, incarnation=self.incarnation, **optional)
 
     @classmethod
     def decode(cls, value: bytes, znode: str = WORKERS) -> "Worker":
         read = Reader(znode, value)
+        intact_since = read.whole("intact_since", THIS_REGISTRATION, 0)
         return cls(
             read.text("host"), read.whole("port", 0), read.text("rack", ""), read.text("owner", ""),
-            read.text("incarnation", ""), read.whole("secure_port", 0, 0), read.rest(),
+            read.text("incarnation", ""), read.whole("secure_port", 0, 0), read.rest(), intact_since,
         )  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class DataDirectory:
+    """/data_directories/<id>: the last process that served as this broker, and its `Worker.intact_since`."""
+
+    incarnation: str
+    intact_since: int
+    extra: Mapping[str, object] = field(default_factory=dict)
+
+    def encode(self) -> bytes:
+        return to_json(self.extra, incarnation=self.incarnation, intact_since=self.intact_since)
+
+    @classmethod
+    def decode(cls, value: bytes, znode: str = DATA_DIRECTORIES) -> "DataDirectory":
+        read = Reader(znode, value)
+        return cls(read.text("incarnation"), read.whole("intact_since", 1), read.rest())
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterId:
+    """/cluster_id: written once, by the first broker."""
+
+    id: str
+    extra: Mapping[str, object] = field(default_factory=dict)
+
+    def encode(self) -> bytes:
+        return to_json(self.extra, id=self.id)
+
+    @classmethod
+    def decode(cls, value: bytes, znode: str = CLUSTER_ID) -> "ClusterId":
+        read = Reader(znode, value)
+        return cls(read.text("id"), read.rest())
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,6 +348,25 @@ class Topic:
         return cls(topic_id, dict(sorted(partitions.items())), request, first_leader_epoch, read.rest())
 
 
+class FormerMember(NamedTuple):
+    """A replica that has left the ISR: its last epochs as a member. One that left later has a higher `rank`."""
+
+    broker_epoch: int
+    leader_epoch: int
+    rank: int
+
+
+NEVER_A_MEMBER = FormerMember(-1, -1, 0)
+
+
+class LogEnd(NamedTuple):
+    """A replica's report: the leader epoch of its last record (-1 without one), and the offset after that record."""
+
+    broker_epoch: int
+    leader_epoch: int
+    offset: int
+
+
 @dataclass(frozen=True, slots=True)
 class PartitionState:
     """/topics/<t>/partitions/<p>/state. Without a leader (-1), the ISR is the last one that the partition had.
@@ -305,6 +374,9 @@ class PartitionState:
     `broker_epochs` holds, for the members of the ISR, the czxid under which each was taken in: a broker that died and
     came back between two looks, even between two controllers, is told apart from one that never left (KIP-903's point).
     `topic_id` is that of the topic, so that no log of an earlier topic of the same name is led on this state.
+
+    `former_isr` and `log_ends` serve the election after a possible loss of data (`controller/log_recovery.py`). The
+    controller asks for reports by changing `log_ends` from None to an empty mapping, and each replica adds its own.
     """
 
     leader: int
@@ -314,6 +386,15 @@ class PartitionState:
     broker_epochs: Mapping[int, int] = field(default_factory=dict)
     topic_id: str = ""
     extra: Mapping[str, object] = field(default_factory=dict)
+    former_isr: Mapping[int, FormerMember] = field(default_factory=dict)
+    log_ends: Mapping[int, LogEnd] | None = None
+
+    def with_isr(self, isr: tuple[int, ...], epochs: Mapping[int, int], replicas: Container[int]) -> "PartitionState":
+        """Return the state with this ISR and its broker epochs. Replicas that leave the ISR go to `former_isr`."""
+        rank = 1 + max((member.rank for member in self.former_isr.values()), default=0)
+        leaving = {b: FormerMember(self.broker_epochs.get(b, -1), self.leader_epoch, rank) for b in self.isr}
+        former = {b: one for b, one in {**self.former_isr, **leaving}.items() if b in replicas and b not in isr}
+        return replace(self, isr=isr, broker_epochs=epochs, former_isr=former)
 
     def encode(self) -> bytes:
         return to_json(
@@ -324,6 +405,8 @@ class PartitionState:
             controller_epoch=self.controller_epoch,
             broker_epochs={str(b): epoch for b, epoch in sorted(self.broker_epochs.items())},
             **({"topic_id": self.topic_id} if self.topic_id else {}),
+            **({"former_isr": _by_broker_to_json(self.former_isr)} if self.former_isr else {}),
+            **({"log_ends": _by_broker_to_json(self.log_ends)} if self.log_ends is not None else {}),
         )
 
     @classmethod
@@ -341,7 +424,28 @@ class PartitionState:
             raise ZnodeValueError(znode, "leader", leader, f"not in the ISR {list(isr)}")
         if not isr:
             raise ZnodeValueError(znode, "isr", [], "an ISR is never empty: the last one is kept when all are gone")
-        return cls(leader, leader_epoch, isr, controller_epoch, epochs, read.text("topic_id", ""), read.rest())
+        former = _by_broker(znode, "former_isr", read.objects("former_isr", {}), FormerMember)
+        log_ends = _by_broker(znode, "log_ends", read.objects("log_ends", {}), LogEnd) if "log_ends" in read else None
+        topic_id = read.text("topic_id", "")
+        return cls(leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends)
+
+
+_Record = TypeVar("_Record", FormerMember, LogEnd)
+
+
+def _by_broker_to_json(records: Mapping[int, _Record]) -> dict[str, object]:
+    return {str(broker): record._asdict() for broker, record in sorted(records.items())}
+
+
+def _by_broker(znode: str, key: str, objects: Mapping[str, object], kind: type[_Record]) -> dict[int, _Record]:
+    """Decode a JSON object that maps broker ids to records of whole numbers."""
+    records: dict[int, _Record] = {}
+    for name, value in objects.items():
+        broker, read = parse_id(name), Reader(znode, value, f"{key}.{name}.")
+        if broker is None:
+            raise ZnodeValueError(znode, f"{key}.{name}", name, "a broker id is a whole number from 0 up")
+        records[broker] = kind._make(read.whole(field_name, -1) for field_name in kind._fields)
+    return records
 
 
 @dataclass(frozen=True, slots=True)
@@ -424,9 +528,7 @@ class ReassignRequest:
             if not replicas:
                 raise ZnodeValueError(znode, f"partitions[{index}].replicas", [], "a partition needs a replica")
             partitions[where] = replicas
-        rebalance = read.take("rebalance", False)
-        if not isinstance(rebalance, bool):
-            raise ZnodeValueError(znode, "rebalance", rebalance, "true or false is wanted")
+        rebalance = read.flag("rebalance")
         if not partitions and not rebalance:
             raise ZnodeValueError(znode, "partitions", [], "nothing is asked for: name partitions, or rebalance: true")
         return cls(partitions, rebalance, read.rest())
@@ -434,16 +536,22 @@ class ReassignRequest:
 
 @dataclass(frozen=True, slots=True)
 class ElectionRequest:
-    """/admin/preferred_replica_election: partitions whose first replica is to lead, as in Kafka."""
+    """/admin/preferred_replica_election: partitions whose first replica is to lead, as in Kafka.
+
+    With `unclean`, those of the partitions that have no leader get any live replica, which may lose records.
+    """
 
     partitions: frozenset[tuple[str, int]]
     extra: Mapping[str, object] = field(default_factory=dict)
+    unclean: bool = False
 
     def encode(self) -> bytes:
-        return to_json(self.extra, partitions=[{"topic": t, "partition": p} for t, p in sorted(self.partitions)])
+        listed = [{"topic": t, "partition": p} for t, p in sorted(self.partitions)]
+        return to_json(self.extra, partitions=listed, **({"unclean": True} if self.unclean else {}))
 
     @classmethod
     def decode(cls, value: bytes, znode: str = PREFERRED_REPLICA_ELECTION) -> "ElectionRequest":
         read = Reader(znode, value)
         listed = read.items("partitions", "{topic, partition}")
-        return cls(frozenset((of.text("topic"), of.whole("partition", 0)) for of in listed), read.rest())
+        unclean = read.flag("unclean")
+        return cls(frozenset((of.text("topic"), of.whole("partition", 0)) for of in listed), read.rest(), unclean)

@@ -23,7 +23,7 @@ PAUSE_S_MAX = 0.4
     timeout="90s",
 )
 async def random_faults(cluster: Cluster) -> None:
-    """Brokers are killed, paused, cut off and robbed of their disks in any order, while a client writes.
+    """Brokers are killed, paused and cut off, lose power and lose a disk, in any order, while a client writes.
 
     Meanwhile a topic is deleted and made again, and must never be taken for the one before it.
 
@@ -34,16 +34,17 @@ async def random_faults(cluster: Cluster) -> None:
 
     Watch for: nothing. To look for rare trouble over hours, run `python -m bench.random_faults --minutes 60`.
     """
+    await cluster.configure("topic:__prober", {"flush.messages": "1"})
+    await cluster.check()  # all records so far are synced now
     for _ in range(ROUNDS):
+        # At most one disk is lost in a round, and the next round begins when it is filled again.
+        faults = [*cluster.random.choices(FAULTS, k=FAULTS_PER_ROUND - 1), lose_disk]
+        cluster.random.shuffle(faults)
         async with trio.open_nursery() as nursery:
-            for _ in range(FAULTS_PER_ROUND):
-                fault = cluster.random.choice(FAULTS)
+            for fault in faults:
                 nursery.start_soon(one, fault, cluster, cluster.random.choice(cluster.brokers))
                 await trio.sleep(cluster.random.uniform(0, PAUSE_S_MAX))  # until the next fault
         await cluster.heal()
-        # Only one copy may be lost at a time, so this one waits for the others to be whole.
-        await cluster.restart("random", clean=True)
-        await cluster.steady()
         await cluster.check()
 
 
@@ -81,7 +82,22 @@ async def pause_beyond_the_session(cluster: Cluster, broker: int) -> None:
 
 async def bounce(cluster: Cluster, broker: int) -> None:
     await cluster.kill(broker)
-    await cluster.restart(broker)
+    await cluster.restart(broker, within="1s")
+
+
+async def lose_disk(cluster: Cluster, broker: int) -> None:
+    await cluster.kill(broker, lose_disk=True)
+    await cluster.restart(broker, within="1s")
+
+
+async def cut_power(cluster: Cluster, broker: int) -> None:
+    await cluster.kill(broker, power_cut=True)
+    await cluster.restart(broker, within="1s")
+
+
+async def cut_all_power(cluster: Cluster, _broker: int) -> None:
+    await cluster.kill_together("all", power_cut=True)
+    await cluster.restart("all", within="1s")
 
 
 async def cut_off(cluster: Cluster, broker: int) -> None:
@@ -126,6 +142,8 @@ FAULTS = (
     pause_beyond_the_session,
     bounce,
     bounce,
+    cut_power,
+    cut_all_power,
     make_a_topic_again,
     make_a_topic_again,
     restart_coordination,

@@ -25,6 +25,7 @@ from brokerdemo.kafka.record_batch import (
 )
 from brokerdemo.replication.fetch_session import Key
 from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.storage.power_cuts import sync_files
 from brokerdemo.storage.segment import RELATIVE_OFFSET_MAX, Segment
 
 INTERVAL_S = 0.5
@@ -78,8 +79,12 @@ class LogCleaner:
         before_bytes = replica.log.size_bytes
         try:
             began_s = time.perf_counter()
-            for _ in cleaner.run():
-                if time.perf_counter() - began_s > STEPS_S:
+            for paths in cleaner.run():
+                if paths is not None:
+                    with replica.log.files.storage_errors():
+                        await trio.to_thread.run_sync(sync_files, paths)
+                    began_s = time.perf_counter()
+                elif time.perf_counter() - began_s > STEPS_S:
                     await trio.sleep(PAUSE_S)
                     began_s = time.perf_counter()
             if self._is_gone(replica):
@@ -150,8 +155,11 @@ class Cleaner:
         first = next(headers, None)
         return first is not None and first.base_timestamp_ms < since_ms
 
-    def run(self) -> Iterator[None]:
-        """The pass, step by step.
+    def run(self) -> Iterator[list[str] | None]:
+        """Run the pass step by step. A step that yields paths continues when the caller has synced them.
+
+        A power cut must neither take the new segments when the old ones are gone, nor make the repair mistake their
+        gaps for a loss. So the log's recovery point is moved past them first.
 
         Raises `KafkaError` for a damaged log, and `OSError` for a disk that fails or a log that was deleted meanwhile.
         The log is whole at any time.
@@ -159,12 +167,16 @@ class Cleaner:
         if not self._segments:
             return
         end_offset = yield from self._note_keys()
+        flush = self._log.begin_flush()
+        yield flush.paths
+        self._log.finish_flush(flush)
         for old in _groups(self._segments, self._log.settings.segment_bytes):
             if old[0].base_offset >= end_offset:
                 break
             new = Segment.cleaned(self._log.directory, old[0].base_offset)
             for segment in old:
                 yield from self._copy(segment, new, end_offset)
+            yield [new.path, self._log.files.recovery_point_path]
             if not self._log.replace_segments(old, new):
                 return
         self._log.note_cleaned(end_offset)

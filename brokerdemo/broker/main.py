@@ -10,7 +10,9 @@ Kafka counterpart: KafkaServer.
 (2) SIGTERM, SIGINT and `stop` on the channel hand over the leaderships, close the session, and exit with 0.
 (3) When a session expires, the broker emits broker_fenced, and registers again under a new broker epoch.
 (4) A broker whose disk fails stops as on a signal, so that others lead its partitions.
-(5) Exit codes: 0 stopped, 4 the broker id belongs to another broker, 7 the port, the directory or the disk is unusable.
+(5) No log is opened before the data directory is checked and claimed, and a clean stop syncs all of them.
+(6) Exit codes: 0 stopped, 4 the broker id belongs to another broker or the data to another cluster, 7 the port, the
+    directory or the disk is unusable.
 """
 
 import signal
@@ -27,6 +29,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker import listener
 from brokerdemo.broker.controller_loop import ControllerLoop
+from brokerdemo.broker.data_directory import DataDirectory, OtherClusterError
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.kafka_apis import KafkaApis
@@ -46,9 +49,9 @@ from brokerdemo.broker.transaction_coordinator_service import (
     TransactionCoordinatorService,
     TransactionVerifier,
 )
-from brokerdemo.migrations import make_parents, migrate
+from brokerdemo.migrations import migrate
 from brokerdemo.observe import logs
-from brokerdemo.znodes import Worker
+from brokerdemo.znodes import THIS_REGISTRATION, Worker
 from coordination.durable_file import replace_file
 from coordination.storage.directory_lock import DirectoryLock
 from coordination.storage.errors import StorageError
@@ -187,6 +190,7 @@ class Broker:
         self._worker = Worker(
             start.advertised_host or start.host, port, start.rack, self._owner, self._incarnation, secure_port
         )
+        self._directory = DataDirectory(Path(data_dir), self._id, self._incarnation)
         code = EXIT_STOPPED
         async with trio.open_nursery() as nursery:
             self._wire(data_dir, request_log, nursery)
@@ -206,6 +210,11 @@ class Broker:
                 EXIT_ENVIRONMENT,
                 f"broker {self._id} stops: {self._disk_failure}. Free space or replace the disk, then start it again",
             )
+        if code == EXIT_STOPPED and start.data_dir is not None:
+            try:
+                await trio.to_thread.run_sync(self._directory.close)
+            except OSError as error:
+                self._channel.log("warning", "logs_not_synced", reason=str(error))
         return code
 
     def _wire(self, data_dir: str, request_log: RequestLog | None, nursery: trio.Nursery) -> None:
@@ -259,7 +268,7 @@ class Broker:
             except* coordination.SessionExpiredError:
                 self._fence.fence("the session expired")
                 self._channel.emit("session_expired")
-            except* IdTakenError as group:
+            except* (IdTakenError, OtherClusterError) as group:
                 code = _give_up(self._channel, EXIT_CONFLICT, str(_first(group)))
             except* (coordination.AuthFailedError, coordination.NoAuthError, coordination.RemoteProtocolError) as group:
                 code = _give_up(
@@ -274,12 +283,19 @@ class Broker:
 
     async def _session(self, zk: "coordination.Client") -> None:
         self._channel.certificate(zk.session_id, zk.session_password.reveal())
-        await make_parents(zk)
+        try:
+            self.metadata.cluster_id = await self._directory.join(zk)
+        except OSError as error:
+            raise StorageError(f"cannot use {self.replicas.data_dir}: {error}") from error
         while True:
-            self._worker = replace(self._worker, rack=self._live.present.get(BROKER_RACK))
+            intact_since = await self._directory.intact_since(zk)
+            self._worker = replace(self._worker, rack=self._live.present.get(BROKER_RACK), intact_since=intact_since)
             registration = await register(
                 zk, self._id, self._worker, patience_s=self._live.present.get(SESSION_TIMEOUT_MS) / 1000
             )
+            await self._directory.claim(zk, registration.epoch if intact_since == THIS_REGISTRATION else intact_since)
+            if possible_loss := self._directory.possible_loss:
+                self._channel.log("warning", "records_may_be_lost", reason=possible_loss)
             self.replicas.registered(registration.epoch)
             self._fence.attach(zk)
             self._channel.emit(

@@ -8,7 +8,6 @@ Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataR
 our brokers read.
 """
 
-import uuid
 from collections.abc import Callable
 
 import trio
@@ -57,7 +56,6 @@ class MetadataWatch:
             nursery.start_soon(self._watch_topics)
             nursery.start_soon(self._watch_brokers)
             nursery.start_soon(self._watch_controller)
-            nursery.start_soon(self._name_cluster)
 
     def _was_read(self, what: str, number: int | None = None) -> None:
         self._unread.discard((what, number))
@@ -218,11 +216,3 @@ class MetadataWatch:
                     self._cache.controller = Master.decode(item[0]).broker if item is not None else -1
                 except ZnodeValueError as error:
                     self._rejected(error)
-
-    async def _name_cluster(self) -> None:
-        """The cluster id that clients see: a cluster is the life of its /topics znode."""
-        async with self._zk.watch_exists(znodes.TOPICS) as changes:
-            async for stat in changes:
-                if stat is not None:
-                    self._cache.cluster_id = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{stat.ctime_ms}-{stat.czxid}"))
-                    return

@@ -1,5 +1,6 @@
 """One replica on this broker: its state machine, its log, who waits for its next record, and who writes its ISR."""
 
+from collections import deque
 from typing import Protocol
 
 import trio
@@ -10,7 +11,7 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.replication.fetch_session import Key, WaitingFetch
-from brokerdemo.replication.partition import IsrChange, Partition
+from brokerdemo.replication.partition import Acknowledge, IsrChange, Partition
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
@@ -23,6 +24,7 @@ class Replica:
 
     __slots__ = (
         "consumers",
+        "flush_waiters",
         "follower_starts",
         "log",
         "notified_high_watermark",
@@ -42,6 +44,8 @@ class Replica:
         self.follower_starts: dict[int, int] = {}
         """Log start offset of each follower, as of its last fetch."""
         self.notified_high_watermark = partition.high_watermark
+        self.flush_waiters: deque[tuple[int, Acknowledge]] = deque()
+        """Appends with acks=1 that wait until the log is synced up to their end offset."""
 
     def answer_waiting_consumers(self) -> None:
         for fetch in tuple(self.consumers):
@@ -83,7 +87,7 @@ class Replicas(Protocol):
 
 
 class IsrWriter:
-    """Writes a leader's changes of the ISR to the partition's state znode, by compare-and-set.
+    """Writes changes of the ISR and reports of a log's end to the state znode by compare-and-set.
 
     The write also checks the version of the topic's znode. A leader that has not read the end of a move yet would
     otherwise take a broker back in that has deleted its log.
@@ -128,6 +132,8 @@ class IsrWriter:
             return
         assert isinstance(stat, coordination.Stat)
         self._manager.isr_written(replica, stat.version)
+        if change.state.leader == znodes.NO_LEADER:
+            return
         self._manager.channel.emit(
             "isr_changed",
             topic=replica.topic,

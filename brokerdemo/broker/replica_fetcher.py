@@ -18,7 +18,7 @@ from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, Fetc
 from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandler, Key
-from brokerdemo.replication.leader_epochs import EpochEnd, truncation_offset
+from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochEnd, truncation_offset
 from brokerdemo.replication.partition import Role
 from brokerdemo.znodes import Worker
 from coordination.faults.sockets import TcpSocket, TcpStream, network
@@ -64,6 +64,8 @@ class ReplicaFetcher:
         self._replicas: dict[Key, Replica] = {}
         self._due: set[Key] = set()
         """What the next request names."""
+        self._flushing: set[Key] = set()
+        """Partitions that wait for a sync. A fetch offset tells the leader that the records before it are safe."""
         # When to ask again for a partition that the leader rejected, and the pause after that. One that is asked for
         # again is due at infinity, until there is an answer.
         self._rejected: dict[Key, tuple[float, float]] = {}
@@ -83,7 +85,14 @@ class ReplicaFetcher:
         if self._replicas.pop(replica.key, None) is not None:
             self._rejected.pop(replica.key, None)
             self._due.discard(replica.key)
+            self._flushing.discard(replica.key)
             self._session.forget(replica.key)
+
+    def flushed(self, replica: Replica) -> None:
+        """Continue to fetch a partition that waited for a sync."""
+        if replica.key in self._flushing and self._replicas[replica.key] is replica:
+            self._flushing.remove(replica.key)
+            self.add(replica)
 
     @property
     def connected(self) -> bool:
@@ -209,6 +218,10 @@ class ReplicaFetcher:
 
     def _ask(self) -> None:
         """Send one request that names what is due. It asks for everything else as before."""
+        for key in [key for key in self._due if self._replicas[key].log.is_flush_due]:
+            self._due.remove(key)
+            self._flushing.add(key)
+            self._session.forget(key)
         if self._socket is None or (self._session.is_empty and not self._due):
             return
         request = self._request()
@@ -245,7 +258,9 @@ class ReplicaFetcher:
     def _apply_partition(self, replica: Replica, data: PartitionData) -> ErrorCode:
         """Append or truncate. Returns the leader's error."""
         partition, log = replica.partition, replica.log
-        if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and data.log_start_offset > log.log_end_offset:
+        # A log without records cannot compare epochs. It is ahead only of a leader that has lost records.
+        is_outside = data.log_start_offset > log.log_end_offset or log.leader_epochs.latest == NO_EPOCH
+        if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and is_outside:
             log.restart_at(data.log_start_offset)
             self._manager.copied(replica, partition.high_watermark)
             return ErrorCode.NONE
@@ -257,7 +272,7 @@ class ReplicaFetcher:
             offset = truncation_offset(leader, own, log.log_end_offset)
             fields = {"topic": replica.topic, "partition": replica.number, "from_offset": offset}
             if offset < partition.high_watermark:
-                # Only a leader that lost its disk lacks committed records.
+                # Only after an unclean election, or when every in-sync replica has lost these records.
                 self._manager.channel.log("error", "committed_records_lost", **fields, leader=self.leader)
             else:
                 self._manager.channel.log("info", "log_truncated", **fields, to_offset=log.log_end_offset)

@@ -13,6 +13,7 @@ import trio
 
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.log_cleaner import LogCleaner
+from brokerdemo.broker.log_flusher import LogFlusher
 from brokerdemo.broker.metadata_cache import MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica import IsrWriter, Replica
 from brokerdemo.broker.replica_fetcher import ReplicaFetcher
@@ -27,12 +28,13 @@ from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.fetch_session import FetchSession
 from brokerdemo.replication.partition import Acknowledge, Partition, Role
-from brokerdemo.storage.log_directory import discard, read_offsets, remove_discarded, write_offsets
+from brokerdemo.storage.log_directory import HIGH_WATERMARKS, discard, read_offsets, remove_discarded, write_offsets
 from brokerdemo.storage.partition_log import Appended, PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
-HIGH_WATERMARKS = "replication-offset-checkpoint"
 CHECKPOINT_INTERVAL_S = 5.0
+# The least pause between two checkpoints, for each replica: writing them takes a small share of the time.
+CHECKPOINT_PAUSE_S = 0.0002
 CONNECTED_MAX = 10
 DISCARD_INTERVAL_S = 10.0
 # How often a leader looks for followers that lag, within replica.lag.time.max.ms.
@@ -64,6 +66,8 @@ class ReplicaManager:
         self.channel = channel
         self.isr_writer = IsrWriter(self)
         self._cleaner = LogCleaner(self.replicas, channel)
+        self._flusher = LogFlusher(self._on_flushed)
+        self._checkpoint_is_due = trio.Event()
         self.role_listeners: list[Callable[[Replica], None]] = []
         """Told of every new role of a replica, and of its end: the coordinators."""
         self.disk_failed: Callable[[str], None] = lambda reason: None
@@ -78,16 +82,17 @@ class ReplicaManager:
         self._there_is_news = trio.Event()
         nursery.start_soon(self._answer_waiting_followers)
         self._checkpointed: dict[tuple[str, int, bytes], int] = {}
-        try:
-            self._checkpointed = read_offsets(f"{data_dir}/{HIGH_WATERMARKS}")
-        except ValueError as error:
-            # High watermarks begin at 0 then, and rise with the first fetches of the followers.
-            channel.log("warning", "checkpoint_unreadable", reason=str(error))
 
     # --- what the znodes say
 
     def registered(self, broker_epoch: int) -> None:
-        """This broker has registered again. Others may lead by now what it led under its earlier registration."""
+        """Apply a new registration. Others may lead by now what this broker led under an earlier one."""
+        if self.broker_epoch < 0:
+            try:
+                self._checkpointed = read_offsets(f"{self.data_dir}/{HIGH_WATERMARKS}")
+            except ValueError as error:
+                # High watermarks begin at 0 then, and rise with the first fetches of the followers.
+                self.channel.log("warning", "checkpoint_unreadable", reason=str(error))
         self.broker_epoch = broker_epoch
         for replica in self.replicas.values():
             known = replica.partition
@@ -150,6 +155,7 @@ class ReplicaManager:
             self.broker_id, replication, high_watermark, end, live=self.metadata.epochs, heard_ms=self.heard_ms
         )
         replica = self.replicas[topic, number] = Replica(topic, topic_id, number, partition, log)
+        self._apply_flush_settings(replica)
         return replica
 
     def _is_shared(self, topic: str, number: int) -> bool:
@@ -181,6 +187,8 @@ class ReplicaManager:
         self._notify_role(replica)
 
     def _notify_role(self, replica: Replica) -> None:
+        while replica.flush_waiters and replica.partition.role is not Role.LEADER:
+            replica.flush_waiters.popleft()[1](ErrorCode.NOT_LEADER_OR_FOLLOWER)
         for listener in self.role_listeners:
             listener(replica)
         self.notify_followers(replica)
@@ -216,6 +224,7 @@ class ReplicaManager:
         for fetcher in self._fetchers.values():
             fetcher.remove(replica)
         replica.partition.stand_down()
+        self._checkpoint_is_due.set()
         self._notify_role(replica)
         self._acknowledge_and_notify(replica)
         try:
@@ -241,6 +250,7 @@ class ReplicaManager:
         With acks=all, `acknowledge` is called when every in-sync replica has the records, perhaps during this call.
         Otherwise that happens in `follower_fetched`, when the last of them asks for the records after these.
         """
+        self._apply_flush_settings(replica)
         replica.partition.appended(replica.log.log_end_offset)
         if acknowledge is not None:
             replica.partition.wait_for(written.last_offset + 1, acknowledge)
@@ -260,6 +270,23 @@ class ReplicaManager:
     def copied(self, replica: Replica, leader_high_watermark: int) -> None:
         """The log of a follower is now as its leader's log is, as far as it reaches."""
         replica.partition.copied(replica.log.log_end_offset, leader_high_watermark)
+        self._apply_flush_settings(replica)
+        self._acknowledge_and_notify(replica)
+
+    def _apply_flush_settings(self, replica: Replica) -> None:
+        """Plan the next sync, and commit nothing that has to be synced first."""
+        log = replica.log
+        replica.partition.flushed(log.flushed_offset if log.is_flush_due else None)
+        if not log.files.rejection:
+            self._flusher.schedule(replica)
+
+    def _on_flushed(self, replica: Replica) -> None:
+        """Continue what waited for a sync, or for a setting that no longer demands it."""
+        self._apply_flush_settings(replica)
+        while replica.flush_waiters and replica.flush_waiters[0][0] <= replica.log.flushed_offset:
+            replica.partition.acknowledgements.append((replica.flush_waiters.popleft()[1], ErrorCode.NONE))
+        if (fetcher := self._fetchers.get(replica.partition.leader)) is not None:
+            fetcher.flushed(replica)
         self._acknowledge_and_notify(replica)
 
     def isr_written(self, replica: Replica, version: int) -> None:
@@ -282,13 +309,18 @@ class ReplicaManager:
                 fenced = error is ErrorCode.NONE and not self.may_serve()
                 acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER if fenced else error)
         if partition.high_watermark != replica.notified_high_watermark:
+            if not 0 < replica.notified_high_watermark < partition.high_watermark:
+                # The next start compares each log with the checkpoint, to find one that is gone: `data_directory.py`.
+                self._checkpoint_is_due.set()
             replica.notified_high_watermark = partition.high_watermark
             self._mark(replica)
             replica.answer_waiting_consumers()
         if partition.role is Role.LEADER:
             change = partition.isr_change(monotonic_ms())
-            if change is not None:
-                self.isr_writer.write(replica, change)
+        else:
+            change = partition.log_end_report(replica.log.leader_epochs.latest)
+        if change is not None:
+            self.isr_writer.write(replica, change)
 
     def notify_followers(self, replica: Replica) -> None:
         """Have `_answer_waiting_followers` send what is new: each follower gets one response for a turn."""
@@ -323,10 +355,14 @@ class ReplicaManager:
                 nursery.start_soon(self._delete_old_records)
                 nursery.start_soon(self._remove_discarded)
                 nursery.start_soon(self._cleaner.run)
+                nursery.start_soon(self._flusher.run)
                 nursery.start_soon(self._follow_settings)
                 while True:
-                    await trio.sleep(CHECKPOINT_INTERVAL_S)
+                    with trio.move_on_after(CHECKPOINT_INTERVAL_S):
+                        await self._checkpoint_is_due.wait()
+                    self._checkpoint_is_due = trio.Event()
                     self._write_checkpoint()
+                    await trio.sleep(CHECKPOINT_PAUSE_S * len(self.replicas))
         finally:
             self._write_checkpoint()
             for replica in self.replicas.values():
@@ -334,6 +370,8 @@ class ReplicaManager:
 
     def _write_checkpoint(self) -> None:
         offsets = {(r.topic, r.number, r.topic_id): r.partition.high_watermark for r in self.replicas.values()}
+        if not self.metadata.complete:
+            offsets = self._checkpointed | offsets  # some logs are not open yet
         if offsets == self._checkpointed:
             return
         try:
@@ -354,7 +392,7 @@ class ReplicaManager:
             for replica in list(self.replicas.values()):
                 replica.log.settings = log_settings(self._live.present, replica.topic)
                 replica.partition.apply_settings(replication_settings(self._live.present, replica.topic))
-                self._acknowledge_and_notify(replica)
+                self._on_flushed(replica)
             await changed.wait()
 
     async def _delete_old_records(self) -> None:

@@ -140,6 +140,8 @@ for _for_all, _number, _range, _of_topic in (
     ("log.segment.bytes", 1 << 30, integer(14, INT32_MAX), "segment.bytes"),
     ("log.roll.ms", 7 * DAY_MS, integer(1, INT64_MAX), "segment.ms"),
     ("message.max.bytes", (1 << 20) + 12, integer(0, INT32_MAX), "max.message.bytes"),
+    ("log.flush.interval.messages", INT64_MAX, integer(1, INT64_MAX), "flush.messages"),
+    ("log.flush.interval.ms", INT64_MAX, integer(0, INT64_MAX), "flush.ms"),
 ):
     SETTINGS.define(_for_all, _number, _range, (CLUSTER, BROKER), f"The default of {_of_topic} for all topics.")
 RETENTION_MS = SETTINGS.define(
@@ -170,6 +172,16 @@ MAX_MESSAGE_BYTES = SETTINGS.define(
     "max.message.bytes", (1 << 20) + 12, integer(0, INT32_MAX), (TOPIC,),
     "The largest record batch that a producer may send.",
     broker_setting="message.max.bytes",
+)  # fmt: skip
+FLUSH_MESSAGES = SETTINGS.define(
+    "flush.messages", INT64_MAX, integer(1, INT64_MAX), (TOPIC,),
+    "When this many records are not synced to the disk, acknowledgements wait for a sync. 1 survives any power cut.",
+    broker_setting="log.flush.interval.messages",
+)  # fmt: skip
+FLUSH_MS = SETTINGS.define(
+    "flush.ms", INT64_MAX, integer(0, INT64_MAX), (TOPIC,),
+    "A record is synced to the disk this long after it was appended. Acknowledgements do not wait for it.",
+    broker_setting="log.flush.interval.ms",
 )  # fmt: skip
 CLEANUP_POLICY = SETTINGS.define(
     "cleanup.policy", "delete", list_of("delete", "compact"), (TOPIC,),
@@ -232,8 +244,6 @@ UNCLEAN_LEADER_ELECTION = SETTINGS.define(
 # send all of them. A value that would change nothing they can see is accepted, and any other one is rejected. The last
 # ones have no sentence, because they would only make the list of settings longer for people.
 _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
-    ("flush.messages", INT64_MAX, only(INT64_MAX), "log.flush.interval.messages", "Logs are not synced to the disk."),
-    ("flush.ms", INT64_MAX, only(INT64_MAX), "log.flush.interval.ms", "Logs are not synced to the disk."),
     (
         "file.delete.delay.ms", 60_000, integer(0, INT64_MAX), "log.segment.delete.delay.ms",
         "No effect: a file is deleted when nobody reads it.",
@@ -339,10 +349,17 @@ def controller_settings(settings: Settings) -> ControllerSettings:
 
 def log_settings(settings: Settings, topic: str) -> LogSettings:
     """The part of a topic's settings that its logs obey."""
+    flush_messages, flush_ms = settings.get(FLUSH_MESSAGES, topic), settings.get(FLUSH_MS, topic)
     if topic in INTERNAL_TOPICS:
         # Its leaders replace old segments by the records that still count. Age says nothing about those.
         segment_bytes = min(settings.get(SEGMENT_BYTES, topic), INTERNAL_SEGMENT_BYTES_MAX)
-        return LogSettings(segment_bytes=segment_bytes, retention_ms=-1, max_message_bytes=segment_bytes)
+        return LogSettings(
+            segment_bytes=segment_bytes,
+            retention_ms=-1,
+            max_message_bytes=segment_bytes,
+            flush_messages=flush_messages,
+            flush_ms=flush_ms,
+        )
     policy = settings.get(CLEANUP_POLICY, topic).split(",")
     compact = "compact" in policy
     codec = settings.get(COMPRESSION_TYPE, topic)
@@ -364,6 +381,8 @@ def log_settings(settings: Settings, topic: str) -> LogSettings:
         timestamp_after_max_ms=settings.get(MESSAGE_TIMESTAMP_AFTER_MAX_MS, topic),
         compression=COMPRESSIONS.get(codec),
         compression_level=settings.get(COMPRESSION_LEVELS[codec], topic) if codec in COMPRESSION_LEVELS else None,
+        flush_messages=flush_messages,
+        flush_ms=flush_ms,
     )
 
 

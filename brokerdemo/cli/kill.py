@@ -13,7 +13,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, PrintedError
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.durations import format_ms
-from brokerdemo.observe.fault_kinds import process_name
+from brokerdemo.observe.fault_kinds import damage_of, process_name
 
 JSON = Mapping[str, Any]
 
@@ -23,7 +23,9 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo kill 3                        # SIGKILL, wait, show the stages",
             "brokerdemo kill controller --within 2s   # exit 5 if not recovered in 2 s",
-            "brokerdemo kill leader:demo/0 -s TERM    # a goodbye instead of a crash",
+            "brokerdemo kill leader:demo/0 -s TERM    # a planned stop instead of a crash",
+            "brokerdemo kill 2 --lose-disk            # it comes back with an empty directory",
+            "brokerdemo kill all --power-cut          # they lose what they had not synced",
             "brokerdemo kill controller,leader        # both at once",
             "brokerdemo kill random --json | jq .faults[0].stages_ms.serving",
         )
@@ -43,6 +45,10 @@ def kill(
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Return once the signal is sent.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
+    lose_disk: Annotated[bool, typer.Option("--lose-disk", help="Also delete all of its data.")] = False,
+    power_cut: Annotated[
+        bool, typer.Option("--power-cut", help="Also discard the records that it has not synced.")
+    ] = False,
 ) -> None:
     """Send a signal to brokers and time the recovery, stage by stage."""
     signal = signal.upper().removeprefix("SIG")
@@ -50,7 +56,8 @@ def kill(
         raise opt.usage(
             f"{signal!r} is not a signal for kill; use KILL, TERM, INT or STOP", "brokerdemo kill 3 -s TERM"
         )
-    _inject_and_report("kill", within, as_json, targets=targets, signal=signal, wait=not no_wait)
+    damage = damage_of(lose_disk=lose_disk, power_cut=power_cut)
+    _inject_and_report("kill", within, as_json, targets=targets, signal=signal, wait=not no_wait, damage=damage)
 
 
 def pause(

@@ -44,7 +44,13 @@ def add(app: typer.Typer) -> None:
     reassign.command(epilog=opt.examples(STATUS))(status)
     reassign.command(epilog=opt.examples("brokerdemo reassign cancel", "brokerdemo reassign cancel orders/0"))(cancel)
     app.add_typer(reassign, name="reassign", help="Move replicas to other brokers, and cancel that.")
-    app.command(epilog=opt.examples("brokerdemo elect", "brokerdemo elect orders orders-2/0"))(elect)
+    app.command(
+        epilog=opt.examples(
+            "brokerdemo elect",
+            "brokerdemo elect orders orders-2/0",
+            "brokerdemo elect --unclean orders/0   # stop waiting for dead brokers",
+        )
+    )(elect)
 
 
 def plan(
@@ -224,20 +230,35 @@ def elect(
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
+    unclean: Annotated[
+        bool,
+        typer.Option(
+            "--unclean", help="Instead, elect a live replica where there is no leader. Records that it lacks are lost."
+        ),
+    ] = False,
 ) -> None:
     """Make the first replica of each partition its leader again."""
 
     async def work(admin: AdminClient) -> list[TopicPartition]:
         _, known = await admin.cluster()
-        due = [where for where, one in known.items() if one.replica_nodes and one.leader_id != one.replica_nodes[0]]
-        chosen = _chosen(partitions, known)
-        errors = await admin.elect([one for one in chosen if one in due]) if set(chosen) & set(due) else {}
+        chosen = {where: known[where] for where in _chosen(partitions, known) if known[where].replica_nodes}
+        if unclean:
+            due = [where for where, one in chosen.items() if one.leader_id < 0]
+        else:
+            due = [where for where, one in chosen.items() if one.leader_id != one.replica_nodes[0]]
+        errors = await admin.elect(due, unclean=unclean) if due else {}
         if rejected := {where: error for where, error in errors.items() if error is not None}:
-            raise _rejection(rejected, "keeps its leader", f"brokerdemo topics describe {next(iter(rejected))[0]}")
+            raise _rejection(
+                rejected,
+                "has no leader" if unclean else "keeps its leader",
+                f"brokerdemo topics describe {next(iter(rejected))[0]}",
+            )
         return list(errors)
 
     found = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work)
-    _done("brokerdemo.elected/1", found, "led by its first replica", as_json=as_json)
+    _done(
+        "brokerdemo.elected/1", found, "has a leader again" if unclean else "led by its first replica", as_json=as_json
+    )
 
 
 def _done(schema: str, partitions: Collection[TopicPartition], what: str, *, as_json: bool) -> None:

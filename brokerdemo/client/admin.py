@@ -53,6 +53,7 @@ from brokerdemo.kafka.api.reassignments import (
     ELECT_LEADERS,
     LIST_PARTITION_REASSIGNMENTS,
     PREFERRED,
+    UNCLEAN,
     AlterPartitionReassignmentsRequest,
     ElectLeadersRequest,
     ListPartitionReassignmentsRequest,
@@ -228,14 +229,16 @@ class AdminClient:
         response = await self.ask(LIST_PARTITION_REASSIGNMENTS, ListPartitionReassignmentsRequest())
         return {(topic.name, one.partition_index): one for topic in response.topics for one in topic.partitions}
 
-    async def elect(self, partitions: Iterable[TopicPartition] | None) -> dict[TopicPartition, KafkaError | None]:
-        """Have the preferred replicas elected; None asks for every partition that needs it."""
+    async def elect(
+        self, partitions: Iterable[TopicPartition] | None, *, unclean: bool = False
+    ) -> dict[TopicPartition, KafkaError | None]:
+        """Elect the preferred replicas, or with `unclean` any live ones. None means every partition that needs it."""
         topics: dict[str, list[int]] = defaultdict(list)
         for topic, number in partitions or ():
             topics[topic].append(number)
         wanted = [TopicPartitions(topic=topic, partitions=numbers) for topic, numbers in topics.items()]
         request = ElectLeadersRequest(
-            election_type=PREFERRED,
+            election_type=UNCLEAN if unclean else PREFERRED,
             topic_partitions=None if partitions is None else wanted,
             timeout_ms=CHANGED_TIMEOUT_MS,
         )

@@ -12,6 +12,7 @@ from typing import Any
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.controller_context import ControllerContext, side_by_side
+from brokerdemo.controller import log_recovery
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.events import Event, partition_name
 
@@ -32,6 +33,8 @@ class Partition:
     isr: tuple[int, ...]
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
+    waiting_for: tuple[int, ...] = ()
+    """The brokers that must return before it gets a leader; one of them may be enough."""
 
     @property
     def moving(self) -> bool:
@@ -108,6 +111,7 @@ class ClusterState:
                 "isr": list(p.isr),
                 "adding": list(p.adding),
                 "removing": list(p.removing),
+                "waiting_for": list(p.waiting_for),
             }
             for (name, number), p in sorted(self.partitions.items())
             if name == topic
@@ -144,11 +148,18 @@ async def read(zk: coordination.Client) -> ClusterState:
     await side_by_side([master, reader.read_workers, reader.read_all_topics])
     state.workers = {broker_id: (broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()}
     state.topics = sorted(reader.view.topics)
+    live, intact_since = reader.view.live, reader.view.intact_since
     for name, topic in reader.view.topics.items():
         for number, assigned in topic.topic.partitions.items():
             its, _version = topic.states.get(number, (NO_STATE, 0))
             state.partitions[name, number] = Partition(
-                assigned.replicas, its.leader, its.leader_epoch, its.isr, assigned.adding, assigned.removing
+                assigned.replicas,
+                its.leader,
+                its.leader_epoch,
+                its.isr,
+                assigned.adding,
+                assigned.removing,
+                log_recovery.awaited(assigned, its, live, intact_since),
             )
     return state
 

@@ -134,7 +134,11 @@ class FaultInjector:
         if target == COORDINATION:
             name = "the coordination server"
         process = self.process(target)
-        if isinstance(process, LocalBroker) and process.changed_by and (not process.alive or process.doomed):
+        if (
+            isinstance(process, LocalBroker)
+            and process.changed_by not in (None, "kill")
+            and (not process.alive or process.doomed)
+        ):
             raise being_changed(process)
         if process is None or not process.alive:
             raise ClusterError(Code.CONFLICT, f"{name} is already dead", "", f"brokerdemo restart {target}")

@@ -32,7 +32,7 @@ from brokerdemo.controller.model import (
     names,
 )
 from brokerdemo.controller.replica_moves import ReplicaMoves, targets_of
-from brokerdemo.znodes import NO_LEADER, DeletedTopics, PartitionState, ReplicaAssignment
+from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment
 
 
 class Controller:
@@ -118,20 +118,25 @@ class Controller:
 
     def _elections(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> Iterator[Step]:
         self._leader_return_ms = None
-        asked = view.elections.partitions if view.elections is not None else ()
+        request = view.elections or ElectionRequest(frozenset())
+        live, intact_since, is_on_loopback = view.live, view.intact_since, view.is_on_loopback
         for name, topic in topics.items():
             for partition, assignment in topic.topic.partitions.items():
                 if partition not in topic.states:
                     continue
                 state, version = topic.states[partition]
+                is_asked = (name, partition) in request.partitions
                 new = elections.next_state(
                     assignment,
                     state,
-                    view.live,
+                    live,
                     controller_epoch=self.controller_epoch,
-                    return_to_preferred=(name, partition) in asked or self._may_return(view, assignment, state, now_ms),
+                    return_to_preferred=(is_asked and not request.unclean)
+                    or self._may_return(view, assignment, state, now_ms),
                     stopping=view.stopping,
-                    unclean=view.is_on_loopback and view.settings.may_elect_uncleanly(name),
+                    intact_since=intact_since,
+                    unclean=is_on_loopback and view.settings.may_elect_uncleanly(name),
+                    forced=is_asked and request.unclean,
                 )
                 if new is not None:
                     write = Set(znodes.state_path(name, partition), new.encode(), version)

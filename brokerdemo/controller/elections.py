@@ -1,12 +1,13 @@
 """Elections of partition leaders: the next leader and ISR, from the persisted state and the live brokers.
 
-    persisted ISR has a live member that never left  -> the leader stays, or is the first such replica
-    only members that were away                      -> the first of them leads alone: the ISR was kept for them
-    no live member                                   -> leader -1, the ISR stays as it was, the partition is offline
+    the ISR has a live member that never left    -> the leader stays, or is the first such replica
+    a member is back, and provably lost nothing  -> the first of them leads alone: the ISR was kept for them
+    the members that are back may have lost data -> leader -1 until `log_recovery` has found the most complete log
+    no live member                               -> leader -1, the ISR stays as it was, the partition is offline
 
-With `unclean` elections the last line is another one: the first live replica leads alone, and what it lacks is lost.
+An unclean election does not wait in the last two cases: the best live replica leads alone, and what it lacks is lost.
 
-(1) Otherwise a leader is always a live member of the ISR that was persisted *before* this transition, and a replica.
+(1) Otherwise a leader is always a live replica with all acknowledged records that any in-sync replica still has.
 (2) The leader epoch rises by one with every transition, and no transition leaves it.
 (3) The ISR is never empty. The controller only takes members out; a leader takes them in when they have caught up.
 (4) A member whose broker epoch has changed since it joined the ISR was away. It leaves the ISR, because it may have
@@ -19,8 +20,10 @@ Kafka counterpart: PartitionLeaderElectionAlgorithms and PartitionStateMachine.
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
+from types import MappingProxyType
 
-from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment
+from brokerdemo.controller import log_recovery
+from brokerdemo.znodes import NEVER_A_MEMBER, NO_LEADER, PartitionState, ReplicaAssignment
 
 
 def first_state(
@@ -35,7 +38,8 @@ def first_state(
     isr = tuple(b for b in assignment.replicas if b in live)
     if not isr:
         return None
-    return PartitionState(isr[0], leader_epoch, isr, controller_epoch, {b: live[b] for b in isr}, topic_id)
+    epochs, absent = {b: live[b] for b in isr}, {b: NEVER_A_MEMBER for b in assignment.replicas if b not in live}
+    return PartitionState(isr[0], leader_epoch, isr, controller_epoch, epochs, topic_id, former_isr=absent)
 
 
 def next_state(
@@ -46,26 +50,46 @@ def next_state(
     controller_epoch: int,
     return_to_preferred: bool,
     stopping: AbstractSet[int] = frozenset(),
+    intact_since: Mapping[int, int] = MappingProxyType({}),
     unclean: bool = False,
+    forced: bool = False,
 ) -> PartitionState | None:
-    """The transition that is due, or None. Call again with what was persisted until it answers None.
+    """Return the transition that is due, or None. Call again with what was persisted until it returns None.
 
-    `live` maps broker id to broker epoch. `return_to_preferred` moves leadership back to the first replica as soon as
-    the persisted ISR holds it (auto.leader.rebalance.enable). `stopping` brokers asked to hand over what they lead.
+    `live` maps broker id to broker epoch, and `intact_since` to the epoch since which the broker has lost nothing.
+    `return_to_preferred` moves leadership back to the first replica as soon as the persisted ISR holds it
+    (auto.leader.rebalance.enable). `stopping` brokers asked to hand over what they lead. `unclean` is the setting
+    unclean.leader.election.enable, and `forced` is an operator's request for an unclean election.
     """
+
+    def changed(leader: int, isr: tuple[int, ...], *, asks_for_log_ends: bool = False) -> PartitionState:
+        assert isr, "an ISR is never empty"
+        assert leader == NO_LEADER or leader in isr, "a leader is in the ISR"
+        new = state if leader == NO_LEADER else state.with_isr(isr, {b: live[b] for b in isr}, assignment.replicas)
+        return replace(
+            new,
+            leader=leader,
+            leader_epoch=state.leader_epoch + 1,
+            controller_epoch=controller_epoch,
+            log_ends={} if asks_for_log_ends else None,
+        )
+
     # A broker that is no replica has deleted its log.
     present = [b for b in state.isr if b in live and b in assignment.replicas]
     never_left = [b for b in present if state.broker_epochs.get(b, live[b]) == live[b]]
-    came_back = [b for b in present if b not in never_left]
-    # All of the last ISR hold what was acknowledged. One that was away leads alone, and the others catch up with it.
-    first_back = [b for b in (*assignment.replicas, *came_back) if b in came_back][:1]
-    in_sync = [b for b in never_left if b not in stopping] or never_left or first_back
+    came_back = [b for b in assignment.replicas if b in present and b not in never_left]
+    # One that was away leads alone, and the others catch up with it. The only replica has nobody to harm.
+    is_alone = len(assignment.replicas) == 1
+    intact = [b for b in came_back if is_alone or log_recovery.is_intact(b, state.broker_epochs[b], intact_since)]
+    in_sync = [b for b in never_left if b not in stopping] or never_left or intact[:1]
     if not in_sync:
-        if unclean and (left := [b for b in assignment.replicas if b in live]):
-            return _changed(state, left[0], (left[0],), {left[0]: live[left[0]]}, controller_epoch)
-        if state.leader == NO_LEADER:
+        must_compare = bool(came_back) or state.log_ends is not None
+        best = _best_log(assignment, state, live, intact_since, must_compare, unclean=unclean, forced=forced)
+        if best is not None:
+            return changed(best, (best,))
+        if state.leader == NO_LEADER and must_compare == (state.log_ends is not None):
             return None
-        return _changed(state, NO_LEADER, state.isr, state.broker_epochs, controller_epoch)
+        return changed(NO_LEADER, state.isr, asks_for_log_ends=must_compare)
 
     allowed = _allowed(assignment, in_sync)
     isr = tuple(b for b in allowed if b in in_sync)
@@ -74,7 +98,29 @@ def next_state(
         leader = assignment.target[0]
     if leader == state.leader and set(isr) == set(state.isr) and not came_back:
         return None
-    return _changed(state, leader, isr, {b: live[b] for b in isr}, controller_epoch)
+    return changed(leader, isr)
+
+
+def _best_log(
+    assignment: ReplicaAssignment,
+    state: PartitionState,
+    live: Mapping[int, int],
+    intact_since: Mapping[int, int],
+    must_compare: bool,
+    *,
+    unclean: bool,
+    forced: bool,
+) -> int | None:
+    """Return the replica to elect when no member of the ISR is both live and intact, or None to wait."""
+    if log_ends := log_recovery.current_log_ends(assignment, state, live):
+        awaited = log_recovery.awaited(assignment, state, live, intact_since)
+        if forced or not any(broker in live or not unclean for broker in awaited):
+            return log_recovery.most_complete(log_ends)
+    elif forced or (unclean and not must_compare):
+        # Without reports, the best guess is the replica that left the ISR last.
+        candidates = [b for b in assignment.replicas if b in live]
+        return max(candidates, key=lambda b: state.former_isr.get(b, NEVER_A_MEMBER).rank, default=None)
+    return None
 
 
 def _allowed(assignment: ReplicaAssignment, in_sync: list[int]) -> tuple[int, ...]:
@@ -85,18 +131,3 @@ def _allowed(assignment: ReplicaAssignment, in_sync: list[int]) -> tuple[int, ..
     """
     waited_for = assignment.target if set(in_sync) & set(assignment.removing) else assignment.adding
     return assignment.target if set(waited_for) <= set(in_sync) else assignment.replicas
-
-
-def _changed(
-    state: PartitionState, leader: int, isr: tuple[int, ...], epochs: Mapping[int, int], controller_epoch: int
-) -> PartitionState:
-    assert isr, "an ISR is never empty"
-    assert leader == NO_LEADER or leader in isr, "a leader is in the ISR"
-    return replace(
-        state,
-        leader=leader,
-        leader_epoch=state.leader_epoch + 1,
-        isr=isr,
-        controller_epoch=controller_epoch,
-        broker_epochs=dict(epochs),
-    )

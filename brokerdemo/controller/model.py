@@ -84,7 +84,7 @@ class ControllerView:
     `master_epoch_version` is the data version of /master_epoch as this controller wrote it: the fence. A topic whose
     value cannot be used is not in `topics`, unless it is to be deleted. `topic_configs` are the topics that have a
     /config/topics/<t> znode, which goes with the topic. `stopping` brokers ask to hand over what they lead. `elections`
-    is an operator's request for preferred leaders. New topics begin at `next_leader_epoch`.
+    is an operator's request for elections. New topics begin at `next_leader_epoch`.
     """
 
     master_epoch_version: int
@@ -107,6 +107,15 @@ class ControllerView:
     def live(self) -> dict[int, int]:
         """Broker epochs of the live brokers, by id."""
         return {broker_id: broker.epoch for broker_id, broker in sorted(self.brokers.items())}
+
+    @property
+    def intact_since(self) -> dict[int, int]:
+        """The broker epoch since which each live broker has lost nothing. Brokers of earlier releases are left out."""
+        return {
+            broker_id: broker.epoch if since == znodes.THIS_REGISTRATION else since
+            for broker_id, broker in self.brokers.items()
+            if (since := broker.worker.intact_since)
+        }
 
     @property
     def racks(self) -> dict[int, str]:

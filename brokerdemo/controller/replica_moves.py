@@ -25,7 +25,14 @@ from brokerdemo import znodes
 from brokerdemo.controller import placement
 from brokerdemo.controller.model import ControllerView, Delete, Fact, Set, Step, TopicView, names
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.znodes import REASSIGN_PARTITIONS, PartitionState, ReassignRequest, ReplicaAssignment, ZnodeValueError
+from brokerdemo.znodes import (
+    NO_LEADER,
+    REASSIGN_PARTITIONS,
+    PartitionState,
+    ReassignRequest,
+    ReplicaAssignment,
+    ZnodeValueError,
+)
 
 
 def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssignment:
@@ -61,6 +68,8 @@ def finish(
     """
     if not assignment.moving or state is None:
         return None
+    if state.leader == NO_LEADER and state.former_isr.keys() & assignment.removing:
+        return None  # the replica to be removed may have the most complete log
     in_sync = {b for b in state.isr if b in live}
     if not in_sync >= set(assignment.adding) or set(state.isr) & set(assignment.removing):
         return None

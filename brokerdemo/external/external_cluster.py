@@ -181,6 +181,8 @@ class ExternalCluster:
     async def kill(self, request: Request) -> dict[str, Any]:
         if (signal := request.text("signal", "KILL")) != "KILL":
             raise only_here(f"the signal {signal}")
+        if damage := request.text("damage", ""):
+            raise only_here(f"kill --{damage}")
         self._options.need("kill", "restart")
         return await self._inject("kill", await self._find_live(request))
 

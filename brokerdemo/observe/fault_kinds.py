@@ -9,6 +9,10 @@ from typing import Any, Final
 
 JSON = Mapping[str, Any]
 
+LOSE_DISK: Final = "lose-disk"
+POWER_CUT: Final = "power-cut"
+"""The `damage` that a kill can do to a broker's data."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultKind:
@@ -40,6 +44,16 @@ class FaultKind:
 KINDS: Final = {
     "kill": FaultKind(
         name="SIGKILL", state="killed", caption=("{who} is killed.", ""), request=("kill", {"wait": False}),
+    ),
+    LOSE_DISK: FaultKind(
+        name="lost disk", state="killed", caption=("{who} is killed, and loses its disk.", ""),
+        request=("kill", {"wait": False, "damage": LOSE_DISK}),
+        button=("Lose disk", "it dies, and its records are gone"),
+    ),
+    POWER_CUT: FaultKind(
+        name="power cut", state="killed", caption=("{who} loses power, and every record that it has not synced.", ""),
+        request=("kill", {"wait": False, "damage": POWER_CUT}),
+        button=("Power cut", "it dies, and loses unsynced records"),
     ),
     "pause": FaultKind(
         name="SIGSTOP", state="paused", caption=("{who} hangs.", ""), request=("pause", {"wait": False}),
@@ -91,15 +105,20 @@ KINDS: Final = {
     ),
 }  # fmt: skip
 """By the `kind` of the event, and for a kind with variants by theirs, too."""
-DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike")
+DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike", "damage")
 """The fields of an event that say what exactly is broken."""
 
 
 def kind_of(fault: JSON) -> FaultKind:
     """The kind of a fault, which is an event `fault_injected`, a report, or a present fault of `status`."""
-    kind = str(fault.get("kind", "kill"))
+    kind = str(fault.get("damage") or fault.get("kind", "kill"))
     variant = f" {fault[kind]['kind']}" if kind in fault else ""
     return KINDS.get(kind + variant, FaultKind(name=kind))
+
+
+def damage_of(*, lose_disk: bool, power_cut: bool) -> str | None:
+    """Return the `damage` of a kill with these options. A lost disk includes all that a power cut takes."""
+    return LOSE_DISK if lose_disk else POWER_CUT if power_cut else None
 
 
 def process_name(target: object) -> str:

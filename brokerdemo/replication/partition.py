@@ -19,6 +19,8 @@ What acknowledged records rest on:
 (4) With fewer than `min.insync.replicas` in sync nothing is committed (KAFKA-15583).
 (5) The write of an ISR holds for the assignment that the leader has read, and takes in no replica that is to go. So no
     ISR ever names a broker that has deleted its log.
+(6) While `flush.messages` demands a sync, the leader's own log counts only as far as it is synced. A follower does not
+    fetch then, so (2) gives the same for its log.
 """
 
 import enum
@@ -28,7 +30,7 @@ from heapq import heappop, heappush
 from itertools import count
 
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment
 
 UNKNOWN = -1
 ACKS_ALL = -1
@@ -48,7 +50,7 @@ class Role(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class IsrChange:
-    """A write that the leader asks for: `state`, if the data version of the state znode is still `version`."""
+    """A write that a replica asks for: `state`, if the data version of the state znode is still `version`."""
 
     state: PartitionState
     version: int
@@ -81,6 +83,7 @@ class Partition:
     settings: ReplicationSettings
     high_watermark: int = 0
     log_end_offset: int = 0
+    flushed_offset: int | None = None  # how far the log is synced, while flush.messages demands a sync
     role: Role = Role.NONE
     leader: int = UNKNOWN
     leader_epoch: int = UNKNOWN
@@ -218,6 +221,12 @@ class Partition:
         self.log_end_offset = log_end_offset
         self._advance_high_watermark()
 
+    def flushed(self, offset: int | None) -> None:
+        """Commit nothing from `offset` on until it is synced. None: no sync is required."""
+        if offset != self.flushed_offset:
+            self.flushed_offset = offset
+            self._advance_high_watermark()
+
     def wait_for(self, end_offset: int, acknowledge: Acknowledge) -> None:
         """`acknowledge` is due once every record before `end_offset` is committed, or is not in the log any more."""
         assert self.role is Role.LEADER, "only a leader acknowledges"
@@ -272,7 +281,7 @@ class Partition:
         """
         if self.role is not Role.LEADER:
             return
-        lowest = self.log_end_offset
+        lowest = self.log_end_offset if self.flushed_offset is None else self.flushed_offset
         for member in self.maximal_isr:
             if member != self.broker_id:
                 remote = self._remotes.get(member)
@@ -327,8 +336,22 @@ class Partition:
         isr = tuple(b for b in self.assignment.replicas if b in members)
         epochs = {b: epoch for b, epoch in self.state.broker_epochs.items() if b in members}
         epochs |= {b: self._remotes[b].broker_epoch for b in isr if b not in before}
-        self._written = IsrChange(replace(self.state, isr=isr, broker_epochs=epochs), self.version)
+        self._written = IsrChange(self.state.with_isr(isr, epochs, self.assignment.replicas), self.version)
         self._may_have_joined += isr
+        return self._written
+
+    def log_end_report(self, last_epoch: int) -> IsrChange | None:
+        """Return the write that tells the controller where this log ends, if it has asked; see `log_recovery`.
+
+        `last_epoch` is the leader epoch of the last record. The log cannot change while the partition has no leader.
+        """
+        state, report = self.state, LogEnd(self.broker_epoch, last_epoch, self.log_end_offset)
+        if state is None or state.log_ends is None or state.leader != UNKNOWN:
+            return None
+        if state.log_ends.get(self.broker_id) == report or (self._written is not None and not self._offer_again):
+            return None
+        self._unanswered = self._offer_again = False
+        self._written = IsrChange(replace(state, log_ends={**state.log_ends, self.broker_id: report}), self.version)
         return self._written
 
     def _may_join(self, replica: int, remote: Remote) -> bool:

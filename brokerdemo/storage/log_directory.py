@@ -4,6 +4,7 @@
     <topic>-<n>/leader-epoch-checkpoint       "0", the number of lines, then "<epoch> <start offset>" each
     <topic>-<n>/log-start-offset-checkpoint   "0", "1", the offset
     <topic>-<n>/cleaner-offset-checkpoint     "0", "1", the offset
+    <topic>-<n>/recovery-point-offset-checkpoint   "0", "1", the offset
     replication-offset-checkpoint             "0", the number of lines, then one for each partition:
                                               "<topic> <partition> <high watermark> <topic id>"
 
@@ -21,10 +22,13 @@ import shutil
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from coordination.durable_file import replace_file
 from coordination.storage.errors import check_version
+
+HIGH_WATERMARKS = "replication-offset-checkpoint"
 
 _VERSION = 0
 _SUFFIX = "-delete"
@@ -40,6 +44,8 @@ class LogDirectory:
         self.epochs_path = f"{self.path}/leader-epoch-checkpoint"
         self.start_path = f"{self.path}/log-start-offset-checkpoint"
         self.clean_path = f"{self.path}/cleaner-offset-checkpoint"
+        self.recovery_point_path = f"{self.path}/recovery-point-offset-checkpoint"
+        self.metadata_path = f"{self.path}/partition.metadata"
         self.topic_id = topic_id
         self.written_epochs: list[tuple[int, int]] = []
         self.rejection = ""
@@ -47,7 +53,7 @@ class LogDirectory:
 
     def make(self) -> None:
         os.makedirs(self.path, exist_ok=True)
-        write_topic_id(f"{self.path}/partition.metadata", self.topic_id)
+        write_topic_id(self.metadata_path, self.topic_id)
 
     def write_epochs(self, entries: list[tuple[int, int]]) -> None:
         """Write them if they have changed. The first call makes the directory: an epoch comes before its records."""
@@ -59,6 +65,18 @@ class LogDirectory:
             self.make()
             write_epochs(self.epochs_path, entries)
         self.written_epochs = list(entries)
+
+    def write_recovery_point(self, offset: int) -> None:
+        """Note that the records before `offset` are on the disk.
+
+        This follows every sync, so the file has a fixed length and is overwritten in place. It need not be synced
+        itself: an older value only makes the repair after a power cut read more.
+        """
+        fd = os.open(self.recovery_point_path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        try:
+            os.pwrite(fd, b"%d\n1\n%020d\n" % (_VERSION, offset), 0)
+        finally:
+            os.close(fd)
 
     def discard(self) -> None:
         """Remove it from the data directory. Slices that were handed out stay readable."""
@@ -87,6 +105,11 @@ class LogDirectory:
             failure = self.failure(error)
             self.rejection = str(failure)
             raise failure from error
+
+
+def is_log_directory(path: Path) -> bool:
+    """Return whether a path is the directory of a log, and not a discarded one or another file."""
+    return path.name.rpartition("-")[2].isdigit() and path.is_dir()
 
 
 def discard(path: str, label: str = "") -> None:

@@ -57,6 +57,8 @@ class LogSettings:
     compression: int | None = None
     """None: as the producer compressed."""
     compression_level: int | None = None
+    flush_messages: int = (1 << 63) - 1
+    flush_ms: int = NO_LIMIT_MS
 
 
 def check_produced(batch: memoryview, settings: LogSettings) -> BatchHeader:

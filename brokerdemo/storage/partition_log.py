@@ -9,11 +9,12 @@
         leader-epoch-checkpoint         written before the first record of an epoch
         log-start-offset-checkpoint     where a client asked to delete the records before an offset
         cleaner-offset-checkpoint       up to where the log is compacted
+        recovery-point-offset-checkpoint  up to where the log is synced to the disk
         partition.metadata              the topic id
 
 The directory appears with the first record. What was appended survives `kill -9`, because the page cache belongs to
-the kernel; a power cut may take the last seconds, since nothing is synced. All calls block, on the page cache as a
-rule. One task owns a log.
+the kernel. A power cut may take the records from `flushed_offset` on (`power_cuts.py`). All calls block, on the page
+cache as a rule; the caller syncs in a thread, between `begin_flush` and `finish_flush`. One task owns a log.
 
 Errors are `KafkaError`s whose code a client understands. A disk that is full or fails gives KAFKA_STORAGE_ERROR, and
 the log holds what it held before the call.
@@ -44,6 +45,7 @@ from brokerdemo.replication.producer_state_manager import AbortedTransaction, Pr
 from brokerdemo.storage.log_directory import LogDirectory, read_offset, write_offset
 from brokerdemo.storage.log_loader import load, load_epochs
 from brokerdemo.storage.log_validator import LogSettings, as_configured, check_produced
+from brokerdemo.storage.power_cuts import sync_files
 from brokerdemo.storage.producer_snapshots import StoredProducers
 from brokerdemo.storage.segment import RELATIVE_OFFSET_MAX, LogSlice, Segment, UnfinishedWriteError
 from brokerdemo.storage.segments import Segments, TimestampOffset
@@ -65,6 +67,15 @@ class Appended(NamedTuple):
     max_timestamp_ms: int
 
 
+class Flush(NamedTuple):
+    """A sync in progress: once `paths` are synced, the records before `end_offset` are on the disk."""
+
+    paths: list[str]
+    end_offset: int
+    last_segment: Segment
+    truncations: int
+
+
 class PartitionLog:
     """Made by `open`. `leader_epochs` and `producers` are replaced when the log is cut: take them from here each time.
 
@@ -77,6 +88,7 @@ class PartitionLog:
         self.directory = self.files.path
         self.settings = settings
         self.cut_bytes = 0
+        self._truncations = 0
         self._begin_at(0)
 
     def _begin_at(self, offset: int) -> None:
@@ -86,6 +98,9 @@ class PartitionLog:
         self._deleted_before = 0
         self.clean_offset = 0
         """Up to where the log is compacted."""
+        self.flushed_offset = 0
+        """The recovery point: the records before it are on the disk."""
+        self._named_segment: Segment | None = None  # the last one whose directory entry is known to be on the disk
         self.files.written_epochs = []
         self._unsaved_batches = 0
         self._unsaved_from = 0  # position in the last segment
@@ -130,6 +145,8 @@ class PartitionLog:
                 log._segments, log._producers, log.cut_bytes, log._unsaved_batches = loaded
                 log._deleted_before = read_offset(log.files.start_path)
                 log.clean_offset = read_offset(log.files.clean_path)
+                log.flushed_offset = read_offset(log.files.recovery_point_path)
+                log._lower_recovery_point()
                 log.files.written_epochs, log.leader_epochs = load_epochs(log.files.epochs_path, log._segments)
         return log
 
@@ -266,6 +283,39 @@ class PartitionLog:
             self._segments.last.write_indexes()
             self._producers.save(self._segments)
 
+    # --- syncing
+
+    @property
+    def is_flush_due(self) -> bool:
+        """Whether `flush.messages` records or more are not synced."""
+        return self._segments.end_offset - self.flushed_offset >= self.settings.flush_messages
+
+    def begin_flush(self) -> Flush:
+        """Return what has to be synced so that all present records survive a power cut."""
+        last = self._segments.last
+        paths = [segment.path for segment, end_offset in self._segments if end_offset >= self.flushed_offset]
+        if last is not self._named_segment:
+            paths += [self.files.metadata_path, self.directory, os.path.dirname(self.directory)]
+        return Flush(paths, self.log_end_offset, last, self._truncations)
+
+    def finish_flush(self, flush: Flush) -> None:
+        """Move the recovery point, unless the log was truncated or deleted during the sync. Raises `OSError`."""
+        if (
+            flush.truncations == self._truncations
+            and flush.end_offset > self.flushed_offset
+            and not self.files.rejection
+        ):
+            self.files.write_recovery_point(flush.end_offset)
+            self.flushed_offset = flush.end_offset
+            # An empty segment may have no file yet.
+            self._named_segment = flush.last_segment if flush.end_offset > flush.last_segment.base_offset else None
+
+    def _lower_recovery_point(self) -> None:
+        if self.flushed_offset > self.log_end_offset:
+            self.flushed_offset = self.log_end_offset
+            self.files.write_recovery_point(self.flushed_offset)
+            sync_files([self.files.recovery_point_path])  # a repair would trust the records before the old value
+
     # --- reading
 
     def read(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool = True) -> LogSlice | None:
@@ -329,6 +379,7 @@ class PartitionLog:
         """
         if offset >= self.log_end_offset:
             return
+        self._truncations += 1
         if offset < self.clean_offset:
             self.note_cleaned(offset)
         if offset <= self.first_offset:
@@ -346,9 +397,11 @@ class PartitionLog:
             self._unsaved_batches = self._unsaved_from = 0
             self.leader_epochs.truncate_to(self.log_end_offset)
             self._producers.replay(self._segments)
+            self._lower_recovery_point()
 
     def restart_at(self, offset: int) -> None:
         """Remove all records; the next one gets `offset`. For a follower whose leader has deleted what comes next."""
+        self._truncations += 1
         with self.files.no_way_back():
             self._discard()
             self._begin_at(offset)

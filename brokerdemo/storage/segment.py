@@ -263,6 +263,26 @@ class Segment:
             except CorruptBatchError:
                 return
 
+    def stored_end_offset(self) -> int:
+        """Return the offset after the last whole batch of a segment that an earlier process wrote. Only reads."""
+        self._offset_index.read(self.size_bytes)
+        _, begin = self._offset_index.last
+        end_offset = self.base_offset
+        with suppress(CorruptBatchError):
+            for position, header in self.headers(begin, self.size_bytes):
+                if position + header.size_bytes <= self.size_bytes:
+                    end_offset = header.last_offset + 1
+                else:
+                    end_offset = max(end_offset, header.base_offset)
+        return end_offset
+
+    def rebuild_indexes(self) -> None:
+        """Write the indexes of an older segment again, from the headers of its batches."""
+        self._indexes_loaded = True
+        self._offset_index.clear()
+        self._end_at(self.size_bytes)
+        self.write_indexes()
+
     def cut_behind_end(self) -> int:
         """Remove what the file holds after the present end. Returns the number of bytes."""
         fd = (self._file or self.create()).fd
@@ -364,10 +384,7 @@ class Segment:
         self._time_index.read()
         self._indexes_loaded = True
         if not self._index_is_whole():
-            size_bytes = self.size_bytes
-            self._offset_index.clear()
-            self._end_at(size_bytes)
-            self.write_indexes()
+            self.rebuild_indexes()
 
     def _index_is_whole(self) -> bool:
         """Whether the last entry leads to its batch, and no further entry is due after it."""

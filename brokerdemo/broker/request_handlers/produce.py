@@ -139,6 +139,9 @@ class _Produce:
         if self._body.acks == ACKS_ALL:
             self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
             acknowledge = partial(self._acknowledge, number)
+        elif self._body.acks == ACKS_LEADER and log.is_flush_due:
+            self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
+            replica.flush_waiters.append((log.log_end_offset, partial(self._acknowledge, number)))
         manager.appended(replica, written, acknowledge)
         return answer
 

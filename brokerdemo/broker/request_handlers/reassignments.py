@@ -1,7 +1,7 @@
 """Requests that move partitions and leaderships.
 
 One write of the topic's znode begins a move. The controller carries on from there, whichever broker that is. It also
-elects: a client cannot ask for a replica that is out of sync, which takes the setting `unclean.leader.election.enable`.
+elects: the preferred replica, or in an unclean election any live replica of a partition that has no leader.
 
 Kafka counterparts: KafkaController.alterPartitionReassignments, KafkaController.electLeaders.
 """
@@ -127,7 +127,7 @@ def list_partition_reassignments(apis: KafkaApis, request: Request, pending: Pen
 
 @handles(ELECT_LEADERS)
 async def elect_leaders(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Make the first replica of each partition its leader again, and answer when the elections are over."""
+    """Have the controller hold preferred or unclean elections, and respond when they are over."""
     body: ElectLeadersRequest = request.body
     if body.topic_partitions is None:
         asked = [(topic.name, number) for topic in apis.metadata.topics.values() for number in topic.partitions]
@@ -136,7 +136,7 @@ async def elect_leaders(apis: KafkaApis, request: Request, pending: PendingRespo
     errors = {where: _rejection(apis, *where, body.election_type) for where in asked}
     due = [where for where, error in errors.items() if error is None]
     if due:
-        errors |= await _elect(apis, due, body.timeout_ms / 1000)
+        errors |= await _elect(apis, due, body.timeout_ms / 1000, unclean=body.election_type == UNCLEAN)
     if body.topic_partitions is None:
         errors = {where: e for where, e in errors.items() if e is None or e.code is not ErrorCode.ELECTION_NOT_NEEDED}
     topics: dict[str, list[PartitionResult]] = {}
@@ -157,7 +157,9 @@ def _rejection(apis: KafkaApis, topic: str, number: int, election_type: int) -> 
     if election_type == UNCLEAN:
         if partition.leader != NO_LEADER:
             return KafkaError(ErrorCode.ELECTION_NOT_NEEDED)
-        return KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, "no replica in sync is alive: start one")
+        if not apis.metadata.brokers.keys() & partition.replicas:
+            return KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, "no replica is alive: start one")
+        return None
     if election_type != PREFERRED:
         return KafkaError(ErrorCode.INVALID_REQUEST, f"there is no election type {election_type}")
     preferred = partition.assignment.target[0]
@@ -169,23 +171,27 @@ def _rejection(apis: KafkaApis, topic: str, number: int, election_type: int) -> 
 
 
 async def _elect(
-    apis: KafkaApis, due: Iterable[TopicPartition], timeout_s: float
+    apis: KafkaApis, due: Iterable[TopicPartition], timeout_s: float, *, unclean: bool
 ) -> dict[TopicPartition, KafkaError | None]:
-    """Ask the controller, and wait for the new leaders. Returns the partitions that have another one."""
+    """Ask the controller, and wait for the new leaders. Return an error for each partition that has none yet."""
     left = set(due)
 
     def elected() -> bool:
         for where in tuple(left):
             partition = apis.metadata.partition(*where)
-            if partition is None or partition.leader == partition.assignment.target[0]:
+            if (
+                partition is None
+                or partition.leader == partition.assignment.target[0]
+                or (unclean and partition.leader != NO_LEADER)
+            ):
                 left.discard(where)
         return not left
 
-    reason = "the preferred replica does not lead yet"
+    reason = "the controller has not elected the leader yet"
     with trio.move_on_after(timeout_s):
         try:
             zk = apis.session_for_writes()
-            request = ElectionRequest(frozenset(left)).encode()
+            request = ElectionRequest(frozenset(left), unclean=unclean).encode()
             while True:
                 try:
                     await zk.create(znodes.PREFERRED_REPLICA_ELECTION, request)

@@ -23,7 +23,7 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
 from brokerdemo.cluster.targets import Target, brokers_among
 from brokerdemo.observe.events import Event
-from brokerdemo.observe.fault_kinds import KINDS
+from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
 from brokerdemo.observe.timeline import FaultTimeline
 
 
@@ -41,9 +41,41 @@ async def kill(context: ClusterContext, request: Request) -> Any:
         raise ClusterError(
             Code.USAGE, f"{name} is not a signal for kill", f"use {', '.join(SIGNALS)}", "brokerdemo kill 3"
         )
+    damage = request.text("damage", "")
+    if damage not in ("", LOSE_DISK, POWER_CUT):
+        raise ClusterError(
+            Code.USAGE, f"{damage!r} is not a damage", f"use {LOSE_DISK} or {POWER_CUT}", "brokerdemo kill 3"
+        )
+    if damage and name != "KILL":
+        raise ClusterError(
+            Code.USAGE, f"--{damage} cannot be combined with the signal {name}", "it ends the broker without warning",
+            f"brokerdemo kill 3 --{damage}",
+        )  # fmt: skip
     targets, state = await _find_live(context, request)
-    faults = context.faults.inject(targets, "pause" if name == "STOP" else "kill", SIGNALS[name], state)
+    if damage:
+        faults = await _kill_with_damage(context, targets, state, damage)
+    else:
+        faults = context.faults.inject(targets, "pause" if name == "STOP" else "kill", SIGNALS[name], state)
     return await _report(context, request, faults, wait=request.flag("wait", True))
+
+
+async def _kill_with_damage(
+    context: ClusterContext, targets: list[Target], state: ClusterState, damage: str
+) -> list[FaultTimeline]:
+    """Kill brokers, and return when their data is damaged. No other command can start them in between."""
+    ids = brokers_among(targets)
+    if len(ids) < len(targets):
+        raise ClusterError(
+            Code.USAGE, f"--{damage} applies to brokers only", "a coordination server syncs every write",
+            f"brokerdemo kill leader --{damage}",
+        )  # fmt: skip
+    async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000):
+        fields = {target: {"damage": damage} for target in targets}
+        faults = context.faults.inject(targets, "kill", signal.SIGKILL, state, fields=fields)
+        with trio.CancelScope(shield=True):  # a client that leaves must not leave half of the damage
+            for broker in ids:
+                await context.brokers.by_id[broker].damage_data(damage)
+    return faults
 
 
 async def pause(context: ClusterContext, request: Request) -> Any:

@@ -21,11 +21,13 @@ from typing import Any
 import trio
 
 import coordination
+from brokerdemo.broker.data_directory import simulate_power_cut
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.child import Child, ForkServer, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.observe.events import Event
+from brokerdemo.observe.fault_kinds import LOSE_DISK
 
 RETRY_AFTER_S = 0.2
 
@@ -123,6 +125,13 @@ class LocalBroker(Process):
         """Remove the data directory: the broker comes back with a new owner id and without replicas."""
         assert not self.alive
         shutil.rmtree(self.data_dir, ignore_errors=True)
+
+    async def damage_data(self, damage: str) -> None:
+        """Wait for the end of the killed process, then empty its directory or discard what it had not synced."""
+        assert self.child is not None
+        await self.child.wait_reaped()
+        apply = self.remove_data if damage == LOSE_DISK else partial(simulate_power_cut, self.data_dir)
+        await trio.to_thread.run_sync(apply)
 
     # --- its end
 
@@ -319,7 +328,6 @@ def being_changed(broker: LocalBroker) -> ClusterError:
 def start_failed(broker: LocalBroker, exited: Event) -> ClusterError:
     """The error for a broker that ended while starting, from its `process_exited` event."""
     code, signum = exited.get("code"), exited.get("signal")
-    conflict = code == Code.CONFLICT
     if signum is not None or code == 0:
         how = signum or "stopped"
         return ClusterError(
@@ -328,9 +336,11 @@ def start_failed(broker: LocalBroker, exited: Event) -> ClusterError:
             "another command or process sent it a signal",
             f"brokerdemo restart {broker.broker_id}",
         )
+    why = log_tail(broker.stderr_log) or log_tail(broker.directory / "log.ndjson") or "it logged nothing"
+    is_id_taken = code == Code.CONFLICT and "another cluster" not in why
     return ClusterError(
         Code(code) if code in (Code.CONFLICT, Code.ENVIRONMENT) else Code.BUG,
         f"{broker.name} ended while starting (exit code {code})",
-        log_tail(broker.stderr_log) or log_tail(broker.directory / "log.ndjson") or "it logged nothing",
-        "use other ids (--broker-ids) or ports (--base-port auto)" if conflict else f"read {broker.directory}",
+        why,
+        "use other ids (--broker-ids) or ports (--base-port auto)" if is_id_taken else f"read {broker.directory}",
     )

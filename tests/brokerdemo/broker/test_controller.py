@@ -80,8 +80,9 @@ async def test_no_live_isr_member_is_offline_and_comes_back(cluster: Any) -> Non
         written = [c for e in cluster.events.all(event="assignment_written") for c in e["changes"]]
         return [leader for _, _, leader, leader_epoch in written if leader_epoch > before.leader_epoch]
 
-    await cluster.events.until(lambda: len(leaders()) == 3, "three writes")
-    assert leaders() == [-1, 2, 1], "1 is not in the last ISR and must not lead first"
+    await cluster.events.until(lambda: len(leaders()) == 4, "four writes")
+    # Both return with empty directories, so the controller asks for their log ends in a second write.
+    assert leaders() == [-1, -1, 2, 1], "1 is not in the last ISR and must not lead first"
 
 
 async def test_a_topic_is_placed_deleted_and_made_again(cluster: Any) -> None:

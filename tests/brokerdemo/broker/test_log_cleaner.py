@@ -19,6 +19,16 @@ from brokerdemo.storage.partition_log import PartitionLog
 SETTINGS = LogSettings(segment_bytes=200, compact=True, min_cleanable_dirty_ratio=0.4)
 
 
+@pytest.fixture(autouse=True)
+def sync_without_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The clock of these tests jumps while a thread works."""
+
+    async def run_sync(function: Callable[..., None], *args: object) -> None:
+        function(*args)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
+
+
 def replica(directory: Path, topic: str, records: int, committed: int) -> Replica:
     topic_id = topic.encode().ljust(16)
     log = PartitionLog.open(directory, topic, 0, topic_id, SETTINGS)

@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.controller.elections import first_state, next_state
-from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from brokerdemo.znodes import NEVER_A_MEMBER, PartitionState, ReplicaAssignment
 
 HOME = ReplicaAssignment((1, 2, 3))
 MOVING = ReplicaAssignment((1, 4, 3, 2), adding=(4,), removing=(2,))
@@ -84,5 +84,6 @@ def test_a_stopping_broker_hands_over() -> None:
 
 
 def test_the_first_state_is_led_by_the_first_live_replica() -> None:
-    assert first_state(HOME, live(2, 3), controller_epoch=4) == PartitionState(2, 0, (2, 3), 4, {2: 12, 3: 13})
+    expected = PartitionState(2, 0, (2, 3), 4, {2: 12, 3: 13}, former_isr={1: NEVER_A_MEMBER})
+    assert first_state(HOME, live(2, 3), controller_epoch=4) == expected
     assert first_state(HOME, live(5), controller_epoch=4) is None

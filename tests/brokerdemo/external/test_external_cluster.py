@@ -158,4 +158,5 @@ def test_what_scenarios_need() -> None:
     possible = {path.stem for path in SCENARIOS.glob("*.py") if not why_impossible(load_file(path)[0].story, both)}
     assert {"kill_master", "kill_worker", "kill_leader_under_load", "rolling_restart"} <= possible
     assert not possible & {"random_faults", "full_disk", "slow_follower", "empty_disk_restart", "stale_read"}
+    assert not possible & {"lost_disk", "last_replica_standing", "power_cut"}
     assert "a command to pause" in str(why_impossible(load_file(SCENARIOS / "pause_master.py")[0].story, both))

@@ -143,7 +143,7 @@ class SimulatedProducer:
             self.disconnect()
         elif connection.replies and (error := connection.replies[0].error) is not None:
             sequence = connection.replies.popleft().sequence
-            assert error is not ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, (
+            assert error is not ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER or self._simulation.has_lost_records, (
                 f"the producer did not cause a gap at {sequence}"
             )
             if error is ErrorCode.NONE:

@@ -40,6 +40,7 @@ class Node:
     assignment: ReplicaAssignment = NOT_ASSIGNED  # as read, with its version
     assignment_version: int = -1
     rejected: RejectedBatches = field(default_factory=lambda: RejectedBatches(lambda: 0))
+    intact_since: int | None = None  # the broker epoch since which it has lost nothing; None until it registers
     registered: int = -1  # the broker epoch that the process believes to have
     paused: bool = False
     fetch_id: int = 0
@@ -65,6 +66,8 @@ class Simulation:
         self.now_ms = 0
         self.zxid = 0
         self.live: dict[int, int] = {}
+        self.intact_since: dict[int, int] = {}
+        self.has_lost_records = False  # every in-sync copy of a committed record is gone: see `lossy_simulation.py`
         self.nodes = {b: Node(b) for b in BROKERS}
         self.messages: list[tuple[str, int, tuple[object, ...]]] = []
         self.late: list[tuple[Node, Partition | None, tuple[object, ...]]] = []
@@ -87,6 +90,7 @@ class Simulation:
     def register(self, node: Node) -> None:
         self.zxid += 1
         self.live[node.broker_id] = node.registered = self.zxid
+        node.intact_since = self.intact_since[node.broker_id] = node.intact_since or self.zxid
 
     def control(self) -> None:
         moved = replica_moves.finish(self.assignment, self.state, self.live)
@@ -97,7 +101,12 @@ class Simulation:
             self.assignment, self.assignment_version = moved, self.assignment_version + 1
             self.log.append(f"controller assigns {moved}")
         new = next_state(
-            self.assignment, self.state, self.live, controller_epoch=1, return_to_preferred=self.random.random() < 0.5
+            self.assignment,
+            self.state,
+            self.live,
+            controller_epoch=1,
+            return_to_preferred=self.random.random() < 0.5,
+            intact_since=self.intact_since,
         )
         if new is not None:
             self.state, self.version = new, self.version + 1
@@ -166,7 +175,8 @@ class Simulation:
         due, partition.acknowledgements = partition.acknowledgements, []
         for acknowledge, error in due:
             acknowledge(error)
-        change = partition.isr_change(self.now_ms)
+        last_epoch = node.log.records[-1][0] if node.log.records else -1
+        change = partition.isr_change(self.now_ms) or partition.log_end_report(last_epoch)
         if change is not None:
             self.log.append(f"{node.broker_id} asks for ISR {change.state.isr} on version {change.version}")
             self.messages.append(("isr", node.broker_id, (change, partition, node.assignment_version)))
@@ -175,6 +185,8 @@ class Simulation:
         assert node.partition is not None
         known, high_watermark = len(self.committed), node.partition.high_watermark
         assert high_watermark <= node.log.end
+        if self.has_lost_records and node.partition.role is not Role.LEADER:
+            return  # its high watermark may be from before the loss
         if high_watermark > known:
             assert node.partition.role is Role.LEADER
             self.committed += node.log.records[known:high_watermark]
@@ -307,7 +319,8 @@ class Simulation:
         node.waiting = False
         if parted is not None:
             offset = truncation_offset(parted, node.log.end_of(parted.epoch), node.log.end)
-            assert offset >= partition.high_watermark, f"{node.broker_id} would drop committed records from {offset}"
+            is_safe = offset >= partition.high_watermark or self.has_lost_records
+            assert is_safe, f"{node.broker_id} would drop committed records from {offset}"
             node.log.truncate(offset)
             partition.copied(node.log.end, partition.high_watermark)
         else:
@@ -426,9 +439,11 @@ class Simulation:
         assert all(log == first for log in others)
         for offset, record in self.acked.items():
             assert first[offset] == record, f"acknowledged {record} is not at {offset}"
-        self.producer.check([value for _, value in first if value >= 0])
+        if not self.has_lost_records:
+            self.producer.check([value for _, value in first if value >= 0])
 
     def is_whole(self) -> bool:
         logs = [self.nodes[b].log.records for b in self.assignment.replicas]
         is_level = all(log == logs[0] for log in logs)
+        is_level &= self.state.leader >= 0
         return is_level and set(self.state.isr) == set(self.assignment.replicas) and not self.assignment.moving

@@ -264,7 +264,8 @@ def test_the_stories_that_come_with_it_load_and_teach() -> None:
         "pause_leader_under_load", "fast_double_failover", "bounce_before_expiry", "empty_disk_restart",
         "reassign_while_killing", "random_faults", "kill_coordination_leader", "stale_read",
         "isolate_controller", "isolate_leader_from_coordination", "leader_without_followers", "one_way_link",
-        "slow_follower", "flapping_link", "partition_coordination", "full_disk",
+        "slow_follower", "flapping_link", "partition_coordination", "full_disk", "lost_disk", "last_replica_standing",
+        "power_cut",
     }  # fmt: skip
     for story in stories:
         assert story.thresholds, story.name

@@ -1,0 +1,203 @@
+"""A broker's data directory as a whole: which cluster it belongs to, and whether it provably has lost no record.
+
+The controller lets a broker that was away lead at once only with that proof (`controller/log_recovery.py`). It has
+three parts:
+
+(1) The last process synced its logs and stopped, or the machine has not restarted since, so that the page cache still
+    holds what was written. `last-run.json` says which.
+(2) That process was the last one to serve as this broker: /data_directories/<id> names it. So the directory is not an
+    empty one, an old backup, or the directory of another broker.
+(3) No log ends before its checkpointed high watermark. This finds a log that was deleted or cut by hand.
+
+A proof that fails without a loss only delays elections. Each step is ordered so that a crash errs on that side.
+
+Kafka counterparts: CleanShutdownFileHandler and the previous broker epoch of KIP-966; meta.properties.
+"""
+
+import ctypes
+import json
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import trio
+
+import coordination
+from brokerdemo import migrations, znodes
+from brokerdemo.storage import power_cuts
+from brokerdemo.storage.log_directory import HIGH_WATERMARKS, read_offsets, write_offsets
+from brokerdemo.znodes import THIS_REGISTRATION, ZnodeValueError
+from coordination.durable_file import replace_file
+
+LAST_RUN_FILE = "last-run.json"
+# A process may be killed before the znode names it, so the file also names the processes before it.
+INCARNATIONS_KEPT = 16
+
+
+class OtherClusterError(Exception):
+    """The data directory holds the records of another cluster."""
+
+
+@dataclass(frozen=True, slots=True)
+class LastRun:
+    """`incarnations` are the latest processes that used the directory without a loss between them."""
+
+    incarnations: list[str]
+    page_cache: str
+    """Identifies the boot of the machine and this copy of the files. Empty if it is unknown."""
+    stopped_cleanly: bool = False
+
+    @classmethod
+    def read(cls, directory: Path) -> "LastRun | None":
+        """Return None for a new directory, and for one of an earlier release. A damaged file proves nothing."""
+        try:
+            fields = json.loads((directory / LAST_RUN_FILE).read_bytes())
+            return cls(list(fields["incarnations"]), fields["page_cache"], fields["stopped_cleanly"] is True)
+        except FileNotFoundError:
+            return None
+        except (ValueError, KeyError, TypeError):
+            return cls([], "")
+
+    def write(self, directory: Path) -> None:
+        replace_file(directory / LAST_RUN_FILE, json.dumps(asdict(self)) + "\n")
+
+
+class DataDirectory:
+    """The directory of one broker process. Its methods raise `OSError` if the disk fails."""
+
+    def __init__(self, path: Path, broker_id: int, incarnation: str) -> None:
+        self._path = path
+        self._znode = znodes.data_directory_path(broker_id)
+        self._incarnation = incarnation
+        self._run: LastRun | None = None
+        self.possible_loss = ""
+        """Why the broker may have lost records before its latest registration; empty if it has not, or is new."""
+
+    async def join(self, zk: "coordination.Client") -> str:
+        """Prepare the cluster's znodes and, at the first call, the logs. Return the cluster id.
+
+        Raises `OtherClusterError` before anything is changed.
+        """
+        await migrations.retrying(zk, partial(self._check_cluster, zk))
+        await migrations.make_parents(zk)
+        cluster_id = await migrations.retrying(zk, partial(migrations.make_cluster_id, zk))
+        await trio.to_thread.run_sync(self._open, cluster_id)
+        return cluster_id
+
+    async def _check_cluster(self, zk: "coordination.Client") -> None:
+        if stored_id := migrations.stored_cluster_id(self._path):
+            is_own = stored_id == await migrations.read_cluster_id(zk)
+        else:
+            # Earlier releases stored no id. Their logs cannot be from a cluster that never had a topic.
+            topics = await zk.exists(znodes.TOPICS)
+            is_own = topics is not None and topics.cversion > 0
+        if not is_own and holds_records(self._path):
+            raise OtherClusterError(
+                f"{self._path} holds the records of another cluster than the one in this coordination service, and "
+                "joining would discard them. Use the coordination service that belongs to this data, or give the "
+                "broker an empty directory"
+            )
+
+    def _open(self, cluster_id: str) -> None:
+        if self._run is not None:
+            migrations.store_cluster_id(self._path, cluster_id)
+            return
+        last = LastRun.read(self._path)
+        page_cache = self._page_cache()
+        if last is not None and not last.stopped_cleanly and not (page_cache and page_cache == last.page_cache):
+            self.possible_loss = "the machine lost power or the files were copied, after a stop that was not clean"
+            for directory in power_cuts.log_directories(self._path):
+                power_cuts.repair_log(directory)
+        checkpoint, short_logs = self._check_high_watermarks()
+        if short_logs:
+            self.possible_loss = self.possible_loss or f"committed records of {short_logs[0]} are missing"
+        if last is None or self.possible_loss:
+            power_cuts.sync_logs(self._path)
+        earlier = [] if last is None or self.possible_loss else last.incarnations[-INCARNATIONS_KEPT:]
+        migrations.store_cluster_id(self._path, cluster_id)
+        run = LastRun([*earlier, self._incarnation], self._page_cache())
+        run.write(self._path)
+        self._run = run
+        if short_logs:
+            write_offsets(str(self._path / HIGH_WATERMARKS), checkpoint)  # only now: it was the evidence of the loss
+
+    def _check_high_watermarks(self) -> tuple[dict[tuple[str, int, bytes], int], list[str]]:
+        """Return the checkpoint with no high watermark beyond its log's end, and the logs that were too short."""
+        try:
+            checkpoint = read_offsets(str(self._path / HIGH_WATERMARKS))
+        except ValueError:
+            return {}, []  # the replica manager reports it
+        short_logs = []
+        for (topic, number, topic_id), offset in checkpoint.items():
+            if offset and (end := power_cuts.stored_end_offset(self._path / f"{topic}-{number}")) < offset:
+                short_logs.append(f"{topic}/{number}")
+                checkpoint[topic, number, topic_id] = end
+        return checkpoint, short_logs
+
+    def _page_cache(self) -> str:
+        """Return an id that changes when the machine restarts, and when the directory is replaced by a copy."""
+        with suppress(FileNotFoundError):
+            if boot := boot_id():
+                return f"{boot} {(self._path / migrations.VERSION_FILE).stat().st_ctime_ns}"
+        return ""
+
+    async def intact_since(self, zk: "coordination.Client") -> int:
+        """Return `Worker.intact_since` for the next registration."""
+        assert self._run is not None, "the broker has joined"
+        try:
+            value, _ = await migrations.retrying(zk, partial(zk.get, self._znode))
+            last = znodes.DataDirectory.decode(value, self._znode)
+        except (coordination.NoNodeError, ZnodeValueError):
+            return THIS_REGISTRATION
+        if last.incarnation in self._run.incarnations:
+            self.possible_loss = ""
+            return last.intact_since
+        self.possible_loss = self.possible_loss or "its data directory is not the one that it last used"
+        return THIS_REGISTRATION
+
+    async def claim(self, zk: "coordination.Client", intact_since: int) -> None:
+        """Record that this process serves from this directory. Call it after registering, before opening any log."""
+        value = znodes.DataDirectory(self._incarnation, intact_since).encode()
+
+        async def write() -> None:
+            try:
+                await zk.set(self._znode, value)
+            except coordination.NoNodeError:
+                await zk.create(self._znode, value, makepath=True)
+
+        await migrations.retrying(zk, write)
+
+    def close(self) -> None:
+        """Sync all logs, which must be closed, and note the clean stop. Blocks."""
+        if self._run is not None and LastRun.read(self._path) == self._run:  # nobody has emptied the directory
+            power_cuts.sync_logs(self._path)
+            replace(self._run, stopped_cleanly=True).write(self._path)
+
+
+def holds_records(path: Path) -> bool:
+    """Return whether a data directory has a log. A log gets its directory with its first record."""
+    return bool(power_cuts.log_directories(path))
+
+
+def simulate_power_cut(path: Path) -> None:
+    """Make the directory of a dead broker look as after a power cut that kept nothing unsynced."""
+    last = LastRun.read(path)
+    if last is not None and not last.stopped_cleanly:
+        replace(last, page_cache="").write(path)
+        for directory in power_cuts.log_directories(path):
+            power_cuts.discard_unsynced(directory)
+
+
+def boot_id() -> str:
+    """Return the id that the kernel chose when the machine started; empty on a system that has none."""
+    with suppress(OSError):
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    with suppress(OSError, AttributeError):  # macOS
+        text, size = ctypes.create_string_buffer(64), ctypes.c_size_t(64)
+        if (
+            ctypes.CDLL(None).sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t())
+            == 0
+        ):
+            return text.value.decode()
+    return ""

@@ -1,0 +1,60 @@
+"""Syncs logs to the disk as `flush.messages` and `flush.ms` demand.
+
+One thread syncs all logs that are due. Records that arrive meanwhile share the next sync (group commit), and the event
+loop never waits for the disk.
+
+Kafka counterpart: UnifiedLog.flush, which runs in the thread of the request there, and LogManager.flushDirtyLogs.
+"""
+
+import math
+from collections.abc import Callable
+
+import trio
+
+from brokerdemo.broker.replica import Replica
+from brokerdemo.storage.log_validator import NO_LIMIT_MS
+from brokerdemo.storage.power_cuts import sync_files
+
+
+class LogFlusher:
+    """One per broker process. `on_flushed` is called for each replica after its sync."""
+
+    def __init__(self, on_flushed: Callable[[Replica], None]) -> None:
+        self._on_flushed = on_flushed
+        self._due_s: dict[Replica, float] = {}
+        self._sleep = trio.CancelScope()
+
+    def schedule(self, replica: Replica) -> None:
+        """Plan the next sync of a log that has grown, or whose settings have changed."""
+        log = replica.log
+        if log.is_flush_due:
+            due_s = trio.current_time()
+        elif log.settings.flush_ms != NO_LIMIT_MS and log.flushed_offset < log.log_end_offset:
+            due_s = trio.current_time() + log.settings.flush_ms / 1000
+        else:
+            return
+        self._due_s[replica] = min(due_s, self._due_s.get(replica, due_s))
+        self._sleep.deadline = min(due_s, self._sleep.deadline)
+
+    async def run(self) -> None:
+        """Run until cancelled, or until a sync fails.
+
+        A failed sync is never repeated: the kernel may have dropped the pages, and the next sync would succeed.
+        """
+        while True:
+            self._sleep = trio.move_on_at(min(self._due_s.values(), default=math.inf))
+            with self._sleep:
+                await trio.sleep_forever()
+            now_s = trio.current_time()
+            flushes = {replica: replica.log.begin_flush() for replica, at_s in self._due_s.items() if at_s <= now_s}
+            for replica in flushes:
+                del self._due_s[replica]
+            try:
+                await trio.to_thread.run_sync(sync_files, [path for one in flushes.values() for path in one.paths])
+                for replica, flush in flushes.items():
+                    replica.log.finish_flush(flush)
+                    self._on_flushed(replica)
+            except OSError as error:
+                for replica in flushes:
+                    replica.log.files.rejection = str(replica.log.files.failure(error))
+                return

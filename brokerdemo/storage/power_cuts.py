@@ -1,0 +1,107 @@
+"""What a power cut does to the logs of a data directory: syncs that prevent a loss, the repair, and the simulated cut.
+
+Each log has a recovery point, the offset before which its records are on the disk. After it, a power cut may keep any
+part of any file: a segment can be torn although the next one is complete, and a cache can be older or newer than the
+log that it describes. No log may be open while these functions change it, except for `sync_files`.
+
+Kafka counterpart: LogManager.flushDirtyLogs and LogLoader.recoverLog.
+"""
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from brokerdemo.storage.log_directory import LogDirectory, is_log_directory, read_offset
+from brokerdemo.storage.segment import CLEANED, SWAP, LogFile, Segment
+from brokerdemo.storage.segments import finish_replacement
+from coordination import durable_file
+from coordination.faults import disk
+
+
+def sync_files(paths: Iterable[str]) -> None:
+    """Make files and directories durable, and skip those that were deleted. Blocks; raises `OSError`."""
+    disk.before_write()
+    last: LogFile | None = None
+    for path in dict.fromkeys(paths):
+        with suppress(FileNotFoundError):
+            previous, last = last, LogFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+            if previous is not None:
+                os.fsync(previous.fd)
+    if last is not None:
+        durable_file.fsync(last.fd)  # on macOS this also empties the drive's cache, once for all files
+
+
+def log_directories(data_dir: Path) -> list[Path]:
+    """Return the directories of all logs. A data directory that does not exist has none."""
+    return sorted(path for path in data_dir.glob("*-*") if is_log_directory(path))
+
+
+def stored_end_offset(directory: Path) -> int:
+    """Return the offset after the last whole batch of a log, without changing its files; 0 without a log."""
+    segments = _segments(directory)
+    return segments[-1].stored_end_offset() if segments else 0
+
+
+def sync_logs(data_dir: Path) -> None:
+    """Make every log durable with its caches, and move its recovery point to its end."""
+    directories = log_directories(data_dir)
+    sync_files(map(str, [*(path for log in directories for path in (*log.iterdir(), log)), data_dir]))
+    for directory in directories:
+        LogDirectory(str(directory), b"").write_recovery_point(stored_end_offset(directory))
+
+
+def repair_log(directory: Path) -> None:
+    """Cut a log off at the first damage after its recovery point, and delete the caches, which the loader rebuilds."""
+    for path in directory.iterdir():
+        if path.name.endswith((CLEANED, SWAP)):
+            finish_replacement(str(directory), path.name)
+    files = LogDirectory(str(directory), b"")
+    for path in (Path(files.epochs_path), *directory.glob("*.snapshot"), *directory.glob("*.txnindex")):
+        path.unlink(missing_ok=True)
+    # Compaction leaves gaps between segments, but only in records that it has synced.
+    trusted_offset = max(read_offset(files.recovery_point_path), read_offset(files.clean_path))
+    segments = _segments(directory)
+    for segment, later in _with_later(segments):
+        for index_path in segment.index_paths:
+            Path(index_path).unlink(missing_ok=True)
+        if later and later[0].base_offset <= trusted_offset:
+            segment.rebuild_indexes()
+            continue
+        segment.resume_at(segment.base_offset)
+        for _ in segment.recover():
+            pass
+        is_last = not later or segment.end_offset != later[0].base_offset
+        if is_last:
+            _delete(later)
+        os.truncate(segment.path, segment.size_bytes)
+        segment.close()
+        if is_last:
+            return
+
+
+def discard_unsynced(directory: Path) -> None:
+    """Simulate the worst power cut: keep the records before the recovery point, and half of the next batch."""
+    recovery_point = read_offset(LogDirectory(str(directory), b"").recovery_point_path)
+    for segment, later in _with_later(_segments(directory)):
+        for position, header in segment.headers(0, segment.size_bytes):
+            if header.last_offset >= recovery_point:
+                _delete(later)
+                os.truncate(segment.path, min(position + header.size_bytes // 2, segment.size_bytes))
+                return
+
+
+def _segments(directory: Path) -> list[Segment]:
+    paths = sorted(path for path in directory.glob("*.log") if path.stem.isdigit())
+    return [Segment(str(directory), int(path.stem), path.stat().st_size) for path in paths]
+
+
+def _with_later(segments: list[Segment]) -> Iterator[tuple[Segment, list[Segment]]]:
+    return ((segment, segments[number:]) for number, segment in enumerate(segments, 1))
+
+
+def _delete(segments: list[Segment]) -> None:
+    """Delete the last segment first, so that an interruption leaves no gap."""
+    for segment in reversed(segments):
+        for path in (*segment.index_paths, segment.path):
+            Path(path).unlink(missing_ok=True)

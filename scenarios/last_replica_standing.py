@@ -1,0 +1,41 @@
+"""The ISR shrinks to one replica, and that one loses power."""
+
+import trio
+
+from brokerdemo.scenario import Cluster, scenario
+
+
+@scenario(
+    brokers=3,
+    topics={},
+    load="200/s",
+    thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+)
+async def last_replica_standing(cluster: Cluster) -> None:
+    """Two followers die, one after the other. Then the leader loses power, and with it every unsynced record.
+
+    It is the only member of the last ISR, so Kafka before version 4 would elect it again, and the followers would
+    discard acknowledged records that they still have. Here the controller remembers when each replica left the ISR. It
+    asks the replicas where their logs end, waits for those that may have more, and elects the most complete log. This
+    is the problem of KIP-966.
+
+    Watch for: the old leader returns first and does not lead; the follower that died last has every record.
+    """
+    leader = cluster.leader("__prober", 0)
+    assert leader is not None
+    early, late = (broker for broker in cluster.brokers if broker != leader)
+    await cluster.recovered(await cluster.kill(early))
+    await cluster.kill(late)
+    await cluster.until(lambda view: view.isr("__prober", 0) == (leader,), "the leader is alone in the ISR")
+    await cluster.kill(leader, power_cut=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cluster.restart, leader)
+        await cluster.until(
+            lambda view: late in view.topic("__prober")[0]["waiting_for"], "the partition waits for a follower"
+        )
+        nursery.start_soon(cluster.restart, late)
+        await cluster.until(lambda view: view.leader("__prober", 0) is not None, "the partition has a leader")
+        nursery.start_soon(cluster.restart, early)
+    await cluster.steady()
+    checked = await cluster.check()
+    assert checked.acked > 0

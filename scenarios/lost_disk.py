@@ -1,0 +1,38 @@
+"""All brokers die, and the first one to return has an empty disk."""
+
+import trio
+
+from brokerdemo.scenario import Cluster, scenario
+
+
+@scenario(
+    brokers=3,
+    topics={},
+    load="200/s",
+    thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
+)
+async def lost_disk(cluster: Cluster) -> None:
+    """The empty replica is still listed as in sync, and it is the only one alive. It must not lead.
+
+    If it led, the two complete replicas would cut their logs to match it when they return. So a returning broker has to
+    prove that it has the directory that it last used, with everything in it. Without that proof the partition stays
+    offline. The first member of the last ISR that has the proof leads at once.
+
+    Watch for: `status` names the brokers that the partition waits for, and every record is still there afterwards.
+    """
+    first, *others = cluster.isr("__prober", 0)
+    for broker in others:
+        await cluster.pause(broker)  # so that no controller can shrink the ISR between the kills
+    await cluster.kill(first, lose_disk=True)
+    await cluster.kill_together(*others)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cluster.restart, first)
+        await cluster.until(
+            lambda view: set(view.topic("__prober")[0]["waiting_for"]) == set(others),
+            "the partition waits for the two complete replicas",
+        )
+        for broker in others:
+            nursery.start_soon(cluster.restart, broker)
+    await cluster.steady()
+    checked = await cluster.check()
+    assert checked.acked > 0

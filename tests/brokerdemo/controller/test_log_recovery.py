@@ -1,0 +1,82 @@
+"""The election after a possible loss of data, as a table. `replication/lossy_simulation.py` tries to break the rule."""
+
+from dataclasses import replace
+
+import pytest
+
+from brokerdemo.controller.elections import first_state, next_state
+from brokerdemo.controller.log_recovery import awaited
+from brokerdemo.znodes import FormerMember, LogEnd, PartitionState, ReplicaAssignment
+
+REPLICAS = ReplicaAssignment((1, 2, 3))
+BEFORE, NOW = 10, 20  # the broker epoch of each broker before and after its restart
+INTACT, LOSSY = BEFORE, NOW  # what it can prove
+
+ALL_IN_SYNC = PartitionState(-1, 6, (1, 2, 3), 1, dict.fromkeys((1, 2, 3), BEFORE))
+# Broker 3 left the ISR after leader epoch 3, and broker 2 after epoch 4.
+LAST_STANDING = PartitionState(
+    -1, 6, (1,), 1, {1: BEFORE}, former_isr={3: FormerMember(BEFORE, 3, 1), 2: FormerMember(BEFORE, 4, 2)}
+)
+EMPTY = (-1, 0)
+
+
+def settle(state: PartitionState, brokers: dict[int, tuple[int, tuple[int, int]]], **options: bool) -> object:
+    """Let the controller and the live brokers write until they are done. Return the leader, or the awaited brokers."""
+    live = dict.fromkeys(brokers, NOW)
+    intact_since = {broker: since for broker, (since, _) in brokers.items()}
+    while state.leader == -1:
+        new = next_state(
+            REPLICAS, state, live, controller_epoch=2, return_to_preferred=False, intact_since=intact_since, **options
+        )
+        reports = {broker: LogEnd(NOW, *end) for broker, (_, end) in brokers.items()}
+        if new is None and state.log_ends not in (None, reports):
+            new = replace(state, log_ends=reports)
+        if new is None:
+            return awaited(REPLICAS, state, live, intact_since)
+        state = PartitionState.decode(new.encode())
+    assert (state.isr, state.log_ends) == ((state.leader,), None)
+    return state.leader
+
+
+TABLE = {
+    # state, live brokers with their proofs and (last epoch, end offset), expected leader or awaited brokers
+    "an intact member leads at once": (ALL_IN_SYNC, {2: (INTACT, (5, 9))}, 2),
+    "an empty member waits for the others": (ALL_IN_SYNC, {1: (LOSSY, EMPTY)}, (2, 3)),
+    "an intact member ends the wait": (ALL_IN_SYNC, {1: (LOSSY, EMPTY), 3: (INTACT, (5, 9))}, 3),
+    "two of three are not enough": (ALL_IN_SYNC, {1: (LOSSY, (5, 9)), 2: (LOSSY, (5, 9))}, (3,)),
+    "the longest log leads": (ALL_IN_SYNC, {1: (LOSSY, (5, 7)), 2: (LOSSY, (5, 9)), 3: (LOSSY, (5, 8))}, 2),
+    "a later epoch beats a longer log": (ALL_IN_SYNC, {1: (LOSSY, (4, 99)), 2: (LOSSY, EMPTY), 3: (LOSSY, (5, 8))}, 3),
+    "a log emptied by retention counts": (ALL_IN_SYNC, {1: (LOSSY, (5, 7)), 2: (LOSSY, (-1, 9)), 3: (LOSSY, EMPTY)}, 2),
+    "an empty last replica waits for former members": (LAST_STANDING, {1: (LOSSY, EMPTY)}, (2, 3)),
+    "a record of a later epoch rules one out": (LAST_STANDING, {1: (LOSSY, (4, 5))}, (2,)),
+    "or both": (LAST_STANDING, {1: (LOSSY, (5, 9))}, 1),
+    "the intact one that left last is enough": (LAST_STANDING, {1: (LOSSY, EMPTY), 2: (INTACT, (2, 9))}, 2),
+    "not if it may have lost records": (LAST_STANDING, {1: (LOSSY, EMPTY), 2: (LOSSY, (2, 9))}, (3,)),
+    "the one that left first is not enough": (LAST_STANDING, {1: (LOSSY, EMPTY), 3: (INTACT, (2, 9))}, (2,)),
+    "former members do not lead without the last": (LAST_STANDING, {2: (INTACT, (4, 9)), 3: (INTACT, (3, 5))}, (1,)),
+    "a state of an earlier release names nobody": (replace(LAST_STANDING, former_isr={}), {1: (LOSSY, (5, 9))}, (2, 3)),
+}
+
+
+@pytest.mark.parametrize(("state", "brokers", "expected"), TABLE.values(), ids=TABLE)
+def test_election(state, brokers, expected) -> None:
+    assert settle(state, brokers) == expected
+
+
+@pytest.mark.parametrize("option", ["unclean", "forced"])
+def test_an_unclean_election_takes_the_best_live_replica(option: str) -> None:
+    assert settle(LAST_STANDING, {3: (INTACT, (3, 5)), 2: (INTACT, (4, 9))}, **{option: True}) == 2
+    waiting = replace(ALL_IN_SYNC, log_ends={1: LogEnd(NOW, *EMPTY), 2: LogEnd(NOW, 5, 9)})
+    assert settle(waiting, {1: (LOSSY, EMPTY), 2: (LOSSY, (5, 9))}, **{option: True}) == 2
+
+
+def test_a_report_is_void_after_a_restart() -> None:
+    state = replace(ALL_IN_SYNC, log_ends={broker: LogEnd(NOW, 5, 9) for broker in (1, 2, 3)})
+    live = {1: NOW + 1, 2: NOW, 3: NOW}
+    assert awaited(REPLICAS, state, live, live) == (1,)
+
+
+def test_a_replica_that_was_never_in_sync_is_not_awaited() -> None:
+    state = first_state(REPLICAS, {1: BEFORE}, controller_epoch=1)
+    assert state is not None
+    assert settle(replace(state, leader=-1), {1: (LOSSY, EMPTY)}) == 1

@@ -1,0 +1,118 @@
+"""What is synced survives any power cut, and what a cut leaves of the rest is repaired to a prefix of the log."""
+
+import os
+import random
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.kafka.record_batch import Record, build
+from brokerdemo.storage.partition_log import PartitionLog
+from brokerdemo.storage.power_cuts import discard_unsynced, repair_log, stored_end_offset, sync_logs
+from tests.brokerdemo.storage.test_partition_log import Open, append, values
+
+
+class Disk:
+    """Remembers the content of each file at its last sync, and of the directory's list of names."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._contents: dict[str, bytes] = {}
+        self._names: set[str] = set()
+
+    def flush(self, log: PartitionLog) -> None:
+        flush = log.begin_flush()
+        for path in map(Path, flush.paths):
+            if path == self._directory:
+                self._names = set(os.listdir(path))
+            elif path.is_file():
+                self._contents[path.name] = path.read_bytes()
+        log.finish_flush(flush)
+
+    def cut_power(self, chance: random.Random) -> None:
+        """Each file keeps what was synced, and any part of the rest; that may also be zeros."""
+        for path in sorted(self._directory.iterdir()):
+            now, synced = path.read_bytes(), self._contents.get(path.name, b"")
+            if path.name not in self._names and chance.random() < 0.2:
+                path.unlink()
+            elif path.suffix == ".log":
+                end = chance.choice((len(synced), len(now), len(now), chance.randint(len(synced), len(now))))
+                path.write_bytes(now[:end] + bytes(chance.choice((0, len(now) - end))))
+            else:
+                path.write_bytes(chance.choice((now, synced)))
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_a_log_keeps_a_prefix_with_all_synced_records(seed: int, open_log: Open) -> None:
+    chance = random.Random(seed)
+    log = open_log(segment_bytes=400)
+    disk, written, epochs = Disk(Path(log.directory)), [], [0]
+    for number in range(40):
+        epochs.append(epochs[-1] + (chance.random() < 0.2))
+        written.append(b"%d" % number * chance.randint(1, 30))
+        append(log, written[-1], leader_epoch=epochs[-1])
+        if number < 30 and chance.random() < 0.15:
+            disk.flush(log)
+    synced = log.flushed_offset
+    log.close()
+    disk.cut_power(chance)
+    repair_log(Path(log.directory))
+    log = open_log(segment_bytes=400)
+    end = log.log_end_offset
+    assert end >= synced
+    assert end == stored_end_offset(Path(log.directory))
+    assert values(log) == written[log.log_start_offset : end]
+    assert log.log_start_offset == 0 or not end - log.log_start_offset, "a suffix would pass for a complete log"
+    assert log.leader_epochs.latest == (epochs[end] if end else -1)
+
+
+def test_the_simulated_cut_tears_the_first_unsynced_batch(open_log: Open) -> None:
+    log = open_log(segment_bytes=200)
+    for number in range(9):
+        append(log, b"%d" % number)
+        if number == 2:
+            log.finish_flush(log.begin_flush())
+    log.close()
+    discard_unsynced(Path(log.directory))
+    log = open_log()
+    assert (values(log), log.flushed_offset) == ([b"0", b"1", b"2"], 3)
+    assert log.cut_bytes > 0
+
+
+def test_a_sync_does_not_count_for_records_that_replaced_its_own(open_log: Open) -> None:
+    log = open_log(flush_messages=1)
+    for _ in range(3):
+        append(log)
+    log.finish_flush(log.begin_flush())
+    append(log)
+    flush = log.begin_flush()
+    log.truncate_to(2)
+    for _ in range(2):
+        append(log, leader_epoch=1)
+    log.finish_flush(flush)
+    assert (log.flushed_offset, log.is_flush_due) == (2, True)
+    assert open_log().flushed_offset == 2
+
+
+def test_the_gaps_of_compaction_are_no_damage(open_log: Open) -> None:
+    log = open_log(segment_bytes=150, compact=True)
+    for number in range(12):
+        log.append_as_leader(memoryview(build([Record(b"%d" % number, key=b"k%d" % min(number, 1))])), 0)
+    for _ in Cleaner(log, log.log_end_offset, 0).run():
+        pass
+    compacted = values(log)
+    assert len(compacted) < 12
+    log.close()
+    os.unlink(log.files.clean_path)  # it is never synced
+    repair_log(Path(log.directory))
+    assert values(open_log()) == compacted
+
+
+def test_a_clean_stop_leaves_nothing_to_lose(open_log: Open, tmp_path: Path) -> None:
+    log = open_log()
+    append(log)
+    log.close()
+    sync_logs(tmp_path)
+    discard_unsynced(Path(log.directory))
+    assert values(open_log()) == [b"v"]
