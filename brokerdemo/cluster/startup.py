@@ -23,6 +23,7 @@ from brokerdemo.cluster.operations.brokers import wait_registered
 from brokerdemo.cluster.processes import host, security_files
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
+from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, TopicSpec
 
@@ -71,6 +72,7 @@ class Startup:
         if self._leftovers:
             await self._step("stale state", self._leftovers)
         self._check_host()
+        check_coordination_data(context.data_root, options)
         context.log.emit(
             "cluster_starting",
             cluster=options.name,

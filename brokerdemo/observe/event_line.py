@@ -69,7 +69,8 @@ def _fault(event: JSON) -> str:
     if kind_of(event).part:
         return lasting_fault(event)
     roles = ", ".join(str(role) for role in event.get("roles", ()))
-    return f"{event['kind']} {process_name(event['target'])}" + (f" ({roles})" if roles else "")
+    damage = f" --{event['damage']}" if "damage" in event else ""
+    return f"{event['kind']} {process_name(event['target'])}{damage}" + (f" ({roles})" if roles else "")
 
 
 def _exit(event: JSON) -> str:
@@ -149,7 +150,7 @@ _SENTENCES: Mapping[str, Callable[[JSON], str]] = {
     "group_resumed": lambda e: f"group {e['group']} has found broker {e['broker']}, its new coordinator",
     "group_stood_still": lambda e: f"nobody read some partitions of group {e['group']} for {e['ms']} ms",
     "isr_changed": lambda e: f"{_partition(e)} isr {','.join(map(str, e['isr']))}",
-    "partition_offline": lambda e: f"{_partition(e)} has no live replica in sync",
+    "partition_offline": lambda e: f"{_partition(e)} has no live replica that is known to be in sync",
     "config_written": lambda e: f"{e['znode']}: {_pairs(e['settings'])}",
     "config_applied": lambda e: f"broker {e['broker']} {_changed(e)}",
     "config_rejected": lambda e: f"broker {e['broker']} {e['znode']}: {e['key']}={e['value']!r}: {e['reason']}",

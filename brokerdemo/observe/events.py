@@ -83,13 +83,13 @@ CATALOGUE: Final[dict[str, Kind]] = {
         "supervisor", ("fault", "kind", "target"),
         ("broker", "signal", "roles", "pid", "led", "follows", "controller", "coordination_leader", "together",
         "for_ms", "session_timeout_ms", "probed", "registered", "peers", "direction", "delay_ms", "jitter_ms", "disk",
-        "conditions", "rule", "at", "strike"),
+        "conditions", "rule", "at", "strike", "damage"),
         "t_ns is the instant before the signal; `led` maps the partitions the target led to their leader epochs; "
         "`probed` are the same for the prober's own topic; `registered` is false if the others had lost the broker "
         "before. Links to `peers` are cut or slow in the `direction` both, out (of the target) or in; a `disk` has "
         "the `kind` slow (by `delay_ms`), full or failing. `conditions` influence what is measured: `cpus`, "
         "`machine_load`, and the prober's `writes_per_s`. The strike of a request fault names its `rule`, its point "
-        "(`at`), and in `strike` what happened, in words",
+        "(`at`), and in `strike` what happened, in words. The `damage` of a kill is lose-disk or power-cut",
     ),
     "request_fault_armed": Kind("supervisor", ("rule", "at"), (), "`on` has armed this request fault"),
     "request_fault_struck": Kind(
@@ -204,7 +204,7 @@ CATALOGUE: Final[dict[str, Kind]] = {
         "the moved replicas are in sync and the old ones removed; no partitions: nothing had to move",
     ),
     "partition_offline": Kind(
-        "controller", ("topic", "partition"), ("isr",), "no live ISR member: no leader, the ISR is kept",
+        "controller", ("topic", "partition"), ("isr",), "no live and intact ISR member: no leader, the ISR is kept",
     ),
     # --- the prober, which sees the cluster as a Kafka client
     "first_ack": Kind(

@@ -121,7 +121,7 @@ def chart_of(fault: JSON) -> Chart:
 
 def _headline(fault: JSON) -> str:
     signal, target = fault.get("signal"), fault.get("target")
-    did = f"SIG{signal}" if signal else kind_of(fault).name
+    did = f"SIG{signal}" if signal and "damage" not in fault else kind_of(fault).name
     name = f"broker {target}" if isinstance(target, int) else f"{target} ({_server_role(fault)})"
     known = fault.get("roles", ())
     roles = [str(role) for role in known if role not in ("leader", "follower", "broker", "coordination")]

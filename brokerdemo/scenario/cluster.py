@@ -25,6 +25,7 @@ from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.kafka.request_faults import Rule
+from brokerdemo.observe.fault_kinds import damage_of
 from brokerdemo.scenario.checker import problems_of, shown
 from brokerdemo.scenario.observer import WITHIN, ClusterObserver
 from brokerdemo.scenario.request_faults import RequestFault, SelectedRequest
@@ -59,16 +60,24 @@ class Cluster(ClusterObserver):
 
     # --- faults
 
-    async def kill(self, target: int | str, *, signal: str = "KILL") -> Fault:
-        """Send a signal to one process and return at once; `recovered` waits for the recovery."""
+    async def kill(
+        self, target: int | str, *, signal: str = "KILL", lose_disk: bool = False, power_cut: bool = False
+    ) -> Fault:
+        """Send a signal to one process and return at once; `recovered` waits for the recovery.
+
+        With `lose_disk` a broker comes back with an empty directory. With `power_cut` it loses what it had not synced.
+        """
         _check_names_one("kill", target)
-        (fault,) = await self.kill_together(target, signal=signal)
+        (fault,) = await self.kill_together(target, signal=signal, lose_disk=lose_disk, power_cut=power_cut)
         return fault
 
-    async def kill_together(self, *targets: int | str, signal: str = "KILL") -> tuple[Fault, ...]:
+    async def kill_together(
+        self, *targets: int | str, signal: str = "KILL", lose_disk: bool = False, power_cut: bool = False
+    ) -> tuple[Fault, ...]:
         """Send a signal to several processes back to back; one Fault for each."""
+        damage = damage_of(lose_disk=lose_disk, power_cut=power_cut)
         chosen = [await self._choose(target) for target in targets]
-        return await self._inject("kill", targets=chosen, signal=signal, wait=False)
+        return await self._inject("kill", targets=chosen, signal=signal, wait=False, damage=damage)
 
     async def terminate(self, target: int | str) -> Fault:
         """Send SIGTERM: the broker hands over what it leads, closes its session and exits."""

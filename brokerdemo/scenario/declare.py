@@ -213,6 +213,8 @@ _IMPOSSIBLE: Final = {
     "on": "request faults",
     "watch": "brokers that log what clients ask",
     "clean": "a broker with an empty disk",
+    "lose_disk": "a broker with an empty disk",
+    "power_cut": "a power cut",
 }
 _COMMANDS: Final = {
     "kill": ("kill", "restart"),
@@ -269,5 +271,5 @@ def _in_code(code: CodeType) -> Iterator[str]:
             yield from _in_code(constant)
         elif isinstance(constant, str) and re.fullmatch(r"coordination(-leader|-follower|:\d)?", constant):
             yield constant
-        elif isinstance(constant, tuple) and "clean" in constant:  # the names of keyword arguments
-            yield "clean"
+        elif isinstance(constant, tuple):  # the names of keyword arguments
+            yield from (name for name in ("clean", "lose_disk", "power_cut") if name in constant)

@@ -28,7 +28,7 @@ VERBS: dict[str, tuple[str, ...]] = {
     "ping": (),
     "status": (),
     "targets": (),
-    "kill": ("targets", "signal", "wait", "within_ms"),
+    "kill": ("targets", "signal", "wait", "within_ms", "damage"),
     "pause": ("targets", "for_ms", "wait", "within_ms"),
     "resume": ("targets", "wait", "within_ms"),
     "cut": ("targets", "peers", "one_way", "for_ms"),
