@@ -53,8 +53,8 @@ def test_an_old_election_is_rejected() -> None:
 
 def test_only_keys_without_effect_are_listed_as_such() -> None:
     groups = {"group.1": "1:2:3", "weight.1": "1", "weight.2": "1", "weight.3": "1", "leaderServes": "no"}
-    config = configure(REMOTE | groups | {"java.security.auth.login.config": "/jaas", "cnxTimeout": "5"})
-    assert config.keys_without_effect == ("cnxTimeout",)
+    config = configure(REMOTE | groups | {"java.security.auth.login.config": "/jaas", "flushDelay": "5"})
+    assert config.keys_without_effect == ("flushDelay",)
     assert not config.pipeline.leader_serves
 
 
