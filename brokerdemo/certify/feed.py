@@ -54,11 +54,18 @@ class Feed:
         return key and key.replace(NUMBER, number), value.replace(NUMBER, number)
 
     async def write(
-        self, bootstrap: Iterable[Address], topic: str, *, records: int | None = None, per_s: float | None = None
+        self,
+        bootstrap: Iterable[Address],
+        topic: str,
+        *,
+        records: int | None = None,
+        per_s: float | None = None,
+        first: int = 0,
     ) -> None:
         """Write `records` records (None: until cancelled) exactly once, through any fault, at most `per_s` a second.
 
-        Records without a key go to the partitions in turn. Raises ClusterError (usage) if the brokers reject one.
+        They begin at index `first`. Records without a key go to the partitions in turn. Raises ClusterError (usage)
+        if the brokers reject one.
         """
         async with connected(bootstrap) as (connections, nursery):
             partitions = await partition_count(connections, topic)
@@ -69,7 +76,7 @@ class Feed:
             for index in count() if records is None else range(records):
                 if per_s and start_s + index / per_s > trio.current_time():
                     await trio.sleep_until(start_s + index / per_s)
-                key, value = self.record(index)
+                key, value = self.record(first + index)
                 partition = index % partitions if key is None else partition_of(key, partitions)
                 producer.add(partition, Record(value, key, time.time_ns() // 1_000_000), time.monotonic_ns())
                 sending.recheck()

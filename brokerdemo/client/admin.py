@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
@@ -63,7 +64,12 @@ from brokerdemo.kafka.api.reassignments import (
     TopicPartitions,
 )
 from brokerdemo.kafka.api.topics import CREATE_PARTITIONS, CreatePartitionsRequest, CreatePartitionsTopic
-from brokerdemo.kafka.api.transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
+from brokerdemo.kafka.api.transactions import (
+    DESCRIBE_TRANSACTIONS,
+    INIT_PRODUCER_ID,
+    DescribeTransactionsRequest,
+    InitProducerIdRequest,
+)
 from brokerdemo.kafka.client_ids import ADMIN_CLIENT_ID
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
@@ -270,11 +276,11 @@ class AdminClient:
             found |= {group.group_id: group for group in await self._patiently(ask)}
         return [found[name] for name in sorted(found)]
 
-    async def _ask_coordinator(self, group: str, ask: Callable[[Any], Awaitable[T]]) -> T:
+    async def _ask_coordinator(self, group: str, ask: Callable[[Any], Awaitable[T]], key_type: int = GROUP) -> T:
         """Give `ask` the connection to the group's coordinator, again if another broker has taken over."""
 
         async def attempt() -> T:
-            coordinator = await self._find_coordinator(group, GROUP)
+            coordinator = await self._find_coordinator(group, key_type)
             await self.cluster()  # for the address
             return await ask(await self._connections.to_broker(coordinator))
 
@@ -362,16 +368,39 @@ class AdminClient:
         """Delete a group and its offsets. Members that it still has are removed first; they may join a new one."""
 
         async def ask(coordinator: Any) -> None:
-            group = await _describe(coordinator, name)
-            if group is not None and group.members:
-                members = [MemberIdentity(member_id=one.member_id) for one in group.members]
-                left = await coordinator.request(LEAVE_GROUP, LeaveGroupRequest(group_id=name, members=members))
-                _check(left.error_code)
+            await _remove_members(coordinator, name)
             (deleted,) = (await coordinator.request(DELETE_GROUPS, DeleteGroupsRequest(groups_names=[name]))).results
             if deleted.error_code != ErrorCode.GROUP_ID_NOT_FOUND:
                 _check(deleted.error_code)
 
         await self._ask_coordinator(name, ask)
+
+    async def remove_members(self, name: str) -> None:
+        """Remove the members of a group, as the end of their sessions would. Its offsets stay."""
+        await self._ask_coordinator(name, lambda coordinator: _remove_members(coordinator, name))
+
+    async def fence_producer(self, transactional_id: str) -> None:
+        """Abort the open transaction of a transactional id, and fence its producer."""
+
+        async def ask(coordinator: Any) -> None:
+            request = InitProducerIdRequest(
+                transactional_id=transactional_id, transaction_timeout_ms=CHANGED_TIMEOUT_MS
+            )
+            _check((await coordinator.request(INIT_PRODUCER_ID, request)).error_code)
+
+        await self._ask_coordinator(transactional_id, ask, TRANSACTION)
+
+    async def create_internal_topics(self) -> None:
+        """Have the brokers create the topics of the two coordinators, which they otherwise do at their first use."""
+        for key_type in (GROUP, TRANSACTION):
+            await self._patiently(partial(self._find_coordinator, ADMIN_CLIENT_ID, key_type))
+
+
+async def _remove_members(coordinator: Connection, name: str) -> None:
+    group = await _describe(coordinator, name)
+    if group is not None and group.members:
+        members = [MemberIdentity(member_id=one.member_id) for one in group.members]
+        _check((await coordinator.request(LEAVE_GROUP, LeaveGroupRequest(group_id=name, members=members))).error_code)
 
 
 async def _describe(coordinator: Connection, name: str) -> GroupDescription | None:
