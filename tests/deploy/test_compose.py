@@ -2,6 +2,7 @@
 want.
 """
 
+import functools
 import json
 import re
 import shlex
@@ -42,6 +43,7 @@ def parses(line: list[str]) -> typer.Context:
     return context
 
 
+@functools.cache
 def settings_of(service: str) -> dict[str, str]:
     """What `brokerdemo up` makes of the service's command."""
     words = [*shlex.split(SERVICES[service]["command"]), "--print-config", "--json"]
