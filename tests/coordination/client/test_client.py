@@ -81,8 +81,11 @@ async def test_delete_recursive_takes_everything_and_minds_nothing_missing(zk: c
     assert await zk.children(root) == []
 
 
-async def test_sync_returns(zk: coordination.Client, root: str) -> None:
-    await zk.sync(root)
+async def test_sync_waits_for_a_reply_of_the_server(zk: coordination.Client, root: str) -> None:
+    before = zk.last_heard()
+    for _ in range(2):  # the time of a reply may be noted just after its caller has woken up
+        await zk.sync(root)
+    assert zk.last_heard() > before
 
 
 REJECTIONS: list[tuple[str, tuple[Any, ...], type[coordination.KeeperError]]] = [
