@@ -82,12 +82,23 @@ async def test_an_id_of_another_owner_is_rejected_with_code_4(cluster: Any, caps
     assert Worker.decode((await cluster.zk.get(znodes.worker_path(1)))[0]) == STRANGER
 
 
-async def test_a_stranger_that_goes_in_time_makes_room(cluster: Any) -> None:
-    await cluster.zk.create(znodes.worker_path(1), STRANGER.encode(), ephemeral=True, makepath=True)
+async def test_a_broker_waits_for_another_owner_of_its_id_to_leave(
+    cluster: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, watch_exists, waiting = znodes.worker_path(1), coordination.Client.watch_exists, trio.Event()
+
+    def spy(zk: coordination.Client, watched: str) -> Any:
+        if watched == path:
+            waiting.set()
+        return watch_exists(zk, watched)
+
+    monkeypatch.setattr(coordination.Client, "watch_exists", spy)
+    await cluster.zk.create(path, STRANGER.encode(), ephemeral=True, makepath=True)
     running = cluster.start(1, session_timeout_ms=10_000)
-    await cluster.events.until(lambda: True)
-    await cluster.zk.delete(znodes.worker_path(1))
-    await running.events.first(event="broker_registered")
+    with trio.fail_after(60):
+        await waiting.wait()
+    await cluster.zk.delete(path)
+    assert (await running.events.first(event="broker_registered"))["replaced"] is False
 
 
 async def test_a_newer_start_of_the_same_broker_ends_the_older(cluster: Any) -> None:
