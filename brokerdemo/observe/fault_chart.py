@@ -205,6 +205,8 @@ def _controller(fault: JSON) -> str:
         return "not seen"
     if "controller" not in fault.get("roles", ()) and now == before:
         return f"broker {now['id']} stays, epoch {now['epoch']}"
+    if before and fault.get("handed_over"):
+        return f"still broker {before['id']}, epoch {before['epoch']}"
     since = f"{before['epoch']} -> " if before else ""
     return f"broker {now['id']}, epoch {since}{now['epoch']}"
 

@@ -112,7 +112,9 @@ class BrokerRecovery(FaultTimeline):
         self._lost_by: str | None = None
 
     def _ignores(self, event: Event) -> bool:
-        """Also what was said by those who are gone: (2)."""
+        """Also ignore events from brokers that this fault killed."""
+        if event["event"] == "assignment_written" and self._says_goodbye and event["t_ns"] >= self.t0_ns:
+            return False  # a controller that was asked to stop chooses the new leaders itself
         if event["event"] in _FROM_BROKERS and (speaker := _speaker(event)) in self._gone:
             if event["event"] == "leader_started" and speaker == self.target:
                 self._led_as_well(event)
@@ -216,11 +218,17 @@ class BrokerRecovery(FaultTimeline):
         elected, lost = self._at.get("elected"), self._at.get("lost")
         if self._controller_hit or (elected is not None and lost is None):
             # The controller that would have reported broker_lost is gone, too.
+            if self._handed_over():
+                return self._at["written"], self._at["written"]
             seen = [self._at[what] for what in ("certificate", "vacant", "lost") if what in self._at]
             return min(seen, default=None), elected
         if lost is not None and self._says_goodbye and not self._unwritten:
             lost = min(lost, self._at.get("written", lost))  # its partitions had new leaders before it left: (1)
         return lost, lost
+
+    def _handed_over(self) -> bool:
+        is_written = self._controller_hit and self._says_goodbye and bool(self._led) and not self._unwritten
+        return is_written and self._at["written"] < self._at.get("elected", 0)
 
     def missing(self) -> list[str]:
         stages = self.stages_ns()
@@ -241,6 +249,9 @@ class BrokerRecovery(FaultTimeline):
             yield self._harmless
         elif not self._led:
             yield "it led no partition: serving = reassigned"
+        if self._new_controller and self._handed_over():
+            successor, ms = self._new_controller["id"], self.ms(self._at["elected"])
+            yield f"the controller chose the new leaders before it left; broker {successor} succeeded it at {ms:.0f} ms"
         if self._offline:
             yield f"offline, no live ISR member: {', '.join(sorted(self._offline))}"
         if rejected := self._clients.rejected:
@@ -249,7 +260,9 @@ class BrokerRecovery(FaultTimeline):
         for name in sorted(self._was_offline & self._moved.keys()):
             led = self._moved[name]
             yield f"{name} was offline until broker {led['to']} returned, {led['ms'] / 1000:.1f} s after the fault"
-        if self.injected["kind"] == "exit":
+        if reason := self.injected.get("exit", {}).get("reason"):
+            yield f"it stopped itself, because its disk failed: {reason}"
+        elif self.injected["kind"] == "exit":
             how = "stopped" if self._says_goodbye else "ended"
             yield f"{how} from outside: times count from when that was seen"
 

@@ -11,6 +11,9 @@ host share. The same code answers `kill` while it waits and `timeline` from a re
     serving     the last of these partitions is led again, at a higher leader epoch       broker
     first_ack   a client's write to the last of them is acknowledged by the new leader    prober
 
+A broker that is asked to stop hands over its leaderships first, so `detected` and `controller` are no later than
+`reassigned`. If it is the controller itself, its successor is elected afterwards, and no client waits for that.
+
 A second act follows when the target stays away: its replicas move to other brokers. This module has what brokers and
 coordination servers have in common; `recovery_stages` finds the stages of each, and its `timeline_of` begins one.
 
@@ -145,6 +148,10 @@ class FaultTimeline(ABC):
     def _notes(self) -> Iterable[str]:
         """What else is worth knowing, in sentences."""
 
+    def _handed_over(self) -> bool:
+        """Return True if a controller that was asked to stop chose the new leaders before it resigned."""
+        return False
+
     def ms(self, t_ns: int) -> float:
         """Milliseconds since just before the signal."""
         return round((t_ns - self.t0_ns) / NS_PER_MS, 3)
@@ -211,6 +218,7 @@ class FaultTimeline(ABC):
             "refused": sorted(self._clients.rejected),
             "probed": sorted(self._clients.probed),
             **self._clients.report(self._newest_ns if now_ns is None else now_ns),
+            "handed_over": self._handed_over(),
             "controller_before": self._controller_before,
             "new_controller": self._new_controller or self._controller_before,
             "coordination_leader_before": injected.get("coordination_leader"),

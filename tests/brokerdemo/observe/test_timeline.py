@@ -111,6 +111,37 @@ def test_a_broker_that_hands_over_is_replaced_before_it_leaves() -> None:
     assert (stages["detected"], stages["reassigned"], stages["serving"]) == (18.576, 18.576, 25.116)
 
 
+def stop_of_the_controller(**cause: Any) -> dict[str, Any]:
+    """Return the report of broker 1, which moves its partition at 5 ms and is succeeded as controller at 330 ms."""
+    fault = {"event": "fault_injected", "fault": "f1", "t_ns": 0, "target": 1, "broker": 1, "led": {"t/0": 0}}
+    timeline = timeline_of({**fault, "roles": ["controller", "leader"], "controller": {"id": 1, "epoch": 1}, **cause})
+    for ms, broker, event in [
+        (5, 1, {"event": "assignment_written", "partitions": ["t/0"]}),
+        (8, 2, {"event": "leader_started", "topic": "t", "partition": 0, "leader_epoch": 1}),
+        (330, 3, {"event": "controller_elected", "controller_epoch": 2, "vacant_ms": 10}),
+    ]:
+        assert not timeline.settled
+        timeline.feed({**event, "t_ns": ms * 1_000_000, "source": f"broker {broker}", "broker": broker})
+    assert timeline.settled
+    return timeline.report()
+
+
+def test_a_planned_stop_of_the_controller_is_served_before_its_successor_is_elected() -> None:
+    report = stop_of_the_controller(kind="kill", signal="TERM")
+    assert list(report["stages_ms"].values()) == [5, 5, 5, 8, None]
+    assert report["new_controller"] == {"id": 3, "epoch": 2}
+    shown = " ".join(waterfall.render(report))
+    assert "still broker 1, epoch 1" in shown
+    assert "broker 3 succeeded it at 330 ms" in shown
+
+
+def test_a_real_disk_failure_is_named() -> None:
+    report = stop_of_the_controller(kind="exit", exit={"kind": "disk", "reason": "No space left on device"})
+    shown = waterfall.render(report)
+    assert shown[0].startswith("disk failure -> broker 1")
+    assert "  it stopped itself, because its disk failed: No space left on device" in shown
+
+
 def test_a_paused_member_of_an_ensemble_is_waited_for_until_the_others_serve_its_clients() -> None:
     paused = {"event": "fault_injected", "fault": "f1", "kind": "pause", "signal": "STOP", "target": "coordination:2"}
     timeline = timeline_of({**paused, "t_ns": 0})
