@@ -7,6 +7,7 @@ is the command line (`brokerdemo.cli`).
 """
 
 import gc
+import os
 import signal
 import sys
 from collections.abc import Sequence
@@ -40,7 +41,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return run(options, log_level)
     from brokerdemo.cluster.processes import launcher
 
-    if command == "up" and not {"-h", "--help", "--print-config"} & set(args):
+    if command in ("up", "run") and not {"-h", "--help", "--print-config"} & set(args):
         launcher.spawn_early()
     try:
         from brokerdemo.cli import app
@@ -52,4 +53,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    if os.path.dirname(os.path.dirname(__file__)) == sys.path[0]:
+        # This runs from a checkout that may not be installed, and child processes ignore the working directory (-P).
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [sys.path[0], os.environ.get("PYTHONPATH")]))
     raise SystemExit(main())

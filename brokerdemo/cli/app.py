@@ -7,7 +7,6 @@ on the line.
 import importlib
 import os
 import signal
-import sys
 import traceback
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -17,7 +16,7 @@ from typing import Annotated
 import typer
 
 from brokerdemo.cli import COMMANDS, screen
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.errors import ClusterError, Code, cause
 
 _FLAGS = ("--no-color", "--ascii", "--quiet", "-q")
 _CLUSTER = ("--cluster", "--name")
@@ -86,12 +85,12 @@ def _globals(
 def globals_first(argv: list[str]) -> list[str]:
     """The command line with its global flags in front, where typer expects them. Words after `--` stay.
 
-    `--name` is another word for `--cluster`; `up` has an option of that name.
+    `--name` is another word for `--cluster`; `up` and `run` have an option of that name.
     """
     front: list[str] = []
     rest: list[str] = []
     words = iter(argv)
-    names = _CLUSTER if command_of(argv) != "up" else _CLUSTER[:1]
+    names = _CLUSTER if command_of(argv) not in ("up", "run") else _CLUSTER[:1]
     for word in words:
         option, equals, value = word.partition("=")
         if word == "--":
@@ -120,7 +119,15 @@ def command_of(argv: list[str]) -> str | None:
 
 
 def run(words: list[str]) -> int:
-    """Run a command line without the program's name; the exit code."""
+    """Run a command line without the program's name, and return the exit code."""
+    code = _run(words)
+    if lost := screen.lost_output():
+        screen.fail(lost)
+        return code or lost.code
+    return code
+
+
+def _run(words: list[str]) -> int:
     try:
         line = ["version"] if words == ["--version"] else globals_first(words)
         completing = any(name.endswith("_COMPLETE") and "BROKERDEMO" in name for name in os.environ)
@@ -129,27 +136,34 @@ def run(words: list[str]) -> int:
         app(args=line, prog_name=screen.program())
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else int(bool(end.code))
-    except ClusterError as error:
-        screen.fail(error)
-        if "--json" in words and not isinstance(error, PrintedError):
-            screen.emit({"error": error.to_json()}, schema="brokerdemo.error/1")
-        return error.code
     except Interrupted as stop:
         for note in stop.note.split("\n"):
             screen.say(note)
         return Code.INTERRUPTED
     except screen.ReaderGone:
-        # The interpreter would report the closed pipe once more when it flushes stdout at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return Code.OK
-    except Exception:
-        traceback.print_exc()
-        sys.stderr.write(
-            "\nerror: this is a bug in brokerdemo.\n"
-            "  try: report the lines above with the output of: brokerdemo doctor --json\n"
-        )
-        return Code.BUG
+    except Exception as unexpected:
+        error = cause(unexpected) or _deleted_working_directory(unexpected)
+        if error is None:
+            traceback.print_exc()
+            do = "report the lines above with the output of: brokerdemo doctor --json"
+            screen.fail(ClusterError(Code.BUG, "this is a bug in brokerdemo", "", do))
+            return Code.BUG
+        screen.fail(error)
+        if "--json" in words and not isinstance(error, PrintedError):
+            screen.emit({"error": error.to_json()}, schema="brokerdemo.error/1")
+        return error.code
     return Code.OK
+
+
+def _deleted_working_directory(error: Exception) -> ClusterError | None:
+    """Return the error to show if `error` comes from a working directory that no longer exists."""
+    try:
+        os.getcwd()
+    except FileNotFoundError:
+        if isinstance(error, FileNotFoundError):
+            return ClusterError(Code.ENVIRONMENT, "the working directory has been deleted", "", "cd to another one")
+    return None
 
 
 def _interrupt(signum: int, frame: FrameType | None) -> None:

@@ -1,11 +1,17 @@
 """The commands `restart`, `add` and `remove`: the brokers of a running cluster."""
 
-from typing import Annotated
+import time
+from contextlib import suppress
+from typing import Annotated, Any
 
 import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.cluster.up_options import BROKERS_MAX
+
+SHARE_WITHIN_S = 5.0
 
 
 def add(app: typer.Typer) -> None:
@@ -39,6 +45,7 @@ def restart(
     found = opt.client().call(
         "restart", targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within")
     )
+    _wait_for_shares({one["broker"] for one in found["restarted"] if "broker" in one})
     if as_json:
         screen.emit(found, schema="brokerdemo.restart/1")
         return
@@ -52,13 +59,43 @@ def restart(
         screen.out(f"{screen.look().paint(name, 'strong')} restarted   " + "   ".join(parts))
 
 
+def _wait_for_shares(brokers: set[int]) -> None:
+    """Wait briefly until brokers that lost all their replicas while they were away have new ones."""
+    client, deadline = opt.client(), time.monotonic() + SHARE_WITHIN_S
+    status = client.call("status")
+    if not (empty := _due_for_a_share(status) & brokers):
+        return
+    for broker in sorted(empty):
+        screen.say(f"broker {broker} holds no replicas, which others have taken over; it gets a new share")
+    with suppress(ClusterError):  # a large share is copied in the background
+        while empty & (_due_for_a_share(status) | _receiving(status)):
+            within_ms = max(0.0, deadline - time.monotonic()) * 1000
+            client.call(
+                "await", event={"event": "replica_moves_finished"}, since=status["last_seq"], within_ms=within_ms
+            )
+            status = client.call("status")
+
+
+def _due_for_a_share(status: dict[str, Any]) -> set[int]:
+    return {due["broker"] for due in status.get("replica_moves_due", ()) if due["reason"] == "broker_joined"}
+
+
+def _receiving(status: dict[str, Any]) -> set[int]:
+    return {broker for topic in status["topics"] for partition in topic["partitions"] for broker in partition["adding"]}
+
+
 def add_brokers(
     count: Annotated[str, typer.Argument(metavar="[N]", help="How many (1).", show_default=False)] = "1",
     within: opt.Within = "",
+    yes: opt.ManyBrokers = False,
     as_json: opt.Json = False,
 ) -> None:
     """Start more brokers; the controller moves replicas to them."""
-    brokers, within_ms = opt.whole(count, "N", 1), opt.duration_ms(within, "--within")
+    brokers, within_ms = opt.whole(count, "N", 1, BROKERS_MAX), opt.duration_ms(within, "--within")
+    if not yes and screen.look().interactive:
+        total = brokers + len(opt.client().call("status")["brokers"])
+        if total <= BROKERS_MAX:  # the supervisor rejects more
+            opt.confirm_many_brokers(total)
     found = opt.client().call("add", brokers=brokers, within_ms=within_ms)
     if as_json:
         screen.emit(found, schema="brokerdemo.add/1")

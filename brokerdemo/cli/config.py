@@ -131,6 +131,7 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
     """Print what is set in a scope, then each change and which brokers applied it, until Ctrl-C."""
     from brokerdemo.cli import events
 
+    screen.stop_when_output_ends()
     client = opt.client()
     since = client.call("events")["last_seq"]
     found = client.call("config_get", scope=scope)

@@ -12,7 +12,7 @@ from typing import Annotated, NamedTuple
 import trio
 import typer
 
-from brokerdemo.cli import kafka_client
+from brokerdemo.cli import kafka_client, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.screen import ReaderGone
@@ -132,7 +132,8 @@ class _Run:
                 if self._left is not None:
                     self._left -= 1
             sys.stdout.buffer.flush()
-        except BrokenPipeError:
+        except OSError as error:
+            screen.output_failed(sys.stdout, error)
             self._stop(ReaderGone())
         if self._left == 0:
             self._scope.cancel()

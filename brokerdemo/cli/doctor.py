@@ -4,7 +4,6 @@ import importlib.metadata
 import os
 import platform
 import shutil
-import socket
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
@@ -75,7 +74,8 @@ def examine() -> Iterator[Check]:
 def _system() -> Iterator[Check]:
     yield Check("python", "ok", f"{platform.python_version()} at {sys.executable}")
     system = f"{platform.system()} {platform.release()}, {os.cpu_count()} CPUs"
-    if hasattr(os, "pidfd_open"):
+    if (pidfd := host.open_pidfd(os.getpid())) is not None:
+        os.close(pidfd)
         yield Check("system", "ok", f"{system}: deaths are proven by pidfd")
     else:
         yield Check("system", "warn", f"{system}: no pidfd; a death is proven by its parent, somewhat later")
@@ -121,12 +121,10 @@ def _ports() -> Iterator[Check]:
 
 
 def _free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
+    try:
+        host.check_ports_free("127.0.0.1", {port: ""})
+    except ClusterError:
+        return False
     return True
 
 
@@ -138,14 +136,15 @@ def _clusters() -> Iterator[Check]:
             yield Check("cluster", "ok", f"{name}: supervisor pid {found.get('pid')} answers")
         except ClusterError as error:
             yield Check("cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force --cluster {name}")
-    clusters = state_dir.home() / "clusters"
-    for directory in sorted(clusters.iterdir()) if clusters.is_dir() else []:
-        place = state_dir.layout(directory.name)
+    for place in map(state_dir.layout, state_dir.known()):
+        directory = place.state_dir
         if directory.name not in alive and place.cluster_json.exists():
             if left := " ".join(map(str, host.left_over(state_dir.read_cluster_json(place)))):
                 yield Check("left over", "fail", f"{directory.name}: processes {left} outlived it", f"kill -9 {left}")
             else:
-                yield Check("left over", "ok", f"{directory.name}: was killed; the next `up` cleans its directory")
+                yield Check("left over", "ok", f"{directory.name}: was killed", state_dir.not_running(place).do)
+        for previous in sorted(directory.glob("previous-*")):
+            yield Check("old data", "ok", f"{previous}: from a crashed cluster; delete it if you do not need it")
 
 
 def versions() -> dict[str, str]:

@@ -1,6 +1,10 @@
 """The command `down`."""
 
+import os
+import signal
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
@@ -9,6 +13,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.processes.host import start_time
 
 
 def add(app: typer.Typer) -> None:
@@ -45,7 +51,24 @@ def down(
 
 
 def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: bool) -> dict[str, Any]:
-    """Stop a cluster, and wait until its supervisor has ended, too; the answer."""
-    result: dict[str, Any] = ControlClient.find(name).call("down", on_step, **how)
-    state_dir.wait_released(state_dir.layout(name))
+    """Stop a cluster, wait until its supervisor has ended, and return the result of `down`.
+
+    With `force`, a supervisor that does not answer is killed. Its processes end with it, and their data stays.
+    """
+    began, place = time.monotonic(), state_dir.layout(name)
+    try:
+        result: dict[str, Any] = ControlClient.find(name).call("down", on_step, **how)
+    except ClusterError as error:
+        recorded = state_dir.read_cluster_json(place)
+        pid = recorded.get("pid")
+        is_alive = pid and state_dir.is_running(place) and start_time(pid) == recorded.get("start_time")
+        if error.code not in (Code.TIMED_OUT, Code.NOT_FOUND) or not is_alive:
+            raise
+        if not how.get("force"):
+            raise ClusterError(error.code, error.what, error.why, f"brokerdemo down --force --cluster {name}") from None
+        with suppress(ProcessLookupError):
+            os.kill(recorded["pid"], signal.SIGKILL)
+        screen.warn("the supervisor did not answer and was killed; the data of the cluster stays")
+        result = {"cluster": name, "ms": round((time.monotonic() - began) * 1000, 1), "killed": []}
+    state_dir.wait_released(place)
     return result

@@ -47,6 +47,7 @@ def events(
     if since != "last-fault" and not since.isdigit():
         what = f"--since {since!r} is neither a sequence number nor last-fault"
         raise opt.usage(what, "brokerdemo events --since 120")
+    screen.stop_when_output_ends()
     recorded = None if follow else _recorded_events()
     if recorded is None:
         start = int(since) if since.isdigit() else since

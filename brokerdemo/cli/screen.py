@@ -6,6 +6,9 @@ reserves for use inside of a program.
 NO_COLOR, `--no-color`, TERM=dumb and a stdout that is not a terminal turn colours off; FORCE_COLOR turns them on.
 `--ascii` or a locale without UTF-8 keeps the output in ASCII. With `--json` stdout holds one JSON object, or one per
 line for streams.
+
+A command whose output cannot be written still runs to its end, so that its exit code is its verdict. Only a command
+whose output is its whole purpose calls `stop_when_output_ends`.
 """
 
 import errno
@@ -13,14 +16,16 @@ import functools
 import json
 import os
 import re
+import shlex
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TextIO
 
 from brokerdemo.cli import COMMANDS
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line, visible_lines
 
 _CODES = {"strong": "1", "dim": "2", "bad": "1;31", "good": "32", "warn": "33", "accent": "36"}
@@ -46,11 +51,14 @@ class Look:
 
 
 _look: Look | None = None
+_output_error: OSError | None = None
+_stops_with_output = False
 
 
 def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool = False) -> Look:
     """Choose the look of this process by its options, its environment and its terminal."""
-    global _look
+    global _look, _output_error, _stops_with_output
+    _output_error, _stops_with_output = None, False
     tty = sys.stdout.isatty()
     colour = bool(os.environ.get("FORCE_COLOR")) or (tty and os.environ.get("TERM") != "dumb")
     encoding = (sys.stdout.encoding or "ascii").lower().replace("-", "")
@@ -77,30 +85,65 @@ def program() -> str:
     found = shutil.which("brokerdemo")
     if found is not None and os.path.samefile(found, typed):
         return "brokerdemo"
-    return min(typed, os.path.relpath(typed), key=len)
+    with suppress(OSError):  # the working directory may be gone
+        typed = min(typed, os.path.relpath(typed), key=len)
+    return shlex.quote(typed)
 
 
 def typeable(text: str) -> str:
     """`text` with every `brokerdemo COMMAND` in it as the user can type it here."""
-    return _COMMAND.sub(program(), text)
+    return _COMMAND.sub(lambda _: program(), text)
 
 
 _COMMAND = re.compile(rf"(?:(?<![\w/])|(?<={_PLAIN}))brokerdemo(?= (?:{'|'.join(COMMANDS)})\b)")
 
 
 class ReaderGone(BaseException):
-    """Nobody reads the output any more: a pipe was closed, as `| head` does, or a terminal."""
+    """The output of a command that streams cannot be written: a pipe was closed, as by `| head`, or a disk is full."""
+
+
+def stop_when_output_ends() -> None:
+    """Make the next write that fails raise `ReaderGone`. For commands that would otherwise print for ever."""
+    global _stops_with_output
+    _stops_with_output = True
+    if _output_error is not None:
+        raise ReaderGone
+
+
+def output_failed(stream: TextIO, error: OSError) -> None:
+    """Note that `stream` cannot be written, and discard everything that is still sent to it."""
+    global _output_error
+    null = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(null, stream.fileno())  # the interpreter flushes the stream once more when it exits
+    os.close(null)
+    if stream is sys.stdout or error.errno in _READER_GONE:
+        _output_error = _output_error or error
+
+
+def lost_output() -> ClusterError | None:
+    """Return the error for data that did not reach stdout, unless its reader had left and did not want it."""
+    if _output_error is None or _output_error.errno in _READER_GONE:
+        return None
+    return ClusterError(Code.ENVIRONMENT, "the output cannot be written", str(_output_error.strerror))
+
+
+_READER_GONE = (errno.EPIPE, errno.EIO, errno.ECONNRESET)
+
+
+def _write(stream: TextIO, text: str) -> None:
+    global _stops_with_output
+    try:
+        stream.write(text)
+        stream.flush()
+    except OSError as error:
+        output_failed(stream, error)
+        if _stops_with_output and _output_error is not None:
+            _stops_with_output = False  # the command may print while it cleans up
+            raise ReaderGone from None
 
 
 def _print(stream: TextIO, text: str, visible: Callable[[str], str] = visible_line) -> None:
-    """ReaderGone if the stream is a pipe that nothing reads any more, or a terminal that was closed."""
-    try:
-        stream.write("".join(_SEQUENCES.get(part) or visible(part) for part in _COLOUR.split(text)) + "\n")
-        stream.flush()
-    except OSError as error:
-        if error.errno not in (errno.EPIPE, errno.EIO):
-            raise
-        raise ReaderGone from None
+    _write(stream, "".join(_SEQUENCES.get(part) or visible(part) for part in _COLOUR.split(text)) + "\n")
 
 
 def out(text: str = "") -> None:
@@ -116,17 +159,16 @@ def document(text: str, visible: Callable[[str], str] = visible_lines) -> None:
 def redraw(lines: Sequence[str]) -> None:
     """Print lines over those that the terminal shows."""
     # Overwriting line by line avoids the flicker of a cleared screen.
-    sys.stdout.write("\x1b[H")
+    control("\x1b[H")
     for line in lines:
-        sys.stdout.write("\x1b[K")
+        control("\x1b[K")
         _print(sys.stdout, line)
     control("\x1b[J")
 
 
 def control(sequence: str) -> None:
     """Send a control sequence to the terminal."""
-    sys.stdout.write(sequence)
-    sys.stdout.flush()
+    _write(sys.stdout, sequence)
 
 
 def say(text: str = "") -> None:
@@ -148,7 +190,9 @@ def warn(text: str) -> None:
 
 def fail(error: ClusterError) -> None:
     """Print what happened, why, and what to type next on stderr, also with `--quiet`."""
-    sys.stdout.flush()
+    global _stops_with_output
+    _stops_with_output = False
+    _write(sys.stdout, "")  # what is buffered comes before the error
     what = error.what if error.what.endswith((".", "?", "!")) else f"{error.what}."
     _print(sys.stderr, f"{paint_err('error:', 'bad')} {visible_line(what)}")
     for line in error.why.splitlines():

@@ -17,6 +17,11 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.durations import parse_ms
 
+LAPTOP_BROKERS_MAX = 50
+INT32_MAX = (1 << 31) - 1
+INT64_MAX = (1 << 63) - 1
+_DIGITS_MAX = 1000  # `int` raises for several thousand
+
 client = ControlClient.find
 """The supervisor of the cluster that `state_dir.select` finds."""
 
@@ -42,6 +47,7 @@ Targets = Annotated[
     ),
 ]
 Within = Annotated[str, typer.Option("--within", metavar="DURATION", help="Exit 5 if it takes longer.")]
+ManyBrokers = Annotated[bool, typer.Option("-y", "--yes", help=f"Do not ask above {LAPTOP_BROKERS_MAX} brokers.")]
 Bootstrap = Annotated[
     str, typer.Option("-b", "--bootstrap", metavar="HOST:PORT,...", help="Any Kafka cluster, in place of this one.")
 ]
@@ -63,17 +69,20 @@ def duration_ms(text: str, option: str) -> int | None:
         raise usage(f"{option}: {error}", corrected(option, text, right)) from None
 
 
-def whole(text: str, option: str, least: int = 0) -> int:
-    """An option's whole number; ClusterError 2 when it is none, or is too small."""
+def whole(text: str, option: str, least: int = 0, most: int | None = None) -> int:
+    """Return an option's whole number. Raise ClusterError if it is not one, or is out of range."""
+    if text.isdecimal() and (len(text) > _DIGITS_MAX or (most is not None and int(text) > most)):
+        shown, most = text if len(text) <= 40 else f"{text[:20]}...", most or INT64_MAX
+        raise usage(f"{option} {shown} is above the limit of {most:,}", corrected(option, text, str(most)))
     if not text.isdecimal() or int(text) < least:
         what = f"{option} {text!r} is not a whole number" + (f" of at least {least}" if least else "")
         raise usage(what, corrected(option, text, str(max(5, least))))
     return int(text)
 
 
-def whole_if_given(text: str, option: str, least: int = 0) -> int | None:
-    """The same for an option without a default."""
-    return whole(text, option, least) if text else None
+def whole_if_given(text: str, option: str, least: int = 0, most: int | None = None) -> int | None:
+    """Return `whole`, or None for an option that was not given."""
+    return whole(text, option, least, most) if text else None
 
 
 def corrected(option: str, wrong: str, right: str) -> str:
@@ -109,6 +118,13 @@ def confirm(question: str, do: str) -> None:
     """Ask on a terminal, and end the command unless the answer is yes. `do` is the command that does not ask."""
     if screen.look().interactive and input(f"{question} [y/N] ").strip().lower() not in ("y", "yes"):
         raise ClusterError(Code.INTERRUPTED, "nothing was changed", "", do)
+
+
+def confirm_many_brokers(total: int) -> None:
+    """Ask on a terminal before a cluster gets more brokers than a laptop can run."""
+    if total > LAPTOP_BROKERS_MAX:
+        question = f"{total} brokers may be too many for a laptop: each is a process. Start them?"
+        confirm(question, shlex.join(["brokerdemo", *sys.argv[1:], "--yes"]))
 
 
 def usage(what: str, do: str) -> ClusterError:

@@ -36,7 +36,7 @@ def add(app: typer.Typer) -> None:
 
 def status(
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Redraw at every change.")] = False,
-    check: Annotated[bool, typer.Option("--check", help="Exit 6 if a broker or a replica is missing.")] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit 6 unless the cluster is healthy.")] = False,
     wide: Annotated[bool, typer.Option("--wide", help="Also processes, sessions and every partition.")] = False,
     as_json: opt.Json = False,
 ) -> None:
@@ -73,6 +73,7 @@ def _show(found: JSON, *, wide: bool, as_json: bool) -> None:
 
 def _follow(*, wide: bool, as_json: bool) -> None:
     """Print the status now and after each event; on a terminal the new one replaces the old one."""
+    screen.stop_when_output_ends()
     client = opt.client()
     since = client.call("events")["last_seq"]
     found = client.call("status")
@@ -113,6 +114,8 @@ def _problems(found: JSON) -> list[str]:
     roles = [member.get("role") for member in members.values()]
     if any(roles) and "leader" not in roles:
         problems.append("no coordination server leads the others")
+    if found["coordination"]["state"] != "connected":
+        problems.append("the coordination service does not answer, so this is the last known state")
     if found["controller"]["id"] is None:
         problems.append("there is no controller")
     live = {broker["id"] for broker in found["brokers"] if broker["state"] == "live"}

@@ -4,9 +4,9 @@ The supervisor makes one `ClusterContext` and passes it to the startup and to th
 module; this module imports none of them.
 """
 
-import json
 import os
 import random
+import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -19,9 +19,10 @@ from typing import Any
 import trio
 
 import brokerdemo
-from brokerdemo.cluster import targets
+from brokerdemo.cluster import state_dir, targets
 from brokerdemo.cluster.cluster_state import ClusterState, RejectedSettings, StateFromEvents
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
+from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
@@ -34,15 +35,12 @@ from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.request_faults import RequestFaults
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import ELECTION_S, Candidates, Target, VacantRoleError
-from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.cluster.up_options import SECURE_PORT_DISTANCE, UpOptions
 from brokerdemo.observe.events import NO_FENCE, SafetyOff
-from coordination.durable_file import replace_file
 
 ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"
 GRACE_S = 5.0
 """How long a process may take to end after SIGTERM before it gets SIGKILL."""
-SECURE_PORT_DISTANCE = 1000
-"""From a broker's port to its secure port, unless the system chooses them."""
 
 
 class ClusterContext:
@@ -60,6 +58,7 @@ class ClusterContext:
     ) -> None:
         self.options = options
         self.paths = paths
+        self.data = DataDirectories(options, paths)
         self.zygote_pid = zygote_pid
         self.log = log
         self.nursery = nursery
@@ -102,7 +101,7 @@ class ClusterContext:
     @property
     def data_root(self) -> Path:
         """The directory that holds the data of the brokers and of the coordination server."""
-        return Path(self.options.data) if self.options.data else self.paths.state_dir
+        return self.data.root
 
     def new_broker(self, broker_id: int) -> LocalBroker:
         """Add a broker to this host, with the next free port and the next rack; it is not started yet."""
@@ -202,12 +201,7 @@ class ClusterContext:
         for server in self.coordination_servers:
             if await server.stop(grace_s=grace_s):
                 on_stopped("coordination server" if self.ensemble is None else server.name)
-        if keep_data:
-            self.paths.keep_mark.touch()
-        elif self.options.data is None:
-            self.paths.remove_data()
-        with suppress(OSError):
-            self.paths.cluster_json.unlink()
+        self.data.release(keep=keep_data)
         return {"cluster": self.options.name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 1), "killed": killed}
 
     def uptime_ms(self) -> float:
@@ -235,5 +229,12 @@ class ClusterContext:
             "connect": self.brokers.connect,
             "ports": {str(broker.broker_id): broker.port for broker in self.brokers.by_id.values()},
             "processes": processes,
+            "data": os.fspath(self.data.root),
+            "keeps_data": self.data.is_reused or not self.embedded,
+            "topics": [[topic.name, topic.partitions, topic.rf] for topic in self.options.initial_topics],
+            "up_options": up_arguments(self.options, sorted(self.brokers.by_id)),
         }
-        replace_file(self.paths.cluster_json, json.dumps(content), sync=False, mode=0o600)
+        try:
+            state_dir.write_cluster_json(self.paths, content)
+        except OSError as error:  # the cluster works without it
+            print(f"cluster.json is out of date: {error}", file=sys.stderr)

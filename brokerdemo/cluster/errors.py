@@ -4,6 +4,7 @@ They are plain values: the supervisor raises them, the control socket carries th
 """
 
 import enum
+import errno
 from collections.abc import Mapping
 from typing import Any
 
@@ -57,10 +58,24 @@ class ClusterError(Exception):
         )
 
 
+_ENVIRONMENT_ERRORS = {
+    errno.ENOSPC: "free some space",
+    errno.EDQUOT: "free some space",
+    errno.EFBIG: "raise the limit: ulimit -f",
+    errno.EROFS: "use a directory that you can write to",
+    errno.EACCES: "check the permissions",
+    errno.EMFILE: "raise the limit: ulimit -n",
+}
+"""What to do about the errors of the operating system that are not our bugs."""
+
+
 def cause(error: BaseException) -> ClusterError | None:
-    """The first ClusterError in an exception or exception group; None if there is none."""
+    """Return the first error that a user can act on in an exception or exception group, or None if it is a bug."""
     if isinstance(error, ClusterError):
         return error
+    if isinstance(error, OSError) and error.errno in _ENVIRONMENT_ERRORS:
+        what = f"{error.filename}: {error.strerror}" if error.filename else str(error.strerror)
+        return ClusterError(Code.ENVIRONMENT, what, "", _ENVIRONMENT_ERRORS[error.errno])
     if isinstance(error, BaseExceptionGroup):
         return next((found for inner in error.exceptions if (found := cause(inner)) is not None), None)
     return None

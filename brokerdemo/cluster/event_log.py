@@ -12,6 +12,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, Protocol, Self, TypeVar
 
 import trio
@@ -83,6 +84,10 @@ class EventLog:
         self.last_seq = 0
         self.listeners: list[Callable[[Event], None]] = []
         """`ClusterContext` registers them all; an `ExternalCluster` has one."""
+
+    def write_to(self, path: Path) -> None:
+        """Replace the file at `path` by the events from now on. Raises OSError."""
+        self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
 
     @property
     def first_seq(self) -> int:

@@ -1,14 +1,17 @@
 """Startup of a cluster: the coordination server, then all brokers at once, then the topics.
 
-Each step ends with the event that proves it; nothing is polled. The first error ends the start, and the supervisor
-stops what was started.
+Ports and directories are checked before anything is changed. Each step ends with the event that proves it. The first
+error ends the start, and the supervisor stops what was started.
 """
 
 import datetime
 import os
+import shlex
+import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -16,7 +19,9 @@ import trio
 import brokerdemo
 import coordination
 from brokerdemo import znodes
+from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.context import ClusterContext
+from brokerdemo.cluster.data_directories import up_arguments
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.operations import load, topics
 from brokerdemo.cluster.operations.brokers import wait_registered
@@ -25,7 +30,11 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.targets import COORDINATION
-from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, TopicSpec
+from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
+from brokerdemo.observe.events import partition_name, some
+
+OFFLINE_CHECK_S = 1.0
+LEFTOVERS_END_WITHIN_S = 5.0
 
 ReportStep = Callable[[str, str, float], Awaitable[None]]
 """Reports a finished step: its name, a detail, and the ms since the command `up`."""
@@ -34,15 +43,14 @@ ReportStep = Callable[[str, str, float], Awaitable[None]]
 class Startup:
     """One start. `asked_ns` is the instant of the command `up`, `marks` are instants before the supervisor ran."""
 
-    def __init__(
-        self, context: ClusterContext, asked_ns: int, marks: dict[str, int], report_step: ReportStep, leftovers: str
-    ) -> None:
+    def __init__(self, context: ClusterContext, asked_ns: int, marks: dict[str, int], report_step: ReportStep) -> None:
         self._context = context
         self._options = context.options
         self._asked_ns = asked_ns
         self._marks = dict(marks)
         self._report_step = report_step
-        self._leftovers = leftovers
+        self._warnings: list[str] = []
+        self._awaited_topic = ""
         self._address = context.options.advertise or context.options.host
         self._secure = context.options.tls or bool(context.options.sasl)
 
@@ -55,24 +63,33 @@ class Startup:
         await self._report_step(name, detail, self._ms(now_ns))
 
     def too_slow(self) -> ClusterError:
-        """The error for a cluster that is not ready in time."""
-        missing = [broker.name for broker in self._context.brokers.by_id.values() if not broker.registered]
-        controller = self._context.from_events.controller
+        """Return the error for a cluster that is not ready in time. It names the step that is not finished."""
+        context = self._context
+        if "coordination" not in self._marks:
+            why = "the coordination service has not started"
+        elif missing := [broker.broker_id for broker in context.brokers.by_id.values() if not broker.registered]:
+            why = f"{_brokers_text(missing)} not registered"
+        elif self._awaited_topic:
+            why = f"some partitions of {self._awaited_topic} have no leader"
+        else:
+            why = "the topics are not created" if "controller" in self._marks else "there is no controller"
+        what = f"the cluster is not ready within {self._options.ready_within_ms} ms"
         return ClusterError(
-            Code.TIMED_OUT,
-            f"the cluster is not ready within {self._options.ready_within_ms} ms",
-            f"not registered: {', '.join(missing) or 'none'}; controller: {controller[0] if controller else 'none'}",
-            f"read {self._context.paths.state_dir}",
+            Code.TIMED_OUT, what, why, f"a longer --wait, or read the logs in {context.paths.state_dir}"
         )
 
     async def run(self) -> dict[str, Any]:
         """Start all processes and create the topics; the result of `up`. ClusterError when one of them fails."""
         options, context = self._options, self._context
         self._marks["supervisor"] = time.monotonic_ns()
-        if self._leftovers:
-            await self._step("stale state", self._leftovers)
+        await self._end_leftovers()
+        context.data.check_not_in_use()
         self._check_host()
-        check_coordination_data(context.data_root, options)
+        if context.data.is_reused:
+            check_coordination_data(context.data_root, options)
+        if warning := context.data.prepare():
+            self._warnings.append(warning)
+        context.log.write_to(context.paths.events)
         context.log.emit(
             "cluster_starting",
             cluster=options.name,
@@ -86,7 +103,6 @@ class Startup:
             unsafe=options.unsafe,
         )
         since = context.log.last_seq
-        self._make_data_directory()
         await self._start_coordination()
         if self._secure:
             security_files.make(context.paths.security_dir, [options.host, self._address], options)
@@ -98,19 +114,37 @@ class Startup:
             addresses = [f"{self._address}:{broker.options['secure_port']}" for broker in brokers]
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
             await self._step("secure ports", f"{protocol}, {', '.join(addresses)}")
+        if context.embedded and (absent := sorted(set(context.data.stored_brokers()) - set(options.ids))):
+            self._warnings.append(f"{_brokers_text(absent)} not started, but in the data: {self._up_with(absent)}")
         ms = self._ms(time.monotonic_ns())
         context.log.emit("cluster_ready", ms=ms, brokers=list(options.ids))
         return self._result(brokers, controller) | {"topics": topics, "ms": ms}
 
+    async def _end_leftovers(self) -> None:
+        """Kill the processes that outlived a killed supervisor, and wait until their ports and locks are free."""
+        crashed = state_dir.read_cluster_json(self._context.paths)
+        if not crashed:
+            return
+        pids = host.left_over(crashed)
+        for pid in pids:
+            with suppress(OSError):
+                os.kill(pid, signal.SIGKILL)
+        with trio.move_on_after(LEFTOVERS_END_WITHIN_S):
+            while host.left_over(crashed):  # noqa: ASYNC110 - they are not our children, so no event reports their end
+                await trio.sleep(state_dir.POLL_S)
+        processes = f"killed {len(pids)} of its processes" if pids else "none of its processes was left"
+        await self._step("stale state", f"the last supervisor was killed; {processes}")
+
     def _check_host(self) -> None:
-        """ClusterError if a port is in use, or if processes may open too few files."""
+        """Raise ClusterError if a port is in use, or if processes may open too few files."""
         options = self._options
-        host.check_ports_free(options.host, [0], "")  # the address, before ports are chosen on it
-        wanted = [options.port_of(broker) for broker in options.ids]
-        if self._context.embedded:
-            wanted += self._coordination_ports()
+        host.check_ports_free(options.host, {0: ""})  # the address, before ports are chosen on it
         host.check_open_files(len(options.ids))
-        host.check_ports_free(options.host, wanted, self._wants(wanted))
+        users = {options.port_of(broker): f"broker {broker}" for broker in options.ids if options.base_port}
+        users = options.with_secure_ports(users)
+        if self._context.embedded:
+            users |= dict.fromkeys(self._coordination_ports(), "the coordination service")
+        host.check_ports_free(options.host, users)
 
     async def _connect(self) -> None:
         """Begin the supervisor's own session; with an external service, wait for it."""
@@ -157,6 +191,8 @@ class Startup:
             "client_settings": os.fspath(security_dir / security_files.CLIENT) if self._secure else None,
             "session_timeout_ms": context.faults.session_timeout_ms,
             "seed": context.seed,
+            "data_reused": context.data.is_reused,
+            "warnings": self._warnings,
             "where_ms": {name: self._ms(ns) for name, ns in marks},
         }
 
@@ -168,20 +204,6 @@ class Startup:
         # The last of an ensemble has the port before the first broker's.
         return self._options.base_port - max(1, self._options.coordination + self._options.observers)
 
-    def _make_data_directory(self) -> None:
-        directory = self._context.data_root
-        try:
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (directory / ".writable").touch()
-            (directory / ".writable").unlink()
-        except OSError as error:
-            raise ClusterError(
-                Code.ENVIRONMENT,
-                f"the data directory {directory} cannot be used",
-                str(error.strerror),
-                "brokerdemo up --data ./data",
-            ) from None
-
     def _coordination_ports(self) -> list[int]:
         """All ports of the embedded service; those of an ensemble are chosen here."""
         first, options = self._coordination_port(), self._options
@@ -190,11 +212,6 @@ class Startup:
         ports = [first + i if first else 0 for i in range(options.coordination + options.observers)]
         self._context.ensemble = Ensemble(options.host, ports, observers=options.observers)
         return self._context.ensemble.all_ports
-
-    def _wants(self, wanted: list[int]) -> str:
-        n = len(self._options.ids)
-        text = f"brokerdemo wants {ids_text(tuple(sorted(wanted[:n])))} for {n} brokers"
-        return f"{text} and {wanted[-1]} for the coordination server" if self._context.embedded else text
 
     async def _start_coordination(self) -> None:
         if self._options.connect is not None:
@@ -252,9 +269,7 @@ class Startup:
                 print(f"the prober was not started: {group.exceptions[0]}", file=sys.stderr, flush=True)
 
     async def _make_topics(self, since: int) -> list[dict[str, Any]]:
-        wanted = self._options.topics
-        if wanted is None:
-            wanted = (TopicSpec(name="demo", partitions=6, rf=min(3, len(self._options.ids))),)
+        wanted = self._options.initial_topics
         existed = set()
         for topic in wanted:
             try:
@@ -272,11 +287,46 @@ class Startup:
             if topic.name in existed:
                 partitions = sum(name == topic.name for name, _ in self._context.coordination.last_known.partitions)
                 rest, detail = {"existed": True}, "was there already"
-            await topics.wait_led(self._context, topic.name, partitions, since)
+            self._awaited_topic = topic.name
+            async with trio.open_nursery() as nursery:
+                if topic.name in existed and self._context.embedded:
+                    nursery.start_soon(self._fail_if_brokers_are_missing, topic.name)
+                await topics.wait_led(self._context, topic.name, partitions, since)
+                nursery.cancel_scope.cancel()
             self._marks["led"] = time.monotonic_ns()
             made.append({"name": topic.name, "partitions": partitions, **rest})
             await self._step(f"topic {topic.name}", f"{partitions} partitions, {detail}, all led")
         return made
+
+    async def _fail_if_brokers_are_missing(self, topic: str) -> None:
+        """Raise ClusterError as soon as partitions of a stored topic are offline for lack of brokers."""
+        while True:
+            await trio.sleep(OFFLINE_CHECK_S)
+            state, _fresh = await self._context.coordination.read_or_last_known()
+            offline = {
+                partition_name(*key): partition.isr
+                for key, partition in sorted(state.partitions.items())
+                if key[0] == topic and partition.leader == znodes.NO_LEADER and partition.isr
+                if set(partition.isr).isdisjoint(self._options.ids)
+            }
+            if offline:
+                needed = sorted({broker for isr in offline.values() for broker in isr})
+                raise ClusterError(
+                    Code.CONFLICT,
+                    f"the stored data needs more brokers: {_brokers_text(needed)} not started",
+                    f"no other broker has all records of {some(offline)}",
+                    self._up_with([*needed, *self._context.data.stored_brokers()]),
+                )
+
+    def _up_with(self, brokers: list[int]) -> str:
+        """Return the command that starts this cluster with these brokers as well."""
+        arguments = up_arguments(self._options, sorted({*self._options.ids, *brokers}))
+        data = ["--data", self._options.data] if self._options.data else []
+        return shlex.join(["brokerdemo", "up", *arguments, *data])
+
+
+def _brokers_text(ids: list[int]) -> str:
+    return f"broker {ids[0]} is" if len(ids) == 1 else f"brokers {ids_text(tuple(ids))} are"
 
 
 def ids_text(ids: tuple[int, ...]) -> str:

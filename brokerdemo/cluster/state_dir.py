@@ -5,7 +5,8 @@ directory of its user, and its name ends with a hash of the first path: the path
 (103 on macOS), which a test's temporary directory exceeds. It does not depend on $XDG_RUNTIME_DIR or $TMPDIR, which
 differ between the terminals of one user. Both directories have mode 0700.
 
-A cluster runs exactly while a supervisor holds its lock (flock). A pid would prove nothing, because pids are reused.
+A cluster runs exactly while a supervisor holds its lock (flock). A pid would prove nothing, because pids are reused. If
+the state directory was deleted, lock and all, the cluster runs as long as its control socket accepts connections.
 """
 
 import fcntl
@@ -13,7 +14,10 @@ import hashlib
 import json
 import os
 import re
+import shlex
+import socket
 import stat
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -24,6 +28,7 @@ from brokerdemo.cluster.errors import ClusterError, Code
 
 DEFAULT_NAME = "default"
 SOCKET_PATH_MAX_BYTES = 103  # macOS; Linux has 107
+POLL_S = 0.02
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,40}")
 
 
@@ -91,10 +96,19 @@ class StateDir:
         self.keep_mark.unlink(missing_ok=True)
 
     def prepare(self) -> None:
-        """Create the state and socket directories; ClusterError 7 if one belongs to another user."""
+        """Create the state and socket directories; raise ClusterError if one cannot be used."""
         for directory in (self.state_dir, self.socket_path.parent):
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            check_private(directory)
+            try:
+                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                check_private(directory)
+            except OSError as error:
+                raise unwritable(directory, error) from None
+
+
+def unwritable(directory: Path, error: OSError) -> ClusterError:
+    """Return the error for a state directory that cannot be written."""
+    do = "export BROKERDEMO_HOME=DIRECTORY, with a directory that you can write to"
+    return ClusterError(Code.ENVIRONMENT, f"{directory} cannot be written", str(error.strerror), do)
 
 
 def check_private(directory: Path) -> None:
@@ -115,12 +129,16 @@ def check_private(directory: Path) -> None:
 
 
 def home() -> Path:
-    """The directory that holds `clusters/`."""
+    """Return the directory that holds `clusters/`. Raise ClusterError if the user has no home directory."""
     if own := os.environ.get("BROKERDEMO_HOME"):
-        return Path(own).expanduser().absolute()
+        return Path(os.path.expanduser(own)).absolute()
     if state := os.environ.get("XDG_STATE_HOME"):
         return Path(state) / "brokerdemo"
-    return Path.home() / ".local" / "state" / "brokerdemo"
+    try:
+        return Path.home() / ".local" / "state" / "brokerdemo"
+    except RuntimeError:
+        what, why = "this user has no home directory", "the state of clusters is kept there"
+        raise ClusterError(Code.ENVIRONMENT, what, why, "export BROKERDEMO_HOME=DIRECTORY") from None
 
 
 def layout(name: str = DEFAULT_NAME) -> StateDir:
@@ -140,9 +158,20 @@ def layout(name: str = DEFAULT_NAME) -> StateDir:
 
 
 def is_running(place: StateDir) -> bool:
-    """Whether a supervisor holds the cluster's lock."""
+    """Return True if the cluster has a supervisor."""
+    return is_locked(place.lock) if os.path.exists(place.lock) else _accepts_connections(place.socket_path)
+
+
+def _accepts_connections(socket_path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        return probe.connect_ex(os.fspath(socket_path)) == 0
+
+
+def is_locked(path: Path) -> bool:
+    """Return True if a process holds an exclusive flock on the file."""
     try:
-        fd = os.open(place.lock, os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return False
     try:
@@ -160,7 +189,9 @@ def wait_released(place: StateDir) -> None:
     try:
         fd = os.open(place.lock, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
-        return  # there has been no supervisor
+        while is_running(place):  # the state directory was deleted
+            time.sleep(POLL_S)
+        return
     try:
         fcntl.flock(fd, fcntl.LOCK_SH)
     finally:
@@ -199,8 +230,11 @@ def known() -> list[str]:
 
 
 def running() -> list[str]:
-    """Names of the clusters whose lock is held, sorted."""
-    return [name for name in known() if is_running(layout(name))]
+    """Return the names of the clusters that run, sorted."""
+    example = layout().socket_path
+    suffix = example.name.removeprefix(DEFAULT_NAME)
+    with_socket = (path.name.removesuffix(suffix) for path in example.parent.glob(f"*{suffix}"))
+    return [name for name in sorted({*known(), *filter(_NAME.fullmatch, with_socket)}) if is_running(layout(name))]
 
 
 def select(name: str | None = None) -> StateDir:
@@ -230,8 +264,8 @@ def select(name: str | None = None) -> StateDir:
 
 def _as_started(place: StateDir) -> StateDir:
     """With the control socket that the supervisor has named: an earlier version has it elsewhere."""
-    socket = read_cluster_json(place).get("socket")
-    return replace(place, socket_path=Path(socket)) if socket else place
+    path = read_cluster_json(place).get("socket")
+    return replace(place, socket_path=Path(path)) if path else place
 
 
 def recorded_events(place: StateDir) -> list[dict[str, Any]]:
@@ -250,12 +284,16 @@ def recorded_events(place: StateDir) -> list[dict[str, Any]]:
 
 
 def not_running(place: StateDir) -> ClusterError:
-    """The error for a cluster that does not run, with the way the last one of that name ended."""
-    why = "none of that name was started, or it was stopped"
-    if place.cluster_json.exists():
+    """Return the error for a cluster that does not run. After a crash it has the command that reopens the data."""
+    why, do = "none of that name was started, or it was stopped", "brokerdemo up -n 5 -d"
+    if os.path.exists(place.cluster_json):
         # `down` removes cluster.json, so a supervisor that left one was killed.
         why = "its supervisor was killed; the processes of the cluster ended with it"
-    return ClusterError(Code.NOT_FOUND, f'no running cluster named "{place.name}"', why, "brokerdemo up -n 5 -d")
+        crashed = read_cluster_json(place)
+        if data := crashed.get("data"):
+            why += ", and its data is still there"
+            do = shlex.join(["brokerdemo", "up", *crashed["up_options"], "--data", data])
+    return ClusterError(Code.NOT_FOUND, f'no running cluster named "{place.name}"', why, do)
 
 
 def already_running(place: StateDir) -> ClusterError:
@@ -277,3 +315,10 @@ def read_cluster_json(place: StateDir) -> dict[str, Any]:
     except (OSError, ValueError):
         return {}
     return found if isinstance(found, dict) else {}
+
+
+def write_cluster_json(place: StateDir, content: dict[str, Any]) -> None:
+    """Replace cluster.json. Raises OSError."""
+    from coordination.durable_file import replace_file  # only the supervisor needs it
+
+    replace_file(place.cluster_json, json.dumps(content), sync=False, mode=0o600)

@@ -2,7 +2,7 @@
 
 It holds the cluster's lock, starts the processes, serves the control socket and stops everything at the end. The kernel
 releases the lock however the supervisor ends; no child inherits it. A start that fails, or whose launcher goes away,
-stops what it has started. If the zygote ends, the supervisor ends too, and the other way round.
+stops what it has started and leaves the data as it was. The zygote and the supervisor end together.
 """
 
 import contextlib
@@ -26,7 +26,6 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.operations import brokers, faults, load, request_faults, settings, status, topics
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
-from brokerdemo.cluster.processes.host import left_over
 from brokerdemo.cluster.startup import Startup
 from brokerdemo.cluster.up_options import UpOptions
 
@@ -103,9 +102,7 @@ class Supervisor:
 
     async def run(self, launcher: tuple[int, int]) -> int:
         """Start the cluster, serve it until it is stopped, and return the exit code."""
-        leftovers = self._clean_up_after_killed_supervisor()
-        fd = os.open(self._paths.events, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
-        log = EventLog(fd)
+        log = EventLog()
         listener = listen(self._paths)
         pipe = trio.StapledStream(trio.lowlevel.FdStream(launcher[1]), trio.lowlevel.FdStream(launcher[0]))
         try:
@@ -124,7 +121,7 @@ class Supervisor:
                 nursery.start_soon(log.write)
                 nursery.start_soon(self._handle_signals)
                 nursery.start_soon(trio.serve_listeners, server.serve, [listener])
-                nursery.start_soon(self._start, pipe, leftovers)
+                nursery.start_soon(self._start, pipe)
                 if self._options.ends_with_owner:
                     nursery.start_soon(self._end_with_owner)
                 await self._stopped.wait()
@@ -159,32 +156,12 @@ class Supervisor:
         await self._context.stop(force=force, reason="signal")
         self._stopped.set()
 
-    def _clean_up_after_killed_supervisor(self) -> str:
-        """Remove the state of a supervisor that was killed and kill processes that outlived it; a report, or ""."""
-        known = state_dir.read_cluster_json(self._paths)
-        killed = 0
-        for pid in left_over(known):
-            with contextlib.suppress(OSError):
-                os.kill(pid, signal.SIGKILL)
-                killed += 1
-        with contextlib.suppress(OSError):
-            self._paths.cluster_json.unlink()
-        if self._options.data is None and not self._paths.keep_mark.exists():
-            self._paths.remove_data()
-            shutil.rmtree(self._paths.state_dir / "brokers", ignore_errors=True)  # the logs, too
-            for log in self._paths.state_dir.glob("coordination*.log"):
-                log.unlink()
-        if not known:
-            return ""
-        processes = f"killed {killed} of its processes" if killed else "none of its processes was left"
-        return f"removed: the last supervisor was killed, {processes}"
-
     # --- start
 
-    async def _start(self, launcher: LauncherPipe, leftovers: str) -> None:
+    async def _start(self, launcher: LauncherPipe) -> None:
         """Start the processes and report to the launcher; if that fails, stop what was started."""
         try:
-            answer = {"ok": True, "result": await self._start_unless_launcher_ends(launcher, leftovers)}
+            answer = {"ok": True, "result": await self._start_unless_launcher_ends(launcher)}
         except Exception as error:
             known = errors.cause(error)
             if known is None:
@@ -194,7 +171,8 @@ class Supervisor:
                 )
             answer = {"ok": False, "error": known.to_json()}
         # A launcher that ends before it has read the answer takes the cluster for one that was not started.
-        failed = not (answer["ok"] and await self._deliver(launcher, answer)) and not self._context.brokers.stopping
+        self._context.data.is_started = bool(answer["ok"]) and await self._deliver(launcher, answer)
+        failed = not self._context.data.is_started and not self._context.brokers.stopping
         if failed:
             self._exit_code = 1
             with trio.CancelScope(shield=True):
@@ -212,13 +190,13 @@ class Supervisor:
             return bool(await launcher.receive_some(1))
         return False
 
-    async def _start_unless_launcher_ends(self, launcher: LauncherPipe, leftovers: str) -> dict[str, Any]:
+    async def _start_unless_launcher_ends(self, launcher: LauncherPipe) -> dict[str, Any]:
         result: dict[str, Any] | None = None
 
         async def report_step(name: str, detail: str, ms: float) -> None:
             await launcher.send_all(client.encode({"step": {"name": name, "detail": detail, "ms": ms}}))
 
-        startup = Startup(self._context, self._args["asked_ns"], self._args["loaded"], report_step, leftovers)
+        startup = Startup(self._context, self._args["asked_ns"], self._args["loaded"], report_step)
 
         async def watch_launcher(scope: trio.CancelScope) -> None:
             with contextlib.suppress(trio.BrokenResourceError):

@@ -15,6 +15,10 @@ DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
 READY_WITHIN_MS = 30_000
 BROKERS_MAX = 200
+OBSERVERS_MAX = 20
+PORT_MAX = 65_535
+SECURE_PORT_DISTANCE = 1000
+"""From a broker's port to its secure port, unless the system chooses them."""
 LOAD_PER_S_MAX = 100_000
 
 
@@ -29,8 +33,8 @@ class TopicSpec:
     @classmethod
     def parse(cls, text: str) -> "TopicSpec":
         """`orders`, `orders:6` or `orders:6:3`; ClusterError (usage) otherwise."""
-        found = re.fullmatch(r"([A-Za-z0-9._-]{1,249})(?::(\d{1,5}))?(?::(\d{1,3}))?", text)
-        if not found or found[1] in (".", "..") or found[2] == "0" or found[3] == "0":
+        found = re.fullmatch(r"([A-Za-z0-9._-]{1,249})(?::(\d{1,30}))?(?::(\d{1,30}))?", text)
+        if not found or found[1] in (".", "..") or int(found[2] or 1) == 0 or int(found[3] or 1) == 0:
             raise ClusterError(
                 Code.USAGE,
                 f"{text!r} is not a topic",
@@ -60,6 +64,8 @@ def parse_broker_ids(text: str) -> tuple[int, ...]:
                 Code.USAGE, f"{piece!r} is not a broker id or a range of them", "", "brokerdemo up --broker-ids 1-3"
             )
         ids += range(int(found[1]), int(found[2] or found[1]) + 1)
+        if len(ids) > BROKERS_MAX:
+            break  # `UpOptions` rejects them
     return tuple(ids)
 
 
@@ -102,8 +108,10 @@ def _option(
 
 
 def _whole(text: str) -> int:
-    if not text.isdecimal():
+    if not text.strip().isdecimal():
         raise ValueError(f"{text!r} is not a whole number")
+    if len(text) > 1000:  # `int` has a limit, too, with a message for programmers
+        raise ValueError(f"{text[:20]}... is too large")
     return int(text)
 
 
@@ -124,7 +132,16 @@ def _unsafe(text: str) -> str:
 
 
 def _words(text: str) -> tuple[str, ...]:
-    return tuple(word for word in text.split(",") if word)
+    return tuple(word.strip() for word in text.split(",") if word.strip())
+
+
+def _directory(text: str) -> str:
+    """Return an absolute path. No shell has expanded the `~` in a file, or in `--data=~/x`."""
+    return os.path.abspath(os.path.expanduser(text))
+
+
+def _addresses(text: str) -> str:
+    return ",".join(_words(text))
 
 
 def _topics(text: str) -> tuple[TopicSpec, ...]:
@@ -144,7 +161,7 @@ class UpOptions:
 
     brokers: int = _option(5, _whole, "brokers", "N", "How many brokers (DEFAULT).", short="-n")
     name: str = _option(state_dir.DEFAULT_NAME, str, "name", "NAME", "The cluster's name (DEFAULT).")
-    connect: str | None = _option(None, str, "connect", "HOST:PORT,...", "Use this ZooKeeper.")
+    connect: str | None = _option(None, _addresses, "connect", "HOST:PORT,...", "Use this ZooKeeper.")
     coordination: int = _option(
         1, _whole, "coordination", "N", "Coordination servers: DEFAULT, or an ensemble of 3, 5."
     )
@@ -159,7 +176,7 @@ class UpOptions:
         1_500, parse_ms, "session-timeout", "DURATION", "How soon a hang is noticed (DEFAULT).", text="1500ms"
     )
     base_port: int = _option(DEFAULT_BASE_PORT, _port, "base-port", "PORT|auto", "First broker's port (DEFAULT).")
-    data: str | None = _option(None, os.path.abspath, "data", "DIR", "Keep the data here, also after down.")
+    data: str | None = _option(None, _directory, "data", "DIR", "Keep the data here, also after down.")
     seed: int | None = _option(None, _whole, "seed", "N", "Fixes what `random` chooses.")
     certificates: bool = _option(True, _truth, "certificates", "", "Detect every death by the session timeout.")
     racks: tuple[str, ...] = _option((), _words, "racks", "A,B,...", "Racks, given to the brokers in turn.")
@@ -172,11 +189,11 @@ class UpOptions:
     ready_within_ms: int = _option(
         READY_WITHIN_MS, parse_ms, "wait", "DURATION", "Give up if not ready by then (DEFAULT).", text="30s"
     )
+    certifies: bool = _option(False, _truth, "log-requests", "", "Log the requests of clients, for `watch`.")
+    """Whether clients are judged here: brokers log their requests, and spare them no error that Apache Kafka gives."""
     coordination_port: int | None = None
     controller: int | None = None
     """The broker that starts before the others and so becomes the controller; None starts all of them at once."""
-    certifies: bool = False
-    """Whether clients are judged here: brokers log their requests, and spare them no error that Apache Kafka gives."""
     ends_with_owner: bool = False
     """Whether the cluster ends, and its files go, when nobody holds the lock of `state_dir.own` any more."""
 
@@ -186,9 +203,10 @@ class UpOptions:
 
     def _mistakes(self) -> Iterator[tuple[str, str, str]]:
         """What is wrong with the options, why, and what to do."""
+        count = self.brokers if self.broker_ids is None else len(self.broker_ids)
+        if not 1 <= count <= BROKERS_MAX:
+            yield (f"{count} brokers cannot be started", f"1 to {BROKERS_MAX} can", "brokerdemo up -n 5")
         ids = self.ids
-        if not 1 <= len(ids) <= BROKERS_MAX:
-            yield (f"{len(ids)} brokers cannot be started", f"1 to {BROKERS_MAX} can", "brokerdemo up -n 5")
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
             yield (f"broker id {twice[0]} is given twice", "", "brokerdemo up --broker-ids 1-3")
         for topic in self.topics or ():
@@ -210,6 +228,12 @@ class UpOptions:
                 "an observer gets every change from an ensemble, and has no vote in it",
                 f"brokerdemo up --coordination 3 --observers {self.observers}",
             )
+        if self.observers > OBSERVERS_MAX:
+            yield (
+                f"{self.observers} observers cannot be started",
+                f"the limit is {OBSERVERS_MAX}",
+                f"brokerdemo up --coordination {self.coordination} --observers 2",
+            )
         if not 100 <= self.session_timeout_ms <= 60_000:
             yield (
                 f"session timeout {self.session_timeout_ms} ms is out of bounds",
@@ -224,10 +248,11 @@ class UpOptions:
                 "such a cluster loses records, so nobody else may come to rely on it",
                 f"brokerdemo up --unsafe {self.unsafe}",
             )
-        if self.base_port and not 1 <= self.base_port <= 65_535 - len(ids):
+        highest = self.base_port + len(ids) + (SECURE_PORT_DISTANCE - 1 if self.tls or self.sasl else 0)
+        if self.base_port and (self.base_port < 1 or highest > PORT_MAX):
             yield (
                 f"base port {self.base_port} leaves no room for {len(ids)} brokers",
-                "",
+                f"ports end at {PORT_MAX}, and a secure port is {SECURE_PORT_DISTANCE} above that of its broker",
                 "brokerdemo up --base-port 19092",
             )
         for user in self.sasl.split(",") if self.sasl else ():
@@ -241,9 +266,22 @@ class UpOptions:
         """The broker ids to start, in order."""
         return self.broker_ids if self.broker_ids is not None else tuple(range(1, self.brokers + 1))
 
+    @property
+    def initial_topics(self) -> tuple[TopicSpec, ...]:
+        """The topics to create at the start."""
+        if self.topics is None:
+            return (TopicSpec(name="demo", partitions=6, rf=min(3, len(self.ids))),)
+        return self.topics
+
     def port_of(self, broker: int) -> int:
         """The port of a broker: the base port plus its place in `ids`; 0 if the system chooses."""
         return self.base_port + self.ids.index(broker) if self.base_port else 0
+
+    def with_secure_ports(self, users: dict[int, str]) -> dict[int, str]:
+        """Return brokers' ports, each with its user, together with the secure ports that belong to them."""
+        if not self.tls and not self.sasl:
+            return users
+        return users | {port + SECURE_PORT_DISTANCE: f"the secure port of {user}" for port, user in users.items()}
 
     def to_json(self) -> dict[str, Any]:
         """A dict that JSON can carry to the zygote; `from_json` reads it."""

@@ -88,7 +88,7 @@ class ExternalOptions:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + COMMAND_WITHIN_S):
                 await process.wait()
             if process.returncode is None:
-                with suppress(ProcessLookupError):
+                with suppress(ProcessLookupError, PermissionError):  # macOS raises the latter for a group of zombies
                     os.killpg(process.pid, signal.SIGKILL)
                 with trio.CancelScope(shield=True):
                     await process.wait()

@@ -54,7 +54,7 @@ def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> 
     place = state_dir.layout(name)
     with state_dir.own(place):
         process = subprocess.Popen(
-            [sys.executable, "-m", "brokerdemo.external.supervisor", name],
+            [sys.executable, "-P", "-m", "brokerdemo.external.supervisor", name],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True,
         )  # fmt: skip
         assert process.stdin is not None
@@ -93,8 +93,8 @@ def _answer(message: dict[str, Any]) -> None:
 
 
 async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
-    fd = os.open(place.events, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
-    log, stopped = EventLog(fd), trio.Event()
+    log, stopped = EventLog(), trio.Event()
+    log.write_to(place.events)
     async with trio.open_nursery() as nursery:
         try:
             options, rng = ExternalOptions(**request["options"]), random.Random(request["seed"])

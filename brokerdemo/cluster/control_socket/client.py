@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     import trio
 
 LINE_MAX_BYTES = 4 << 20
+SILENCE_S = 2.0
+"""After this time without a line, a client without a timeout checks that the supervisor still works."""
+PING_WITHIN_S = 20.0
 
 VERBS: dict[str, tuple[str, ...]] = {
     "ping": (),
@@ -139,7 +142,8 @@ class ControlClient:
     def __init__(self, socket_path: Path | str, *, timeout_s: float | None = None) -> None:
         self.socket_path = Path(socket_path)
         self.timeout_s = timeout_s
-        """ClusterError 5 after this time without a line; None waits for ever."""
+        """ClusterError 5 after this time without a line; None waits as long as the supervisor works."""
+        self._pid: int | None = None
         self._started_by = ""  # the version of the supervisor, if it is known
 
     @classmethod
@@ -147,7 +151,8 @@ class ControlClient:
         """The client of the selected cluster (`state_dir.select`); ClusterError 3 if there is none."""
         place = state_dir.select(name)
         client = cls(place.socket_path, timeout_s=timeout_s)
-        client._started_by = str(state_dir.read_cluster_json(place).get("version", ""))
+        recorded = state_dir.read_cluster_json(place)
+        client._started_by, client._pid = str(recorded.get("version", "")), recorded.get("pid")
         return client
 
     def call(self, verb: str, on_step: Callable[[dict[str, Any]], None] | None = None, /, **args: Any) -> Any:
@@ -170,7 +175,23 @@ class ControlClient:
         except OSError as error:
             sock.close()
             raise _failed(sock, error, verb, f"no supervisor answers at {self.socket_path}") from error
-        return Answers(sock, verb, self._started_by)
+        if self.timeout_s is not None:
+            return Answers(sock, verb, self._started_by)
+        sock.settimeout(SILENCE_S)
+        return Answers(sock, verb, self._started_by, on_silence=self._check_supervisor)
+
+    def _check_supervisor(self) -> None:
+        """Raise ClusterError if the supervisor is stopped or hangs. A request may take long for good reasons."""
+        from brokerdemo.cluster.processes.host import is_stopped
+
+        if self._pid is not None and is_stopped(self._pid):
+            what, why = "the supervisor does not answer", f"its process, pid {self._pid}, is stopped"
+            raise ClusterError(Code.TIMED_OUT, what, why, f"kill -CONT {self._pid}\nor: brokerdemo down --force")
+        try:
+            ControlClient(self.socket_path, timeout_s=PING_WITHIN_S).call("ping")
+        except ClusterError as error:
+            if error.code == Code.TIMED_OUT:  # if it has ended, the waiting request finds that out
+                raise
 
 
 def _failed(sock: socket.socket, error: OSError, verb: str, what: str) -> ClusterError:
@@ -180,16 +201,19 @@ def _failed(sock: socket.socket, error: OSError, verb: str, what: str) -> Cluste
         Code.TIMED_OUT,
         f"no answer to {verb} within {sock.gettimeout()} s",
         "the supervisor is busy or stopped",
-        "brokerdemo doctor",
+        "brokerdemo doctor\nor: brokerdemo down --force",
     )
 
 
 class Answers:
     """Iterates over the streamed answers to a request; `result` has the last one."""
 
-    def __init__(self, sock: socket.socket, verb: str, started_by: str) -> None:
+    def __init__(
+        self, sock: socket.socket, verb: str, started_by: str, on_silence: Callable[[], None] | None = None
+    ) -> None:
         self._sock = sock
-        self._file = sock.makefile("rb")
+        self._buffer = bytearray()
+        self._on_silence = on_silence
         self._verb = verb
         self._started_by = started_by
         self._done = False
@@ -208,14 +232,13 @@ class Answers:
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
         while not self._done:
-            try:
-                line = self._file.readline(LINE_MAX_BYTES)
-            except OSError as error:
-                raise _failed(self._sock, error, self._verb, f"the connection broke during {self._verb}") from error
-            if not line.endswith(b"\n"):
-                self._done = True
-                raise _gone(f"the connection ended during {self._verb}")
-            answer = decode(line)
+            while (end := self._buffer.find(b"\n")) < 0:
+                if not (chunk := self._receive()):
+                    self._done = True
+                    raise _gone(f"the connection ended during {self._verb}")
+                self._buffer += chunk
+            answer = decode(bytes(self._buffer[:end]))
+            del self._buffer[: end + 1]
             if "ok" in answer:
                 self._done = True
                 try:
@@ -225,13 +248,21 @@ class Answers:
                 return
             yield answer
 
+    def _receive(self) -> bytes:
+        while True:
+            try:
+                return self._sock.recv(65536)
+            except OSError as error:
+                if self._on_silence is None or not isinstance(error, TimeoutError):
+                    raise _failed(self._sock, error, self._verb, f"the connection broke during {self._verb}") from error
+            self._on_silence()
+
     def wait_closed(self) -> None:
         """Wait until the supervisor closes the connection."""
-        while self._file.read(65536):
+        while self._receive():
             pass
 
     def close(self) -> None:
-        self._file.close()
         self._sock.close()
 
     def __enter__(self) -> Self:

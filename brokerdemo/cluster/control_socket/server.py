@@ -20,11 +20,23 @@ from brokerdemo.cluster import errors
 from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.state_dir import StateDir
+from brokerdemo.durations import format_ms
 
 REQUEST_MAX_BYTES = 1 << 20
 REQUEST_WITHIN_S = 10
 WITHIN_MS = 30_000.0
 """How long a request waits for its effect by default."""
+
+_IN_WORDS = {
+    "brokers": "the number of brokers",
+    "delay_ms": "the delay",
+    "for_ms": "the duration",
+    "jitter_ms": "the jitter",
+    "partitions": "the number of partitions",
+    "rate_per_s": "the load",
+    "rf": "the replication factor",
+}
+"""Arguments as users know them. A value out of bounds comes from a user, and not from a mistake in the client."""
 
 Handler = Callable[[Any, "Request"], Awaitable[Any]]
 """Serves a request to the cluster that is its first argument, and returns the result."""
@@ -84,7 +96,12 @@ class Request:
     def whole(self, name: str, default: int | None = None, *, least: int = 0, most: int = 1 << 53) -> int | None:
         found: int | None = self._read(name, (int,), default, "a whole number")
         if found is not None and not least <= found <= most:
-            raise _usage(f"{self.verb}: {name}={found} is out of bounds ({least} to {most})")
+            show = format_ms if name.endswith("_ms") else "{:,}".format
+            raise ClusterError(
+                Code.USAGE,
+                f"{_IN_WORDS.get(name, name)} is out of bounds: {show(found)}",
+                f"it may be {show(least)} to {show(most)}",
+            )
         return found
 
     def ms(self, name: str, default: float = WITHIN_MS) -> float:

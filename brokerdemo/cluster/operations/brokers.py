@@ -20,6 +20,7 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import overdue
+from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
@@ -197,9 +198,13 @@ async def add(context: ClusterContext, request: Request) -> Any:
     count, within_ms = request.whole("brokers", 1, least=1, most=BROKERS_MAX), request.ms("within_ms")
     local = context.brokers.by_id
     if len(local) + count > BROKERS_MAX:
-        raise ClusterError(
-            Code.USAGE, f"{len(local) + count} brokers are too many", f"at most {BROKERS_MAX}", "brokerdemo add"
-        )
+        why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} are there"
+        raise ClusterError(Code.USAGE, f"{len(local) + count} brokers are too many", why, "brokerdemo add")
+    host.check_open_files(len(local) + count)
+    if context.options.base_port:
+        first_port = max(broker.port for broker in local.values()) + 1
+        ports = dict.fromkeys(range(first_port, first_port + count), "a new broker")
+        host.check_ports_free(context.options.host, context.options.with_secure_ports(ports))
     state = await context.coordination.read()
     first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
     brokers = [context.new_broker(broker_id) for broker_id in range(first, first + count)]

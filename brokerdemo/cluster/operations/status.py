@@ -5,6 +5,7 @@
 
 import os
 import time
+from collections import Counter
 from typing import Any
 
 from brokerdemo.cluster.cluster_state import ClusterState
@@ -28,6 +29,7 @@ async def ping(context: ClusterContext, request: Request) -> Any:
 
 
 async def status(context: ClusterContext, request: Request) -> Any:
+    last_seq = context.log.last_seq  # from before the read, so that a client can wait for changes after this state
     state, fresh = await context.coordination.read_or_last_known()
     state = as_served(context, state, fresh)
     controller, last, prober = state.controller, context.fault_registry.last, context.prober.running
@@ -46,7 +48,7 @@ async def status(context: ClusterContext, request: Request) -> Any:
         "controller": {"id": controller[0], "epoch": controller[1]} if controller else {"id": None, "epoch": None},
         "brokers": _brokers(context, state, fresh),
         "topics": state.topics_json(),
-        "replica_moves_due": context.from_events.replica_moves_due(state.workers),
+        "replica_moves_due": _replica_moves_due(context, state),
         "internal_topics": state.topics_json(internal=True),
         "prober": None
         if prober is None
@@ -58,7 +60,7 @@ async def status(context: ClusterContext, request: Request) -> Any:
         },
         "session_timeout_ms": context.faults.session_timeout_ms,
         "certificates": context.options.certificates,
-        "last_seq": context.log.last_seq,
+        "last_seq": last_seq,
         "last_fault": last.fault if last else None,
         "supervisor": {"pid": os.getpid(), "zygote_pid": context.zygote_pid, "rss_mib": _mib(os.getpid())},
         "faults": context.fault_registry.present_json(time.monotonic_ns()) + context.request_faults.present_json(),
@@ -68,6 +70,21 @@ async def status(context: ClusterContext, request: Request) -> Any:
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }
     return found
+
+
+def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[dict[str, Any]]:
+    """Return the scheduled moves that will move something.
+
+    The controller schedules a check for every broker that joins without replicas, as all brokers of a new cluster do.
+    It leads to a move only if that broker still has none, and another broker has more than one.
+    """
+    held = Counter(broker for partition in state.users().partitions.values() for broker in partition.replicas)
+    has_spare = max(held.values(), default=0) > 1
+    return [
+        due
+        for due in context.from_events.replica_moves_due(state.workers)
+        if due["reason"] != "broker_joined" or (has_spare and not held[due["broker"]])
+    ]
 
 
 def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[dict[str, Any]]:

@@ -237,10 +237,11 @@ class ForkServer:
         message = {"kind": kind, "name": name, "options": options, "log": os.fspath(log)}
         async with self._forking:
             try:
-                # A request is far smaller than the socket's buffer, so this does not block.
+                # The socket stays open until the zygote has it: macOS may shut down a socket that is only in flight.
                 with self.fault_table.open(name) as faults:
+                    # A request is far smaller than the socket's buffer, so this does not block.
                     self._zygote.send(message, [fd, faults.fileno()])
-                child = await self._next_forked.receive()
+                    child = await self._next_forked.receive()
             except (OSError, trio.EndOfChannel) as error:
                 raise ClusterError(
                     Code.BUG, "no process can be started", "the fork server has ended", "brokerdemo down, then up"

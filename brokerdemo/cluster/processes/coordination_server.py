@@ -10,7 +10,6 @@ import json
 import os
 import random
 import signal
-import socket
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -24,6 +23,7 @@ from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.targets import COORDINATION, Coordination
 from brokerdemo.observe.events import ELECTION_EVENTS, Event
+from coordination.ports import check_free
 
 QUORUM_PORTS, ELECTION_PORTS = 100, 200
 """What is added to a member's client port."""
@@ -32,8 +32,8 @@ OWN_PORTS = 13_000, 19_000
 TICK_MS, SYNC_TICKS, INIT_TICKS = 100, 10, 100
 """A member that hangs is given up after a second, before the sessions of the brokers end."""
 READY_WITHIN_S = 10
-EXIT_STORAGE = 5
-"""The exit code of `coordination serve` after a write that failed."""
+EXIT_STORAGE, EXIT_PORT = 5, 6
+"""The exit codes of `coordination serve` after a write that failed, and for a port that is in use."""
 PAUSE_AFTER_DISK_ERROR_S, PAUSE_MAX_S = 0.5, 2.0
 """A server whose disk is broken ends at its first write. It is tried again until the disk is healed."""
 RESTARTS_MAX = 5
@@ -123,7 +123,7 @@ def _free_ports(host: str) -> tuple[int, int, int]:
     while len(found) < 3:
         port = random.randrange(*OWN_PORTS)
         try:
-            socket.create_server((host, port)).close()
+            check_free(host, port)
             found.add(port)
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
@@ -203,11 +203,12 @@ class CoordinationServer(Process):
         self._brokers.check_not_stopping()
         began_ns = time.monotonic_ns()
         self._data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        options = {"argv": self.argv()}
         ready_read, ready_write = os.pipe()
         try:
             with trio.CancelScope(shield=True):  # a child that was forked must be known
                 self.child = child = await self._brokers.forks.fork(
-                    "coordination", self.name, {"argv": self.argv()}, ready_write, self._log
+                    "coordination", self.name, options, ready_write, self._log
                 )
         except ClusterError:
             os.close(ready_read)
@@ -225,7 +226,7 @@ class CoordinationServer(Process):
             child.send(signal.SIGKILL)
             code = await self._end(child)
             raise ClusterError(
-                Code.ENVIRONMENT,
+                Code.CONFLICT if code == EXIT_PORT else Code.ENVIRONMENT,
                 f"the coordination server did not start (exit code {code})",
                 log_tail(self._log) or "it logged nothing",
                 f"read {self._log}",
@@ -308,6 +309,8 @@ class CoordinationServer(Process):
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
             try:
                 await self.start(nursery, again=True)
+            except OSError:  # its directory or its zoo.cfg cannot be written
+                self._disk_failed = True
             except ClusterError:
                 failed += not self._disk_failed
             else:

@@ -1,15 +1,18 @@
 """What this host says of its processes, ports and open files, and the checks of them before a start."""
 
 import errno
+import json
 import os
 import resource
-import socket
+import signal
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.up_options import PORT_MAX
+from coordination.ports import check_free
 
 _LISTEN = "0A"
 
@@ -19,13 +22,35 @@ def start_time(pid: int) -> int | None:
 
     A pid is reused, a pid with its start time is not.
     """
+    fields = _stat(pid)
+    return None if not fields or fields[0] in "ZX" else int(fields[19])
+
+
+def is_stopped(pid: int) -> bool:
+    """Return True if a signal or a debugger has stopped the process. Always False on systems without /proc."""
+    return _stat(pid)[:1] in (["T"], ["t"])
+
+
+def _stat(pid: int) -> list[str]:
+    """Return the fields of /proc/PID/stat from the state on. The name before it may hold spaces and brackets."""
     try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
+        return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
     except OSError:
+        return []
+
+
+def open_pidfd(pid: int) -> int | None:
+    """Return a pidfd, or None on macOS, on Linux before 5.3, and in sandboxes that filter its system calls."""
+    try:
+        pidfd = os.pidfd_open(pid)
+    except (AttributeError, OSError):
         return None
-    # The state and field 22; the name in field 2 may hold spaces and brackets, so count from its end.
-    fields = stat.rpartition(")")[2].split()
-    return None if fields[0] in "ZX" else int(fields[19])
+    try:
+        signal.pidfd_send_signal(pidfd, 0)
+    except (AttributeError, OSError):
+        os.close(pidfd)
+        return None
+    return pidfd
 
 
 def left_over(cluster_json: Mapping[str, Any]) -> list[int]:
@@ -43,12 +68,23 @@ def rss_bytes(pid: int) -> int | None:
 
 
 def log_tail(path: Path, lines: int = 3) -> str:
-    """The last lines of a log on one line, for an error message; empty when there is no log."""
+    """Return the end of a log as one line for an error message, or "" if there is no log.
+
+    A process prints its last error as plain text. JSON lines are used only if the log does not end with such text.
+    """
     try:
-        found = path.read_text(errors="replace").strip().splitlines()
+        tail = [line.strip() for line in path.read_text(errors="replace").strip().splitlines()[-lines:]]
     except OSError:
         return ""
-    return " / ".join(line.strip() for line in found[-lines:])
+    return " / ".join([line for line in tail if not line.startswith("{")] or map(_readable, tail))
+
+
+def _readable(log_line: str) -> str:
+    try:
+        record = json.loads(log_line)
+    except ValueError:
+        return log_line
+    return ": ".join(str(record[key]) for key in ("event", "reason", "error") if key in record)
 
 
 def check_open_files(brokers: int) -> str:
@@ -76,33 +112,29 @@ def check_open_files(brokers: int) -> str:
     )
 
 
-def check_ports_free(host: str, ports: Sequence[int], wants: str) -> None:
-    """ClusterError 4 when one of `ports` is in use on `host`, 7 when `host` is no address of this machine.
-
-    `wants` says what the ports are for.
-    """
-    for port in ports:
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        with socket.socket(family, socket.SOCK_STREAM) as sock:
-            # As the servers do: connections in TIME_WAIT do not make a port busy.
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                sock.bind((host, port))
-            except OSError as error:
-                if error.errno == errno.EADDRINUSE:
-                    raise _busy(port, wants) from None
-                raise ClusterError(
-                    Code.ENVIRONMENT, f"{host} cannot be bound: {error.strerror}", "", "brokerdemo up --host 127.0.0.1"
-                ) from None
+def check_ports_free(host: str, users: Mapping[int, str]) -> None:
+    """Raise ClusterError if a port is in use, or cannot be bound on `host`. `users` says who needs each port."""
+    for port, user in users.items():
+        if not 0 <= port <= PORT_MAX:
+            raise ClusterError(Code.USAGE, f"{user} would need port {port}", "", "brokerdemo up --base-port auto")
+        try:
+            check_free(host, port)
+        except (OSError, UnicodeError) as error:
+            if isinstance(error, OSError) and error.errno == errno.EADDRINUSE:
+                raise _busy(port, user) from None
+            reason = getattr(error, "strerror", "it is not a host name")
+            what = f"port {port} cannot be bound: {reason}" if port else f"{host} cannot be bound: {reason}"
+            do = "brokerdemo up --base-port auto" if port else "brokerdemo up --host 127.0.0.1"
+            raise ClusterError(Code.ENVIRONMENT, what, "", do) from None
 
 
-def _busy(port: int, wants: str) -> ClusterError:
+def _busy(port: int, user: str) -> ClusterError:
     who = owner(port)
     by = f" by pid {who[0]} ({who[1]})" if who else ""
     return ClusterError(
         Code.CONFLICT,
         f"port {port} is in use{by}",
-        wants,
+        f"it is needed for {user}",
         "brokerdemo up --base-port auto        or: brokerdemo up --base-port 29092",
     )
 

@@ -68,12 +68,12 @@ def _spawn() -> Zygote:
     from_read, from_write = os.pipe()
     for fd in (to_read, from_write):
         os.set_inheritable(fd, True)
-    # -c and not -m: runpy alone costs several ms.
+    # -c and not -m: runpy alone costs several ms. -P: a queue.py in the working directory must not be imported.
     code = f"from brokerdemo.cluster.processes.zygote import main; raise SystemExit(main({to_read}, {from_write}))"
     try:
         pid = os.posix_spawn(
             sys.executable,
-            [sys.executable, "-c", code],
+            [sys.executable, "-P", "-c", code],
             os.environ,
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
@@ -93,7 +93,7 @@ def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
     `{"ok": true, "result": {...}}` once every broker is registered and every partition led.
 
     `result`: `cluster`, `socket`, `connect`, `mode`, `brokers` [{id, host, port, pid}], `controller` {id, epoch},
-    `topics`, `session_timeout_ms`, `ms` (since the interpreter was started), `where_ms` (where the time went).
+    `topics`, `warnings`, `session_timeout_ms`, `ms` (since the interpreter was started), `where_ms` (by step).
     ClusterError: 4 when one of that name runs, a port is busy or a broker id is taken; 5 when it is not ready in time;
     7 when the system lacks something. Whatever was started is gone by then. Closing the iterator before the end stops
     the start.

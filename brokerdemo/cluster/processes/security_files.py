@@ -34,8 +34,15 @@ def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
                 Code.ENVIRONMENT, "there is no package that makes certificates", "", "pip install 'brokerdemo[tls]'"
             ) from None
         authority = trustme.CA(organization_name="brokerdemo")
-        own = dict.fromkeys([*names, "localhost", "127.0.0.1", "::1", socket.gethostname()])
-        certificate = authority.issue_cert(*(name for name in own if name not in ("0.0.0.0", "::")))
+        own = dict.fromkeys(name for name in [*names, "localhost", "127.0.0.1", "::1"] if name not in ("0.0.0.0", "::"))
+        try:
+            certificate = authority.issue_cert(*own | {socket.gethostname(): None})
+        except ValueError:  # the machine's name is not a DNS name, as `anna_laptop`; clients are not told to use it
+            try:
+                certificate = authority.issue_cert(*own)
+            except ValueError:
+                what, why = f"a certificate cannot have the name {names[-1]}", "it may have letters, digits, - and dots"
+                raise ClusterError(Code.USAGE, what, why, "--advertise with another name or an IP address") from None
         _write(directory / CERTIFICATE, certificate.private_key_and_cert_chain_pem.bytes().decode())
         _write(directory / CA, authority.cert_pem.bytes().decode())
 

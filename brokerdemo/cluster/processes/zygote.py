@@ -13,6 +13,7 @@ Linux the kernel kills every child at once (PR_SET_PDEATHSIG).
 """
 
 import gc
+import io
 import json
 import os
 import select
@@ -26,6 +27,7 @@ from typing import Any, NoReturn
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.cluster.processes.host import open_pidfd
 from coordination.__main__ import prepare
 from coordination.faults import disk
 from coordination.faults.sockets import network
@@ -76,17 +78,30 @@ def main(from_launcher: int, to_launcher: int) -> int:
     if not line:
         return 0  # the command failed before it started a cluster
     asked = json.loads(line)
+    place = state_dir.layout(asked["options"]["name"])  # the launcher has checked the name
     try:
-        place = state_dir.layout(asked["options"]["name"])
         place.prepare()
         log = os.open(place.supervisor_log, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     except (ClusterError, OSError) as error:
-        failure = error if isinstance(error, ClusterError) else ClusterError(7, str(error), "", "brokerdemo doctor")
+        failure = error if isinstance(error, ClusterError) else state_dir.unwritable(place.state_dir, error)
         os.write(to_launcher, json.dumps({"ok": False, "error": failure.to_json()}).encode() + b"\n")
         return failure.code
     # The terminal is released here: `up -d | cat` must end with the command.
     _redirect(log)
+    sys.stdout = sys.stderr = io.TextIOWrapper(
+        _LogFile(2, "w", closefd=False), errors="backslashreplace", line_buffering=True
+    )
     return _Zygote(launcher, asked, loaded).run()
+
+
+class _LogFile(io.FileIO):
+    """The stderr of every process of the cluster. Reporting an error must not raise another one on a full disk."""
+
+    def write(self, data: Any, /) -> int:
+        try:
+            return super().write(data)
+        except OSError:
+            return len(data)
 
 
 def _redirect(log_fd: int) -> None:
@@ -145,7 +160,7 @@ class _Zygote:
         pid = self._fork(run, log=message["log"])
         self._children.add(pid)
         # Only this thread reaps, so the pid still belongs to the child.
-        pidfds = [os.pidfd_open(pid)] if hasattr(os, "pidfd_open") else []
+        pidfds = [] if (pidfd := open_pidfd(pid)) is None else [pidfd]
         self._requests.send({"forked": pid}, pidfds)
         for fd in fds + pidfds:
             os.close(fd)
@@ -219,9 +234,10 @@ def _die_with_parent(parent: int) -> None:
         return
     import ctypes
 
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0) != 0:
-        raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG)")
+    libc = ctypes.CDLL(None)
+    libc.prctl(
+        _PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0
+    )  # if a sandbox refuses it, the channel is left, as on macOS
     if os.getppid() != parent:
         os._exit(1)  # the zygote had ended before the call
 

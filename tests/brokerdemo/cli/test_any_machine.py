@@ -1,5 +1,10 @@
 """The first commands of a user whose machine is unlike the developers'."""
 
+import os
+import re
+import resource
+import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -7,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.brokerdemo.cli.conftest import Ran, in_a_process
+from brokerdemo.cluster import state_dir
+from tests.brokerdemo.cli.conftest import FAULT, STATUS, Fake, Ran, Rejection, in_a_process
 
 Limited = Callable[[str, str], Ran]
 
@@ -53,3 +59,111 @@ def test_windows_gets_one_sentence(module: str) -> None:
     assert done.returncode == 7
     assert done.stderr.count("\n") == 1
     assert "wsl --install" in done.stderr
+
+
+ODD_MACHINE = """
+import errno, os, socket
+
+def refuse(pid):
+    raise OSError(errno.ENOSYS, "pidfd_open")
+
+os.pidfd_open = refuse
+socket.gethostname = lambda: "anna_laptop"
+"""
+UP = "brokerdemo up -d -n 1 --base-port auto --load 0 --session-timeout 20s"
+Sh = Callable[..., Ran]
+
+
+@pytest.fixture
+def sh(home: Path) -> Iterator[Sh]:
+    """Run a line of shell, in which `brokerdemo` is the installed command."""
+
+    def run(script: str, **environ: str) -> Ran:
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        return in_a_process(home, ["/bin/sh", "-c", script], PATH=path, **environ)
+
+    yield run
+    if state_dir.read_cluster_json(state_dir.layout()):
+        run("brokerdemo down --force")
+
+
+def test_up_without_pidfd_or_stdin_beside_a_students_queue_py(sh: Sh, tmp_path: Path) -> None:
+    for name, file, text in (("site", "sitecustomize.py", ODD_MACHINE), ("homework", "queue.py", "raise SystemExit")):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / file).write_text(text)
+    started = sh(f"cd {tmp_path}/homework && {UP} --tls <&- >&- && brokerdemo doctor", PYTHONPATH=f"{tmp_path}/site")
+    assert started.code == 0, started.err
+    assert "no pidfd" in started.out
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="prlimit and /proc")
+def test_a_cluster_stays_manageable_through_accidents(sh: Sh, home: Path, tmp_path: Path) -> None:
+    in_deleted_directory = f"mkdir {tmp_path}/gone && cd {tmp_path}/gone && rmdir ../gone &&"
+    relative = sh(f"{in_deleted_directory} {UP} --data ./data")
+    assert (relative.code, "the working directory has been deleted" in relative.err) == (7, True), relative.err
+    assert sh(f"{in_deleted_directory} {UP}").code == 0
+    supervisor = state_dir.read_cluster_json(state_dir.layout())["pid"]
+
+    resource.prlimit(supervisor, resource.RLIMIT_FSIZE, (0, 0))  # as a full disk
+    restarted = sh("brokerdemo restart 1 && brokerdemo status --check")
+    assert restarted.code == 0, restarted.err
+
+    shutil.rmtree(home)
+    assert sh(UP).code == 4
+    assert sh("brokerdemo down").code == 0
+    assert state_dir.running() == []
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="without /proc the answer takes 20 s")
+def test_a_stopped_supervisor_is_reported_and_can_be_killed(sh: Sh) -> None:
+    assert sh(UP).code == 0
+    supervisor = state_dir.read_cluster_json(state_dir.layout())["pid"]
+    os.kill(supervisor, signal.SIGSTOP)
+    status = sh("brokerdemo status")
+    assert (status.code, f"kill -CONT {supervisor}" in status.err) == (5, True), status.err
+    assert sh("brokerdemo down --force").code == 0
+    assert state_dir.running() == []
+
+
+def test_a_home_that_cannot_be_written_is_named(sh: Sh, tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    ran = sh(f"BROKERDEMO_HOME={tmp_path}/file {UP}")
+    assert ran.code == 7
+    assert f"{tmp_path}/file/clusters/default cannot be written" in ran.err
+    assert "export BROKERDEMO_HOME=" in ran.err
+
+
+def test_a_name_that_no_certificate_can_have_is_a_usage_error(sh: Sh) -> None:
+    ran = sh(f"{UP} --tls --advertise kafka_1")
+    assert (ran.code, "a certificate cannot have the name kafka_1" in ran.err) == (2, True), ran.err
+
+
+@pytest.mark.parametrize(("line", "code"), [("status --check", 6), ("kill 2 --within 1ms", 5), ("events -f", 0)])
+def test_the_exit_code_survives_a_closed_pipe(line: str, code: int, fake: Fake) -> None:
+    def too_late(request: object) -> object:
+        raise Rejection(5, "not recovered", result={"faults": [FAULT]})
+
+    fake.answers["status"] = lambda request: STATUS | {"controller": {"id": None, "epoch": None}}
+    fake.answers["kill"] = too_late
+    fake.answers["events"] = lambda request: ([{"event": {"event": "x", "t_ns": 1, "seq": 1}}, {"broken": 1}], {})
+    read_end, write_end = os.pipe()
+    os.close(read_end)
+    with open(write_end, "wb") as pipe:
+        command = [sys.executable, "-m", "brokerdemo", *line.split()]
+        assert subprocess.run(command, stdout=pipe, stderr=pipe, check=False).returncode == code
+
+
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+@pytest.mark.parametrize("line", ["status", "--help"])
+def test_output_to_a_full_disk_is_an_error(line: str, fake: Fake, sh: Sh) -> None:
+    ran = sh(f"brokerdemo {line} > /dev/full")
+    assert (ran.code, "No space left on device" in ran.err, "Traceback" in ran.err) == (7, True, False), ran.err
+
+
+def test_no_python_that_we_start_imports_from_the_working_directory() -> None:
+    root = Path(__file__).parents[3]
+    sources = [
+        path for package in ("brokerdemo", "coordination", "exercises") for path in (root / package).rglob("*.py")
+    ]
+    unsafe = re.compile(r'sys\.executable,\s+"-[cm]"')
+    assert [path for path in sources if unsafe.search(path.read_text())] == []

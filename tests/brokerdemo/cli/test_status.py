@@ -55,6 +55,7 @@ def test_ps_shows_partitions(fake: Fake, cli: Cli) -> None:
     [
         ({"controller": {"id": None, "epoch": None}}, "there is no controller"),
         ({"brokers": [{**STATUS["brokers"][0], "state": "dead"}]}, "broker 1 is dead"),
+        ({"coordination": {**STATUS["coordination"], "state": "unreachable"}}, "coordination service does not answer"),
         (
             {"coordination": {**STATUS["coordination"], "members": {"coordination:2": {"state": "dead"}}}},
             "coordination:2 is dead",

@@ -1,0 +1,132 @@
+"""The options of `up`: offered on the command line, and read from there, the environment and TOML files."""
+
+import inspect
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple, TypeVar
+
+import typer
+
+from brokerdemo.cli import screen
+from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.up_options import UpOption, UpOptions, up_options
+from brokerdemo.durations import parse_ms
+
+OPTIONS = {option.name: option for option in up_options().values()}
+"""What users can set on the command line, in files and in the environment."""
+
+Given = Mapping[str, str | bool | list[str] | None]
+"""The keyword arguments with which typer passes the options."""
+_Command = TypeVar("_Command", bound=Callable[..., None])
+
+
+def with_up_options(command: _Command) -> _Command:
+    """Add the options of `up` to a command, which receives them in its `**given`."""
+    # typer makes options of the parameters that a function seems to have.
+    own = [one for one in inspect.signature(command).parameters.values() if one.kind is not one.VAR_KEYWORD]
+    parameters = sorted([*map(_parameter, OPTIONS.values()), *own], key=lambda one: one.kind)
+    vars(command)["__signature__"] = inspect.Signature(parameters)
+    return command
+
+
+def _parameter(option: UpOption) -> inspect.Parameter:
+    kind, default = str, ""  # type: Any, Any
+    flag = f"--{option.name}"
+    if option.is_flag:
+        kind, default = bool, False
+        flag = f"--no-{option.name}" if option.default == "true" else flag
+    elif option.name == "topic":
+        kind, default = list[str] | None, None
+    names = [option.short, flag] if option.short else [flag]
+    info = typer.Option(*names, metavar=option.metavar or None, help=option.does)
+    name = option.name.replace("-", "_")
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, info])
+
+
+class Setting(NamedTuple):
+    """The value of an option and its source."""
+
+    value: str
+    origin: str
+
+
+def read_options(given: Given, defaults: Mapping[str, str] | None = None) -> UpOptions:
+    """Return the options for a new cluster. `defaults` replaces defaults of `up`, by the name of the option.
+
+    Raises ClusterError with the option that cannot be read and where it comes from.
+    """
+    settings = find_settings(given, defaults)
+    values: dict[str, Any] = {}
+    for field, option in up_options().items():
+        setting = settings[option.name]
+        text = setting.value or option.default
+        origin = setting.origin if setting.origin.startswith(("--", "$")) else f"{setting.origin}: {option.name}"
+        try:
+            if option.read is parse_ms:
+                values[field] = opt.duration_ms(text, origin)
+            elif text:
+                values[field] = option.read(text)
+        except ValueError as error:
+            example = f"brokerdemo up --{option.name} {option.default or option.metavar}"
+            raise opt.usage(f"{origin}: {error}", f"{option.name} = true" if option.is_flag else example) from None
+        except ClusterError as error:
+            raise ClusterError(error.code, f"{origin}: {error.what}", error.why, error.do) from None
+    return UpOptions(**values)
+
+
+def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> dict[str, Setting]:
+    """Return each option from its first source: command line, environment, ./brokerdemo.toml, the user's file."""
+    config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
+    paths = [Path("brokerdemo.toml"), config_home / "brokerdemo/config.toml"]
+    files = {path.absolute(): _read_file(path.absolute()) for path in paths if os.path.isfile(path)}
+    settings = {}
+    for name, option in OPTIONS.items():
+        flag, variable = given[name.replace("-", "_")], "BROKERDEMO_" + name.replace("-", "_").upper()
+        sources = [
+            (f"--{name}", _text(option.default == "false" if flag is True else flag) if flag else None),
+            (f"${variable}", os.environ.get(variable)),
+            *((str(path), values.get(name)) for path, values in files.items()),
+            ("default", (defaults or {}).get(name, option.default)),
+        ]
+        settings[name] = next(Setting(value, origin) for origin, value in sources if value is not None)
+    return settings
+
+
+def _read_file(path: Path) -> dict[str, str]:
+    """Return the settings at the top of a file and in its table `[up]`, which wins. A misspelt one is an error."""
+    import tomllib
+
+    from coordination.text_files import TextFileError, read_text
+
+    do = "correct the file, or move it away"
+    try:
+        document = tomllib.loads(read_text(path))
+    except TextFileError as error:
+        raise opt.usage(str(error), do) from None
+    except (ValueError, RecursionError) as error:
+        why = str(error) if isinstance(error, tomllib.TOMLDecodeError) else "a value is too large or nested too deeply"
+        raise ClusterError(Code.USAGE, f"{path} is not valid TOML", why, do) from None
+    table = document.pop("up") if isinstance(document.get("up"), dict) else None
+    if table is not None:
+        for key in [key for key in document if key.replace("_", "-") not in OPTIONS]:
+            screen.warn(f"{path}: {key!r} is not a setting of `up`, and is ignored")
+            del document[key]
+    values = {}
+    for key, value in (*document.items(), *(table or {}).items()):
+        name = key.replace("_", "-")
+        if name not in OPTIONS:
+            what, why = f"{path}: {key!r} is not a setting of `up`", f"there are {', '.join(OPTIONS)}"
+            raise ClusterError(Code.USAGE, what, why, do)
+        if isinstance(value, dict):
+            raise opt.usage(f"{path}: {key!r} is a table, and must be a value", do)
+        values[name] = _text(value)
+    return values
+
+
+def _text(value: object) -> str:
+    """Return a value as users write it on the command line."""
+    if isinstance(value, list):
+        return ",".join(map(str, value))
+    return str(value).lower() if isinstance(value, bool) else str(value)
