@@ -5,16 +5,18 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import trio
 
+from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.client.connection import Address, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.errors import ClusterError, Code, cause
-from brokerdemo.external.commands import client_settings, parse_bootstrap
+from brokerdemo.external.client_config import SERVER_KEYS, ClientConfig
+from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.znodes import check_topic_name
 
@@ -24,7 +26,8 @@ CLIENT_ID = "brokerdemo"
 ANSWER_WITHIN_S = 2  # each broker has so long; a firewall may answer nothing at all
 FOUND_WITHIN_S = 5  # a new topic gets its leaders in some milliseconds
 RETRY_S = 0.02
-_PROTOCOL = re.compile(r"\b[A-Z_]+://")  # Kafka's clients take addresses as brokers advertise them
+KAFKA_PORT = 9092
+_PROTOCOL = re.compile(r"\b[A-Za-z_]+://")  # Kafka's clients take addresses as brokers advertise them
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,30 +65,42 @@ def check_topic(name: str) -> None:
         raise opt.usage(str(error), "brokerdemo topics list") from None
 
 
-def find(bootstrap: str, config: str = "") -> Access:
-    """The cluster that the options name. ClusterError 2 for a file of settings that cannot be used."""
-    settings = client_settings(config) if config else {}
-    try:
-        login = Login.of(settings)
-    except (OSError, ValueError) as error:
-        raise opt.usage(f"--client-config: {error}", "--client-config client.properties") from None
-    secure = login.tls is not None or bool(login.mechanism)
-    return Access(_addresses(bootstrap or settings.get("bootstrap.servers", ""), secure=secure), login)
+def find(bootstrap: str, config_path: str = "") -> Access:
+    """Return the cluster that `--bootstrap` or the file of `--client-config` names, or else the local one."""
+    config = ClientConfig.read(config_path)
+    login = config.login()
+    if bootstrap:
+        if config_path and not config.has_security_settings and not config.settings.keys() & SERVER_KEYS:
+            screen.warn(f"{config_path} has no setting that this command uses")
+        return Access(_parse(bootstrap), login)
+    if config_path and (key := config.server_key()):
+        # In librdkafka's files the port is optional.
+        servers = [_PROTOCOL.sub("", one) for one in re.split(r"[,\s]+", config.settings[key]) if one]
+        try:
+            return Access(_parse(",".join(one if ":" in one else f"{one}:{KAFKA_PORT}" for one in servers)), login)
+        except ClusterError as error:
+            raise config.error(error.what.replace("--bootstrap", key, 1), key) from None
+    status = opt.client().call("status")
+    access = Access(_local_addresses(status, secure=login.tls is not None or bool(login.mechanism)), login)
+    if config_path:
+        screen.say(f'{config_path} names no cluster: using the local cluster "{status["cluster"]}" at {access}')
+    return access
 
 
-def _addresses(bootstrap: str, *, secure: bool) -> list[Address]:
-    """Those that were given, or those of the running cluster."""
+def _local_addresses(status: dict[str, Any], *, secure: bool) -> list[Address]:
+    if not secure:
+        # Live ones first: the first connection decides how fast the command starts.
+        brokers = sorted(status["brokers"], key=lambda broker: broker["state"] != "live")
+        return [(broker["host"], broker["port"]) for broker in brokers]
+    from brokerdemo.cluster.processes.security_files import read_client_settings
+
+    bootstrap = read_client_settings(state_dir.layout(status["cluster"]).security_dir).get("bootstrap.servers", "")
     if not bootstrap:
-        status = opt.client().call("status")
-        if not secure:
-            # Live ones first: the first connection decides how fast the command starts.
-            found = sorted(status["brokers"], key=lambda broker: broker["state"] != "live")
-            return [(broker["host"], broker["port"]) for broker in found]
-        from brokerdemo.cluster.processes.security_files import read_client_settings
+        raise opt.usage("--client-config is for secure ports, and this cluster has none", "--bootstrap HOST:PORT")
+    return _parse(bootstrap)
 
-        bootstrap = read_client_settings(state_dir.layout(status["cluster"]).security_dir).get("bootstrap.servers", "")
-        if not bootstrap:
-            raise opt.usage("--client-config is for secure ports, and this cluster has none", "--bootstrap HOST:PORT")
+
+def _parse(bootstrap: str) -> list[Address]:
     return parse_bootstrap(_PROTOCOL.sub("", bootstrap).rstrip(", "))
 
 

@@ -1,8 +1,8 @@
 """`brokerdemo produce`: writes each line of its input as a record, through any failover, and says what that cost."""
 
-import codecs
 import os
 import random
+import re
 import sys
 import time
 from collections.abc import Callable
@@ -21,11 +21,16 @@ from brokerdemo.client.partitions import partition_of
 from brokerdemo.client.producer import Producer, Report
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.record_batch import Record
+from coordination.text_files import LineSplitter, TextFileError
 
 CHUNK_BYTES = 1 << 16
 WAITING_MAX = 100_000  # records that are read ahead of their acknowledgement
+WAITING_BYTES_MAX = 64 << 20  # fewer of them if they are large
+LINE_BYTES_MAX = FRAME_BYTES_MAX - (1 << 20)  # a request also has headers
 STDIN = 0
+_UTF16_WITHOUT_BOM = re.compile(rb"(?:[\n\r -~]\0){4}|(?:\0[\n\r -~]){4}")
 
 
 def add(app: typer.Typer) -> None:
@@ -60,9 +65,9 @@ def produce(
     headers = opt.pairs(header or [], "brokerdemo produce demo -H source=shell")
     record_of = partial(
         _record_of,
-        None if key is None else key.encode(),
-        delimiter.encode(),
-        tuple((name, value.encode()) for name, value in headers.items()),
+        None if key is None else os.fsencode(key),
+        os.fsencode(delimiter),
+        tuple((name, os.fsencode(value)) for name, value in headers.items()),
         null,
     )
     within_ms = opt.duration_ms(within, "--within")
@@ -83,6 +88,13 @@ def _record_of(
     return Record(line, key, now_ms, headers)
 
 
+def _read_stdin() -> bytes:
+    try:
+        return os.read(STDIN, CHUNK_BYTES)
+    except OSError as error:  # it is a directory, for example
+        raise opt.usage(f"stdin cannot be read: {error.strerror}", "brokerdemo produce TOPIC < FILE") from None
+
+
 class _Run:
     """One run of the command. Lines that lack `expected_delimiter` are counted for a warning."""
 
@@ -100,7 +112,8 @@ class _Run:
         self._written = 0
         self._interrupted = False
         self._lines_read = 0
-        self._expected_delimiter = expected_delimiter.encode()
+        self._input_error: TextFileError | None = None
+        self._expected_delimiter = os.fsencode(expected_delimiter)
         self._lines_without_key = 0
         self._first_line_without_key = 0
 
@@ -129,17 +142,23 @@ class _Run:
             self._written, self._unwritten = producer.acked, sum(producer.waiting)
 
     async def _read(self, producer: Producer, sending: ProducerLoop) -> None:
-        rest = b""
+        """Add the lines of stdin to the producer, up to the end of the input or the first line that cannot be used."""
+        splitter, is_first = LineSplitter("stdin", line_bytes_max=LINE_BYTES_MAX), True
         while True:
-            chunk = await trio.to_thread.run_sync(os.read, STDIN, CHUNK_BYTES, abandon_on_cancel=True)
-            *lines, rest = (rest + chunk).split(b"\n")
-            if not chunk and rest:
-                lines = [rest]
+            chunk = await trio.to_thread.run_sync(_read_stdin, abandon_on_cancel=True)
+            if is_first and _UTF16_WITHOUT_BOM.match(chunk):
+                screen.warn("the input looks like UTF-16 without a byte order mark, and is written as it is")
+            is_first = False
+            lines: list[bytes] = []
+            try:
+                lines.extend(splitter.feed(chunk))  # keeps the lines before an error
+            except TextFileError as error:
+                self._input_error = error
             if lines:
                 self._add(lines, producer)
                 sending.recheck()
-                await sending.drain(WAITING_MAX)
-            if not chunk:
+                await sending.drain(min(WAITING_MAX, WAITING_BYTES_MAX // (1 + max(map(len, lines)))))
+            if not chunk or self._input_error:
                 return
 
     def _add(self, lines: list[bytes], producer: Producer) -> None:
@@ -150,10 +169,7 @@ class _Run:
         self._turn %= len(waiting)
         now_ns, timestamp_ms = time.monotonic_ns(), time.time_ns() // 1_000_000
         for line in lines:
-            if not self._lines_read:
-                line = line.removeprefix(codecs.BOM_UTF8)
             self._lines_read += 1
-            line = line.removesuffix(b"\r")  # Windows ends lines with two characters
             if self._expected_delimiter not in line:
                 self._lines_without_key += 1
                 self._first_line_without_key = self._first_line_without_key or self._lines_read
@@ -185,16 +201,18 @@ class _Run:
     def finish(self, *, as_json: bool) -> None:
         """Report what was written. Raise ClusterError if some records were not acknowledged."""
         if self._lines_without_key:
-            screen.warn(
-                f"{screen.count(self._lines_without_key, 'line')} had no {self._expected_delimiter.decode()!r} and got "
-                f"no key; the first is line {self._first_line_without_key}"
-            )
+            lines, delimiter = screen.count(self._lines_without_key, "line"), os.fsdecode(self._expected_delimiter)
+            first = self._first_line_without_key
+            screen.warn(f"{lines} had no {delimiter!r} and got no key; the first is line {first}")
         took_ms = (time.monotonic_ns() - self._began_ns) / 1e6
         result = {"topic": self._topic, "records": self._written, "ms": round(took_ms, 3)}
         if self._unwritten:
             what = f"{self._written} records were written, and {self._unwritten} have no answer"
             why = "they may be written or not: no broker has acknowledged them"
             raise ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status", result=result)
+        if self._input_error:
+            why = f"the lines before it are written: {screen.count(self._written, 'record')}"
+            raise ClusterError(Code.USAGE, str(self._input_error), why, result=result)
         if as_json:
             screen.emit(result, schema="brokerdemo.produced/1")
         else:

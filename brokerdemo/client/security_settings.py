@@ -7,6 +7,7 @@
 
 import os
 import re
+import shlex
 import ssl
 import tempfile
 from collections.abc import Mapping
@@ -15,6 +16,7 @@ from pathlib import Path
 
 from brokerdemo.kafka.sasl import MECHANISMS
 from coordination.auth import sasl
+from coordination.text_files import JAVA, decode, read_bytes, read_text
 
 Settings = Mapping[str, str]
 
@@ -55,7 +57,7 @@ class Login:
     def of(cls, settings: Settings) -> "Login":
         """From the settings of a client, Java's or librdkafka's. Those about anything else are ignored.
 
-        Raises `ValueError` and `OSError`.
+        Raises `ValueError`.
         """
         protocol = settings.get("security.protocol", "PLAINTEXT").upper()
         if protocol not in PROTOCOLS:
@@ -97,7 +99,7 @@ def _user_of(text: str) -> tuple[str, str]:
 
 
 def context_of(settings: Settings) -> ssl.SSLContext:
-    """The context that the settings describe. Raises `ValueError` and `OSError`."""
+    """The context that the settings describe. Raises `ValueError`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Clients of Kafka accept certificates without the extensions that newer versions of Python insist on.
     context.verify_flags &= ~getattr(ssl, "VERIFY_X509_STRICT", 0)
@@ -140,11 +142,11 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
     else:
         if place := settings.get("ssl.truststore.location"):
             key = "ssl.truststore.location"
-            content = Path(place).read_bytes()
+            content = read_bytes(place)
             if _is_pkcs12(content, key, place):
                 trusted = _trusted_in_pkcs12(content, settings.get("ssl.truststore.password", ""))
             else:
-                trusted = _pem(content.decode("latin-1"))
+                trusted = _pem(decode(content, place, legacy=JAVA))
         elif (place := settings.get("ssl.ca.location", "probe")) == "probe":
             context.load_default_certs()
             return
@@ -152,7 +154,7 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
             context.load_verify_locations(capath=place)
             return
         else:
-            key, trusted = "ssl.ca.location", _pem(Path(place).read_text(encoding="latin-1"))
+            key, trusted = "ssl.ca.location", _pem(read_text(place, legacy=JAVA))
     if key.startswith("ssl.truststore."):
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
@@ -165,19 +167,19 @@ def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
     """Load the client's own certificate and its key, if there are any."""
     password = settings.get("ssl.key.password") or settings.get("ssl.keystore.password", "")
     if place := settings.get("ssl.certificate.location"):
-        key, pem = "ssl.certificate.location", Path(place).read_text(encoding="latin-1")
+        key, pem = "ssl.certificate.location", read_text(place, legacy=JAVA)
         if own := settings.get("ssl.key.location"):
-            pem += "\n" + Path(own).read_text(encoding="latin-1")
+            pem += "\n" + read_text(own, legacy=JAVA)
     elif pem := settings.get("ssl.keystore.certificate.chain", "") + settings.get("ssl.keystore.key", ""):
         key = "ssl.keystore.key"
     elif pem := settings.get("ssl.certificate.pem", "") + settings.get("ssl.key.pem", ""):
         key = "ssl.key.pem"
     elif place := settings.get("ssl.keystore.location"):
-        key, content = "ssl.keystore.location", Path(place).read_bytes()
+        key, content = "ssl.keystore.location", read_bytes(place)
         if _is_pkcs12(content, key, place):
             pem, password = _key_in_pkcs12(content, settings.get("ssl.keystore.password", ""))
         else:
-            pem = content.decode("latin-1")
+            pem = decode(content, place, legacy=JAVA)
     else:
         return
     # OpenSSL reads keys from files only. This one can be read by its user alone, and is gone after some milliseconds.
@@ -207,9 +209,10 @@ def _pem(text: str) -> str:
 def _is_pkcs12(content: bytes, key: str, place: str) -> bool:
     """Whether it is PKCS#12, and not PEM. ValueError for Java's older format."""
     if content.startswith(_JKS):
+        files = shlex.join(["-srckeystore", place, "-destkeystore", f"{Path(place).stem}.p12"])
         raise ValueError(
             f"{key}={place} has Java's old format, JKS. Convert it: "
-            f"keytool -importkeystore -srckeystore {place} -destkeystore {Path(place).stem}.p12 -deststoretype PKCS12"
+            f"keytool -importkeystore {files} -deststoretype PKCS12"
         )
     return content.startswith(b"\x30")
 

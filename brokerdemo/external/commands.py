@@ -3,8 +3,8 @@
 The commands kill, restart, pause and resume a broker: `docker kill kafka-{broker}`.
 """
 
-import codecs
 import os
+import re
 import signal
 import tempfile
 from contextlib import suppress
@@ -15,7 +15,7 @@ import trio
 
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster.errors import ClusterError, Code
-from coordination import properties
+from brokerdemo.external.client_config import ClientConfig
 
 BROKER = "{broker}"
 PORT_MAX = 65_535
@@ -24,7 +24,6 @@ PATIENCE_MS = 180_000
 """Apache Kafka notices a dead broker after 9 s or 18 s, and needs up to a minute or two to start one. No wait
 ends earlier there."""
 COMMANDS = ("kill", "restart", "pause", "resume")
-_LITERAL = {"sasl.username", "sasl.password", "ssl.ca.location", "ssl.certificate.location", "ssl.key.location"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,14 +57,11 @@ class ExternalOptions:
 
     @property
     def client_settings(self) -> dict[str, str]:
-        return client_settings(self.client_config) if self.client_config else {}
+        return ClientConfig.read(self.client_config).settings
 
     @property
     def login(self) -> Login:
-        try:
-            return Login.of(self.client_settings)
-        except (OSError, ValueError) as error:
-            raise _wrong_config(error) from None
+        return ClientConfig.read(self.client_config).login()
 
     def need(self, *names: str) -> None:
         """ClusterError 11 if one of these commands was not given."""
@@ -103,34 +99,12 @@ class ExternalOptions:
             raise ClusterError(Code.ENVIRONMENT, f"{command!r} ended with exit code {process.returncode}", output)
 
 
-def client_settings(path: str) -> dict[str, str]:
-    """The settings in a client.properties. Those that only librdkafka has are literal, as its tools read them; others
-    are Java's. ClusterError 2 if it cannot be read."""
-    try:
-        with open(path, "rb") as file:
-            text = properties.decode(file.read().removeprefix(codecs.BOM_UTF8))
-    except OSError as error:
-        raise _wrong_config(error) from None
-    literal, rest = {}, []
-    for line in text.splitlines():
-        key, _, value = line.partition("=")
-        if key.strip() in _LITERAL:
-            literal[key.strip()] = value.strip()
-        else:
-            rest.append(line)
-    return properties.parse_properties("\n".join(rest)) | literal
-
-
-def _wrong_config(error: Exception) -> ClusterError:
-    return ClusterError(Code.USAGE, f"--client-config: {error}", "", "--client-config client.properties")
-
-
 def parse_bootstrap(text: str) -> list[tuple[str, int]]:
-    """The addresses in a value of `--bootstrap`; ClusterError 2 names one that is none."""
+    """Return the addresses in a value of `--bootstrap`. Raises ClusterError with the one that is wrong."""
     found = []
     for address in text.split(","):
         host, _, port = address.strip().rpartition(":")
-        if not host or not port.isdecimal() or int(port) > PORT_MAX:
+        if not host or not re.fullmatch(r"\d{1,5}", port) or int(port) > PORT_MAX:
             raise ClusterError(
                 Code.USAGE, f"--bootstrap: {address!r} is not HOST:PORT", "", "--bootstrap host1:9092,host2:9092"
             )

@@ -10,12 +10,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from brokerdemo.cli import kafka_client
+from brokerdemo.cli import kafka_client, screen
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.cluster.up_options import UpOptions
-from tests.brokerdemo.cli.conftest import Cli
+from tests.brokerdemo.cli.conftest import Cli, Fake
 
 PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule"
 SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule"
@@ -197,3 +197,41 @@ def test_commands_that_read_such_a_file(command: str, tmp_path: Path, cli: Cli) 
     ran = cli(f"{command} --client-config {file}")
     assert ran.code == 2
     assert "ssl.cipher.suites is not supported" in ran.err
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "latin-1"])
+@pytest.mark.parametrize(
+    "line", ["bootstrap.servers=one:9092,two:9093", "metadata.broker.list = one, ssl://two:9093\r\n# für später\r\n"]
+)
+def test_a_file_names_its_cluster_in_any_encoding(line: str, encoding: str, tmp_path: Path) -> None:
+    (tmp_path / "kcat.conf").write_bytes(line.encode(encoding))
+    assert kafka_client.find("", str(tmp_path / "kcat.conf")).addresses == [("one", 9092), ("two", 9093)]
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("", "kcat.conf: it has neither bootstrap.servers nor a security setting"),
+        ('{"kafka": "prod:9092"}', "kcat.conf: it has neither"),
+        ("security.protocol=PLAINTEXT\nbootstrap.server=prod:9092", "kcat.conf:2: bootstrap.server must be"),
+        ("security.protocol=PLAINTEXT\nKAFKA_BOOTSTRAP_SERVERS=prod:9092", "kcat.conf:2: KAFKA_BOOTSTRAP_SERVERS must"),
+        ("security.protocol=PLAINTEXT\nbootstrap.servers=", "kcat.conf:2: bootstrap.servers is empty"),
+        ('\nbootstrap.servers="prod:9092"', "kcat.conf:2: bootstrap.servers: '\"prod:9092\"' is not HOST:PORT"),
+        ("security.protocol=SSL\n\nssl.ca.location=/no/ca.pem", "kcat.conf:3: /no/ca.pem: No such file"),
+    ],
+)
+def test_an_unclear_file_never_means_the_local_cluster(
+    text: str, says: str, tmp_path: Path, fake: Fake, cli: Cli
+) -> None:
+    (tmp_path / "kcat.conf").write_text(text)
+    ran = cli(f"topics delete demo -y --client-config {tmp_path}/kcat.conf")
+    assert (ran.code, says in ran.err, fake.requests) == (2, True, []), ran.err
+
+
+def test_a_file_with_security_settings_only_uses_the_local_cluster_and_says_so(
+    tmp_path: Path, fake: Fake, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "client.properties").write_text("security.protocol=PLAINTEXT")
+    screen.set_look()
+    assert kafka_client.find("", str(tmp_path / "client.properties")).addresses[0] == ("127.0.0.1", 19092)
+    assert 'using the local cluster "default" at 127.0.0.1:19092' in capsys.readouterr().err
