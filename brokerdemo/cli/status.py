@@ -160,7 +160,9 @@ def _lines(found: JSON, *, wide: bool) -> list[str]:
     if members := service.get("members"):
         lines.append("   ".join(f"{name} {_role(member)}" for name, member in members.items()))
     if prober:
-        lines.append(f"prober {prober['rate_per_s']:g} writes/s to {prober['topic']}")
+        reached = prober.get("reached_per_s")
+        limited = "" if reached is None else paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
+        lines.append(f"prober {prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
     lines += [paint(f"UNSAFE  {text}", "bad") for text in found.get("unsafe", ())]
     lines += ["", *_broker_lines(found["brokers"], controller["id"], wide=wide)]
     partitions |= _partitions(found.get("internal_topics", []))

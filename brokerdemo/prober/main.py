@@ -56,6 +56,7 @@ READ_OFFLINE_WITHIN_S = 0.5
 FETCH_BYTES_MAX = 1 << 20
 FETCH_WAIT_MS = 50
 RETRY_S = 0.02
+RATE_INTERVAL_S = 2.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,6 +117,7 @@ class Prober:
     ) -> None:
         self._began_ns = now_ns = time.monotonic_ns()
         self._send = send
+        self._rate_per_s = options.rate_per_s
         self._nursery = nursery
         self._connections = Connections([(host, port) for host, port in options.brokers], CLIENT_ID, nursery, login)
         schedule = Schedule(options.rate_per_s, now_ns)
@@ -129,7 +131,21 @@ class Prober:
         """What was wrong in each pass, and when it ended."""
 
     async def run(self) -> None:
+        self._nursery.start_soon(self._report_rate)
         await self._sending.run()
+
+    async def _report_rate(self) -> None:
+        """Report the rate of acknowledgements at intervals while writes are skipped, and once more after that."""
+        producer, was_behind = self._producer, False
+        while True:
+            began_ns, acked, skipped = time.monotonic_ns(), producer.acked, producer.skipped
+            await trio.sleep(RATE_INTERVAL_S)
+            now_ns, is_behind = time.monotonic_ns(), producer.skipped > skipped
+            if is_behind or was_behind:
+                reached_per_s = round((producer.acked - acked) * 1e9 / (now_ns - began_ns))
+                fields = {"rate_per_s": self._rate_per_s, "reached_per_s": reached_per_s}
+                self._emit(Report("load_limited", now_ns, {**fields, "skipped": producer.skipped - skipped}))
+            was_behind = is_behind
 
     def ask(self, request: dict[str, Any]) -> None:
         """Serve a request of the supervisor."""

@@ -14,6 +14,8 @@ from brokerdemo.prober.history import AckedBatches
 NS_PER_S = 1_000_000_000
 WATCHING_PER_S = 250
 """Writes per second while a fault is watched, if the load is lower."""
+BACKLOG_MAX = 100_000
+"""Writes that may wait at a time, about 25 MB. Later ones are skipped: the oldest write tells how long an outage is."""
 
 
 class Schedule:
@@ -29,6 +31,8 @@ class Schedule:
         self.rate_per_s = rate_per_s
         self._start_ns = start_ns
         self._taken = 0
+        self.skipped = 0
+        """Due times that were not returned, or whose write was left out."""
 
     def change_rate(self, rate_per_s: float, now_ns: int) -> None:
         """Go on with another rate."""
@@ -42,9 +46,14 @@ class Schedule:
         return self._start_ns + round(self._taken * NS_PER_S / self.rate_per_s)
 
     def due(self, now_ns: int) -> list[int]:
-        """Every due time up to `now_ns`, each returned once."""
-        times = []
+        """Return each due time up to `now_ns` once. Beyond `BACKLOG_MAX` of them, the rest is skipped."""
+        times: list[int] = []
         while (next_ns := self.next_ns) <= now_ns:
+            if len(times) == BACKLOG_MAX:
+                behind = 1 + int((now_ns - next_ns) * self.rate_per_s / NS_PER_S)
+                self._taken += behind
+                self.skipped += behind
+                break
             times.append(next_ns)
             self._taken += 1
         return times
@@ -101,6 +110,11 @@ class ScheduledProducer(Producer):
         self.histories += [AckedBatches(f"{self.topic}/{number}") for number in range(len(self.histories), partitions)]
         self._written += [0] * (partitions - len(self._written))
 
+    @property
+    def skipped(self) -> int:
+        """Writes of the schedule that were left out because the backlog was full."""
+        return self._schedule.skipped
+
     def watch(self, fault: str, since_ns: int, now_ns: int) -> None:
         """Write to each partition at once, and often from now on: a fault is measured from its first moment."""
         self._watched[fault] = now_ns + WATCHED_NS_MAX
@@ -149,8 +163,12 @@ class ScheduledProducer(Producer):
     def take(self, now_ns: int) -> list[Action]:
         watching = any(until_ns > now_ns for until_ns in self._watched.values())
         self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S * watching), now_ns)
+        waiting_max = BACKLOG_MAX // len(self.histories)  # so that one offline partition does not stop the others
         for due_ns in self._schedule.due(now_ns):
-            self._write(self._turn, due_ns)
+            if len(self._partitions[self._turn].due) < waiting_max:
+                self._write(self._turn, due_ns)
+            else:
+                self._schedule.skipped += 1
             self._turn = (self._turn + 1) % len(self.histories)
         return super().take(now_ns)
 

@@ -55,6 +55,7 @@ async def status(context: ClusterContext, request: Request) -> Any:
         else {
             "topic": TOPIC,
             "rate_per_s": context.prober.rate_per_s,
+            "reached_per_s": context.prober.reached_per_s,
             "pid": prober.pid,
             "rss_mib": _mib(prober.pid),
         },

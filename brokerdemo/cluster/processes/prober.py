@@ -36,6 +36,8 @@ class ProberProcess(Process):
     def __init__(self, brokers: LocalBrokers, log_file: Path) -> None:
         super().__init__("prober")
         self.rate_per_s = 0.0
+        self.reached_per_s: float | None = None
+        """The rate of acknowledged writes while the prober cannot keep up with `rate_per_s`, else None."""
         self.partitions = 0
         self.changing = trio.Lock()
         """Held while its load is changed."""
@@ -52,6 +54,8 @@ class ProberProcess(Process):
     @property
     def watching_per_s(self) -> float:
         """How often it writes during a fault."""
+        if self.alive and self.reached_per_s is not None:
+            return self.reached_per_s
         return max(self.rate_per_s, WATCHING_PER_S) if self.alive else 0
 
     async def start(self, topic: str, partitions: int, rate_per_s: float, nursery: trio.Nursery) -> None:
@@ -65,6 +69,7 @@ class ProberProcess(Process):
         addresses = [(b.options["advertised_host"] or b.options["host"], b.port) for b in self._brokers.by_id.values()]
         options = {"topic": self._topic, "partitions": self.partitions, "brokers": addresses}
         options["rate_per_s"] = self.rate_per_s
+        self.reached_per_s = None
         with trio.CancelScope(shield=True):  # a child that was forked must be known
             self.child, self._socket = child, channel = await self._brokers.forks.fork_with_socket(
                 "prober", "prober", options, self._log_file
@@ -152,6 +157,8 @@ class ProberProcess(Process):
 
     def _handle_line(self, line: bytes) -> None:
         message = json.loads(line)
+        if message.get("event") == "load_limited":
+            self.reached_per_s = message["reached_per_s"] if message["skipped"] else None
         if "event" in message:
             self._brokers.log.append(message)
         elif message["number"] in self._answers:

@@ -95,3 +95,9 @@ def test_json_has_bootstrap_servers(host: str, states: list[str], bootstrap: str
     brokers = [{**row, "host": host, "state": state} for row, state in zip(STATUS["brokers"], states, strict=False)]
     fake.answers["status"] = lambda request: STATUS | {"brokers": brokers}
     assert cli("status --json").json["bootstrap"] == bootstrap
+
+
+def test_status_shows_the_load_that_is_reached(fake: Fake, cli: Cli) -> None:
+    prober = {"topic": "__prober", "rate_per_s": 100_000, "reached_per_s": 41_000}
+    fake.answers["status"] = lambda request: STATUS | {"prober": prober}
+    assert "100000 writes/s to __prober   only 41000/s are reached" in cli("status").out

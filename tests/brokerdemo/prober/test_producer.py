@@ -265,3 +265,13 @@ def test_the_longest_wait_since_any_moment(waits: list[tuple[int, int]], since_n
         all_of_them.append((now_ns - waited_ns, now_ns))
     longest = max((acked - max(due, since_ns) for due, acked in all_of_them), default=0)
     assert kept.longest_ns(since_ns) == max(0, longest)
+
+
+def test_the_backlog_is_bounded_and_the_wait_is_still_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("brokerdemo.prober.producer.BACKLOG_MAX", 100)
+    producer = ScheduledProducer(TOPIC, 2, Schedule(1000, 0), wall_clock_ns=0)
+    for now_ms in (70, 140, 3_600_000):  # the last step is that of a process that was suspended
+        producer.take(now_ms * MS)
+    assert producer.waiting == [50, 50]
+    assert producer.skipped == 3_600_001 - 100
+    assert producer.waiting_ns(0, 3_600_000 * MS) == 3_600_000 * MS
