@@ -65,7 +65,7 @@ def get(
         screen.out(line)
     if unknown := sorted(found["config"].keys() - {one["name"] for one in settings}):
         screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which no broker knows")
-        screen.say(f"  remove it: brokerdemo config unset {scope} {unknown[0]}")
+        screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
 
 
 def table_of(settings: Sequence[JSON], width: int) -> list[str]:
@@ -124,7 +124,7 @@ def _write(
         screen.out(f"  broker {one['broker']}  {paint('applied', 'good')} after {one['delay_ms']:.1f} ms")
     for key, one in {one["key"]: one for one in found.get("rejected", ())}.items():
         screen.warn(f"{found['znode']} also holds {key}={one['value']!r}, which the brokers reject: {one['reason']}")
-        screen.say(f"  remove it: brokerdemo config unset {scope} {key}")
+        screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")
 
 
 def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:

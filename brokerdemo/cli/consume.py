@@ -1,6 +1,7 @@
 """`brokerdemo consume`: prints the records of a topic, in the formats of kcat."""
 
 import json
+import os
 import re
 import sys
 import time
@@ -63,9 +64,9 @@ def consume(
 ) -> None:
     """Print the records of a topic. Follows the leaders, and waits for more until Ctrl-C."""
     kafka_client.check_topic(topic)
-    number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count")
+    number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count", 0, opt.INT64_MAX)
     if group and partition:
-        raise opt.usage("--group and --partition exclude each other", f"brokerdemo consume {topic} -g {group}")
+        raise opt.usage("--group and --partition exclude each other", opt.command("consume", topic, "-g", group))
     run = _Run(topic, kcat_json if as_json else parse_format(form), most, group)
     start = begin_at("--from", begin)
     chosen = None if number is None else [number]
@@ -81,8 +82,9 @@ def begin_at(option: str, text: str) -> Begin:
         return Begin(Place.START)
     if text in ("end", "latest"):
         return Begin(Place.END)
-    if text.removeprefix("-").isdigit():
-        return Begin(Place.END, int(text[1:])) if text.startswith("-") else Begin(Place.OFFSET, int(text))
+    if text.removeprefix("-").isdecimal():
+        number = opt.whole(text.removeprefix("-"), option, 0, opt.INT64_MAX)
+        return Begin(Place.END if text.startswith("-") else Place.OFFSET, number)
     try:
         return Begin(Place.TIMESTAMP, time.time_ns() // 1_000_000 - parse_ms(text))
     except ValueError:
@@ -191,9 +193,9 @@ def parse_format(text: str) -> Format:
         elif hexadecimal is not None:
             parts.append(bytes.fromhex(hexadecimal))
         elif escape is not None:
-            parts.append(_ESCAPES.get(escape, escape.encode()))
+            parts.append(_ESCAPES.get(escape, os.fsencode(escape)))
         else:
-            parts.append(plain.encode())
+            parts.append(os.fsencode(plain))
     return lambda printed: b"".join(part if isinstance(part, bytes) else part(printed) for part in parts)
 
 

@@ -4,6 +4,7 @@ After `down` they read events.ndjson in the cluster's state directory. The next 
 """
 
 import os
+import re
 import time
 from datetime import datetime
 from pathlib import Path
@@ -44,7 +45,7 @@ def events(
     as_json: opt.Json = False,
 ) -> None:
     """Print what happened: signals, exits, elections, new leaders."""
-    if since != "last-fault" and not since.isdigit():
+    if since != "last-fault" and not re.fullmatch(r"\d{1,30}", since):
         what = f"--since {since!r} is neither a sequence number nor last-fault"
         raise opt.usage(what, "brokerdemo events --since 120")
     screen.stop_when_output_ends()
@@ -126,6 +127,7 @@ def _write(name: str, text: str, do: str) -> None:
         screen.document(text)
         return
     try:
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text, encoding="utf-8")
     except OSError as error:
         raise ClusterError(Code.ENVIRONMENT, f"{name} cannot be written", str(error.strerror), do) from None

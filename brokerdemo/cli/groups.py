@@ -132,7 +132,7 @@ def reset_offsets(
 ) -> None:
     """Set where a group goes on to read. Its consumers have to be stopped."""
     begin = begin_at("--to", to)
-    again = f"brokerdemo groups reset-offsets {name} --to {to}"
+    again = opt.command("groups", "reset-offsets", name, "--to", to)
 
     async def work(admin: AdminClient) -> dict[TopicPartition, int]:
         groups = {group.group_id for group in await admin.groups()}

@@ -134,7 +134,7 @@ def _resource(scope: str) -> tuple[ConfigResource, str]:
 
 def _who_knows(kind: ConfigResource, name: str) -> int | None:
     """Only a broker itself tells and changes its own settings; None: any of them does."""
-    return int(name) if kind is ConfigResource.BROKER and name.isdecimal() else None
+    return opt.whole(name, "broker", 0, opt.INT32_MAX) if kind is ConfigResource.BROKER and name.isdecimal() else None
 
 
 async def _config_get(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from brokerdemo.cluster.errors import ClusterError, Code
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
     from brokerdemo.scenario.declare import Scenario
+    from brokerdemo.scenario.report import Result
     from brokerdemo.scenario.runner import RunOptions
 
 
@@ -143,18 +144,34 @@ def run(
     )
     found = [one for name in names for one in declare.find(name)]
     codes = []
+    results: list[Result] = []
+    if junit:
+        _write_junit(Path(junit), results)  # so that a wrong path fails before the runs
     try:
         left = "as it was" if bootstrap else "gone"
         with cleaning_up_first(f"\nStopped; the scenario's cluster is {left}."):
             for one in found:
                 if len(found) > 1 and wanted.out:
                     wanted = replace(wanted, out=Path(out) / one.name)
-                codes.append(_run_one(one, wanted, as_json))
+                codes.append(_run_one(one, wanted, as_json, results))
     except ThresholdError as error:
         raise opt.usage(
             f"--threshold: {error}" if threshold else str(error), "brokerdemo scenario run --help"
         ) from None
+    if junit and len(results) > 1:  # each run has replaced the file by its own result
+        _write_junit(Path(junit), results)
     raise typer.Exit(max(codes, default=0))
+
+
+def _write_junit(path: Path, results: "list[Result]") -> None:
+    """Write one test suite for each scenario that has run."""
+    from brokerdemo.scenario import report
+
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(report.junit(*results), encoding="utf-8")
+    except OSError as error:
+        raise ClusterError(Code.ENVIRONMENT, f"--junit: {path} cannot be written", str(error.strerror)) from None
 
 
 def _external(bootstrap: str, **given: str) -> "ExternalOptions | None":
@@ -167,8 +184,8 @@ def _external(bootstrap: str, **given: str) -> "ExternalOptions | None":
     return ExternalOptions(bootstrap=bootstrap, **given)
 
 
-def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool) -> int:
-    """Run a scenario and print its result; the exit code."""
+def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "list[Result]") -> int:
+    """Run a scenario, print its result and add it to `results`. Return the exit code."""
     from brokerdemo.scenario import report, runner
 
     paint, print_line = screen.look().paint, screen.say if as_json else screen.out
@@ -177,6 +194,7 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool) -> int:
     where = _needs(one) if wanted.external is None else f"on {wanted.external.bootstrap}"
     print_line(f"{paint(one.name, 'strong')}   {where}, seed {seed}")
     result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, repeat, paint)))
+    results.append(result)
     for line in report.lines(result, paint):
         print_line(line)
     print_line(f"results  {result.directory}/{{report.html,result.json,junit.xml,events.ndjson}}")
@@ -190,10 +208,10 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool) -> int:
             print_line(f"self-test FAILED: {what} in place of {Code.THRESHOLD}")
             code = Code.SCENARIO_BROKEN
     elif code and wanted.external is None:
-        word = one.name if one.file.stem == one.name else one.file
+        word = one.name if one.file.stem == one.name and one.file.parent.name == "scenarios" else one.file
         failed = [run.number for run in result.runs if run.trouble]
         only = f" --only-run {failed[0]}" if failed and result.repeat > 1 else ""
-        print_line(f"rerun    brokerdemo scenario run {word} --seed {result.seed}{only}")
+        print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed)}{only}")
     if as_json:
         screen.emit(result.as_json())
     return code

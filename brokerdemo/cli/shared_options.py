@@ -100,7 +100,7 @@ def corrected(option: str, wrong: str, right: str) -> str:
         else:
             continue
         break
-    return shlex.join(["brokerdemo", *words])
+    return command(*words)
 
 
 def pairs(words: Sequence[str], example: str) -> dict[str, str]:
@@ -124,7 +124,12 @@ def confirm_many_brokers(total: int) -> None:
     """Ask on a terminal before a cluster gets more brokers than a laptop can run."""
     if total > LAPTOP_BROKERS_MAX:
         question = f"{total} brokers may be too many for a laptop: each is a process. Start them?"
-        confirm(question, shlex.join(["brokerdemo", *sys.argv[1:], "--yes"]))
+        confirm(question, command(*sys.argv[1:], "--yes"))
+
+
+def command(*words: object) -> str:
+    """Return a command line to suggest, with users' text quoted for the shell."""
+    return shlex.join(["brokerdemo", *map(str, words)])
 
 
 def usage(what: str, do: str) -> ClusterError:

@@ -10,6 +10,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
 
 JSON = Mapping[str, Any]
+INT16_MAX = (1 << 15) - 1
 
 
 def add(app: typer.Typer) -> None:
@@ -48,8 +49,8 @@ def create(
         bootstrap,
         client_config,
         name=name,
-        partitions=opt.whole(partitions, "--partitions", 1),
-        rf=opt.whole(rf, "--replication-factor", 1),
+        partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
+        rf=opt.whole(rf, "--replication-factor", 1, INT16_MAX),
         configs=opt.pairs(config or [], "brokerdemo topics create orders -c reassign.delay.ms=0"),
         within_ms=opt.duration_ms(within, "--within") or 30_000,
     )
@@ -138,7 +139,9 @@ def _print_as_kafka(topic: JSON, config: list[str]) -> None:
 
 def alter(
     name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
-    partitions: Annotated[str, typer.Option("-p", "--partitions", metavar="N", help="More than there are.")] = "",
+    partitions: Annotated[
+        str, typer.Option("-p", "--partitions", metavar="N", help="The new count; it can only grow.")
+    ] = "",
     config: Annotated[list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Repeat.")] = None,
     unset: Annotated[list[str] | None, typer.Option("--unset", metavar="KEY", help="Back to the default.")] = None,
     bootstrap: opt.Bootstrap = "",
@@ -146,8 +149,8 @@ def alter(
     as_json: opt.Json = False,
 ) -> None:
     """Add partitions to a topic, and change its settings."""
-    example = f"brokerdemo topics alter {name} -p 12 -c retention=10m"
-    count = opt.whole_if_given(partitions, "--partitions", 1)
+    example = opt.command("topics", "alter", name, "-p", "12", "-c", "retention=10m")
+    count = opt.whole_if_given(partitions, "--partitions", 1, opt.INT32_MAX)
     settings: dict[str, str | None] = {**opt.pairs(config or [], example), **dict.fromkeys(unset or ())}
     if not count and not settings:
         raise opt.usage("nothing to change", example)
@@ -159,7 +162,7 @@ def alter(
         from brokerdemo.cli import kafka_admin  # imports trio, which the other commands do without
 
         found["partitions"] = count
-        what, do = f"topic {name} keeps its partitions", f"brokerdemo topics describe {name}"
+        what, do = f"topic {name} keeps its partitions", opt.command("topics", "describe", name)
         kafka_admin.ask(bootstrap, client_config, what, do, lambda admin: admin.create_partitions(name, count))
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_altered/1")
@@ -180,7 +183,7 @@ def delete(
 ) -> None:
     """Delete a topic; asks first on a terminal."""
     if not yes:
-        opt.confirm(f"Delete topic {name}?", f"brokerdemo topics delete {name} -y")
+        opt.confirm(f"Delete topic {name}?", opt.command("topics", "delete", name, "-y"))
     within_ms = opt.duration_ms(within, "--within") or 30_000
     found = ask("topics_delete", bootstrap, client_config, name=name, within_ms=within_ms)
     if as_json:

@@ -15,7 +15,7 @@ DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
 READY_WITHIN_MS = 30_000
 BROKERS_MAX = 200
-OBSERVERS_MAX = 20
+OBSERVERS_MAX = 90  # the client ports of an ensemble must end before its quorum ports, which are 100 higher
 PORT_MAX = 65_535
 SECURE_PORT_DISTANCE = 1000
 """From a broker's port to its secure port, unless the system chooses them."""

@@ -8,6 +8,7 @@ import importlib.util
 import inspect
 import re
 import sys
+import unicodedata
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,6 +21,7 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.observe.metrics import BUILT_IN, Kind
 from brokerdemo.scenario.thresholds import Threshold, parse_all
+from coordination.text_files import TextFileError, read_text
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.cluster import Cluster
@@ -57,6 +59,11 @@ class Scenario:
     def title(self) -> str:
         """The first paragraph of the docstring."""
         return " ".join(self.doc.split("\n\n")[0].split())
+
+    @property
+    def cluster_prefix(self) -> str:
+        """The name as the beginning of a cluster's name, which is short ASCII."""
+        return re.sub(r"[^A-Za-z0-9_]", "", unicodedata.normalize("NFKD", self.name)).lstrip("_")[:20] or "scenario"
 
     @property
     def topic_flags(self) -> list[str]:
@@ -183,9 +190,11 @@ def find(word: str) -> list[Scenario]:
             )
         return found
     known = files()
-    for candidate in sorted(known, key=lambda p: p.stem != word):
-        for one in load_file(candidate) if candidate.stem == word or word in candidate.read_text() else []:
-            if one.name == word or candidate.stem == word:
+    name = _identifier(word)
+    for candidate in sorted(known, key=lambda p: _identifier(p.stem) != name):
+        is_named = _identifier(candidate.stem) == name
+        for one in load_file(candidate) if is_named or name in _identifier(_source(candidate)) else []:
+            if one.name == name or is_named:
                 return [one]
     raise ClusterError(
         Code.NOT_FOUND,
@@ -193,6 +202,19 @@ def find(word: str) -> list[Scenario]:
         f"there are {', '.join(path.stem for path in known) or 'none here'}",
         "brokerdemo scenario list, or give a file: brokerdemo scenario run ./my_story.py",
     )
+
+
+def _identifier(text: str) -> str:
+    """Normalize text as Python does in names. File names on macOS may have accents as characters of their own."""
+    return unicodedata.normalize("NFKC", text)
+
+
+def _source(path: Path) -> str:
+    """Return the text of a file, or "" if it is unreadable: one broken file must not hide the scenarios in others."""
+    try:
+        return read_text(path)
+    except TextFileError:
+        return ""
 
 
 # --- what a cluster that runs elsewhere must have

@@ -9,6 +9,7 @@
 import json
 import os
 import platform
+import statistics
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -220,8 +221,15 @@ def machine_load() -> float:
     return round(os.getloadavg()[0], 2)
 
 
-def junit(result: Result) -> str:
-    """JUnit XML with one test case for the scenario's function and one for each threshold."""
+def junit(*results: Result) -> str:
+    """Return JUnit XML with one test suite for each result."""
+    root = ElementTree.Element("testsuites")
+    root.extend(map(_test_suite, results))
+    return f'<?xml version="1.0" encoding="utf-8"?>\n{visible_lines(ElementTree.tostring(root, encoding="unicode"))}\n'
+
+
+def _test_suite(result: Result) -> ElementTree.Element:
+    """Return a suite with one test case for the scenario's function and one for each threshold."""
     cases: list[tuple[str, str, str, float]] = []
     took_s = sum(run.story_ms for run in result.runs) / 1000
     story = next((run.trouble for run in result.runs if run.trouble), None)
@@ -252,13 +260,12 @@ def junit(result: Result) -> str:
         )
         if tag:
             ElementTree.SubElement(case, tag, message=text.splitlines()[0] if text else "").text = text
-    root = ElementTree.Element("testsuites")
-    root.append(suite)
-    return (
-        '<?xml version="1.0" encoding="utf-8"?>\n'
-        + visible_lines(ElementTree.tostring(root, encoding="unicode"))
-        + "\n"
-    )
+    return suite
+
+
+def _events(result: Result) -> Iterator[dict[str, Any]]:
+    with suppress(FileNotFoundError), (result.directory / "events.ndjson").open(encoding="utf-8") as file:
+        yield from map(json.loads, file)
 
 
 def html(result: Result) -> str:
@@ -266,9 +273,8 @@ def html(result: Result) -> str:
     from brokerdemo.dashboard.recording import Recording, page_with
 
     runs: dict[int, Recording] = {}
-    with suppress(FileNotFoundError), (result.directory / "events.ndjson").open(encoding="utf-8") as file:
-        for event in map(json.loads, file):
-            runs.setdefault(event["run"], Recording()).apply(event)
+    for event in _events(result):
+        runs.setdefault(event["run"], Recording()).apply(event)
     trouble = result.trouble.message if result.trouble and result.trouble.kind != "threshold" else ""
     return page_with(
         result.scenario.name,
@@ -309,6 +315,10 @@ def lines(result: Result, paint: Paint) -> list[str]:
             note = f"   p(95) of {len(values)} = max" if is_maximum([s.value for s in values], 95) else ""
             found.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}")
         found.append(_conditions(result.environment))
+        if limited := [event for event in _events(result) if event["event"] == "load_limited" and event["skipped"]]:
+            reached = statistics.median(event["reached_per_s"] for event in limited)
+            skipped = sum(event["skipped"] for event in limited)
+            found.append(paint(f"  the load fell to about {reached:.0f} writes/s; {skipped} were skipped", "warn"))
         found += result.changes()
     for run in result.runs:
         if run.trouble:

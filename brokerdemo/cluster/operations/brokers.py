@@ -275,7 +275,7 @@ async def remove(context: ClusterContext, request: Request) -> Any:
 def _forget_remote(context: ClusterContext, targets: list[str | int]) -> list[int]:
     """Forget dead brokers of other hosts, so that `status` does not miss them any more."""
     remote = context.remote_brokers
-    ids = [int(target) for target in targets if str(target).isdigit() and int(target) in remote.lost]
+    ids = [int(target) for target in targets if str(target) in map(str, remote.lost)]
     if len(ids) != len(targets):
         return []
     for broker_id in ids:

@@ -11,7 +11,8 @@ import os
 import random
 import signal
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -55,8 +56,9 @@ class Ensemble:
         """The last `observers` members have no vote. Port 0 lets the system choose all three ports of a member."""
         self._host = "127.0.0.1" if host in ("0.0.0.0", "::") else host
         self._bind = host
-        self._ports: dict[Coordination, tuple[int, int, int]] = {
-            member(number): (port, port + QUORUM_PORTS, port + ELECTION_PORTS) if port else _free_ports(self._host)
+        free = _free_ports(self._host)
+        self._ports: dict[Coordination, tuple[int, ...]] = {
+            member(number): (port, port + QUORUM_PORTS, port + ELECTION_PORTS) if port else tuple(islice(free, 3))
             for number, port in enumerate(client_ports, 1)
         }
         self._voters = len(client_ports) - observers
@@ -114,22 +116,20 @@ def member(number: int) -> Coordination:
     return f"{COORDINATION}:{number}"
 
 
-def _free_ports(host: str) -> tuple[int, int, int]:
-    """Three ports that nobody uses. The members know each other's ports before they listen on them.
+def _free_ports(host: str) -> Iterator[int]:
+    """Yield unused ports, each once. The members must know each other's ports before they listen on them.
 
     A port that the system chooses could meanwhile go to a connection of any program. These are too low for that.
     """
-    found: set[int] = set()
-    while len(found) < 3:
-        port = random.randrange(*OWN_PORTS)
+    candidates = range(*OWN_PORTS)
+    for port in random.sample(candidates, len(candidates)):
         try:
             check_free(host, port)
-            found.add(port)
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
-    client, quorum, election = found
-    return client, quorum, election
+        else:
+            yield port
 
 
 class CoordinationServer(Process):

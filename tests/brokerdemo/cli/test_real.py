@@ -16,6 +16,7 @@ import pytest
 
 from brokerdemo.__main__ import main
 from brokerdemo.cli import screen
+from brokerdemo.cli.produce import LINE_BYTES_MAX
 from tests.brokerdemo.cli.conftest import Ran, environ_of, in_a_process
 
 Run = Callable[..., Ran]
@@ -214,6 +215,10 @@ def test_what_cannot_be_meant_is_exit_2(line: str, run: Run, up: Ran) -> None:
     assert "Traceback" not in ran.err
 
 
+def test_a_limit_of_the_supervisor_is_told_in_the_users_words(run: Run, up: Ran) -> None:
+    assert run("pause 1 --for 2h").err == "error: the duration is out of bounds: 2h.\n  it may be 0ms to 1h\n"
+
+
 def test_a_short_pause_goes_unnoticed_and_restart_reports(run: Run, up: Ran) -> None:
     ran = run("pause 3 --for 100ms --json")
     assert ran.code == 0
@@ -332,8 +337,11 @@ def test_produce_stores_what_a_line_means(home: Path, run: Run, up: Ran) -> None
     ran = produce(b"3:c\nx y\n\n", "-K:")
     assert (ran.code, ran.err) == (0, "warning: 2 lines had no ':' and got no key; the first is line 2\n")
     assert produce(b"d\n", "-K:", "-k", "4").err == "", "-k is the key of lines without one"
+    assert produce("5:é\r\n".encode("utf-16"), "-K:").json["records"] == 1
+    endless = produce(b"6:f\n" + b"x" * (LINE_BYTES_MAX + 2), "-K:")
+    assert (endless.code, "stdin:2: the line is longer than the limit" in endless.err) == (2, True), endless.err
     command = [*BROKERDEMO, "consume", "typed", "-e", "-f", "%k=%s;"]
-    assert subprocess.check_output(command, env=environ_of(home)) == b"1=a;2=b;3=c;=x y;=;4=d;"
+    assert subprocess.check_output(command, env=environ_of(home)) == "1=a;2=b;3=c;=x y;=;4=d;5=é;6=f;".encode()
     assert run("topics delete typed -y").code == 0
 
 

@@ -80,7 +80,9 @@ def test_a_plan_is_read_as_editors_save_it(encoding: str) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("orders 1,2", "it is not JSON"),
+        ("\norders 1,2", "stdin:2: not JSON"),
+        pytest.param("[" * 100_000, "nested deeper than the limit", id="deep"),
+        (plan_of({**FIRST, "replicas": [1 << 31]}), "where something like"),
         ("[]", 'no list "partitions"'),
         ('{"topics": [{"topic": "orders"}], "version": 1}', 'no list "partitions"'),
         (plan_of(FIRST, {**FIRST, "replicas": [3]}), "orders/0 stands in it twice"),

@@ -1,0 +1,84 @@
+"""brokerdemo.toml as people write it, and the limits of `up` and of other commands."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.cli.up_settings import OPTIONS, read_options
+from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.cluster.processes import launcher
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from tests.brokerdemo.cli.conftest import Cli
+
+Read = Callable[..., UpOptions]
+
+
+@pytest.fixture
+def read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Read:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", "/home/anna")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+
+    def read(text: str, encoding: str = "utf-8") -> UpOptions:
+        Path("brokerdemo.toml").write_bytes(text.encode(encoding))
+        return read_options({name.replace("-", "_"): None for name in OPTIONS})
+
+    return read
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_a_file_means_the_same_in_every_encoding(encoding: str, read: Read) -> None:
+    lines = ["brokers = 3", "seed = 1", "[up]", "seed = 2", 'data = "~/Übung"', 'racks = "a, b"', 'topic = "x:1, y:2"']
+    options = read("\r\n".join(lines), encoding)
+    assert (options.brokers, options.seed, options.data, options.racks) == (3, 2, "/home/anna/Übung", ("a", "b"))
+    assert options.topics == (TopicSpec(name="x", partitions=1), TopicSpec(name="y", partitions=2))
+
+
+def test_an_unknown_key_beside_the_table_gets_a_warning(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
+    assert read("brokres = 3\n[up]\nseed = 1").seed == 1
+    assert "'brokres' is not a setting of `up`, and is ignored" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("seed = 1\nbrokers = ", "line 2"),
+        ("up = 3", "'up' is not a setting"),
+        ("brokers = 3.5", "brokers: '3.5' is not a whole number"),
+        ('topic = "t:00"', "topic: 't:00' is not a topic"),
+        ("[name]", "'name' is a table"),
+        ("racks = " + "[" * 5000, "nested too deeply"),
+        ("seed = " + "9" * 5000, "too large"),
+    ],
+    ids=lambda value: value[:20],
+)
+def test_errors_name_the_file(text: str, says: str, read: Read) -> None:
+    with pytest.raises(ClusterError, match=r"brokerdemo\.toml") as rejected:
+        read(text)
+    assert (rejected.value.code, says in str(rejected.value)) == (2, True), rejected.value
+
+
+@pytest.mark.parametrize(
+    ("line", "says"),
+    [
+        ("up -n 99999999999999", "1 to 200 can"),
+        ("up --broker-ids 1-999999,1-999999", "1 to 200 can"),
+        ("up --coordination 3 --observers 1000", "the limit is 90"),
+        ("up --topic a:6000:1 --topic b:6000:1", "the limit is 10,000"),
+        ("up --tls --base-port 65000", "leaves no room"),
+        ("add 1000", "above the limit of 200"),
+        ("topics create t -r 99999", "above the limit of 32,767"),
+        ("topics alter t -p 99999999999", "above the limit of"),
+        ("consume t --from 99999999999999999999", "above the limit of"),
+        ("consume t --from ²", "there are beginning, end"),
+        ("logs --tail " + "9" * 5000, "above the limit of"),
+    ],
+    ids=lambda value: value[:30],
+)
+def test_a_number_beyond_its_limit_is_refused_before_anything_starts(
+    line: str, says: str, cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(launcher, "start", lambda options: pytest.fail("a cluster was started"))
+    ran = cli(line)
+    assert (ran.code, says in ran.err) == (2, True), ran.err
