@@ -209,6 +209,12 @@ class UpOptions:
         ids = self.ids
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
             yield (f"broker id {twice[0]} is given twice", "", "brokerdemo up --broker-ids 1-3")
+        if self.topics:
+            from brokerdemo.znodes import PARTITIONS_MAX  # other commands import this module, and not the codecs
+
+            if (partitions := sum(topic.partitions for topic in self.topics)) > PARTITIONS_MAX:
+                why = f"the limit is {PARTITIONS_MAX:,} for all topics of a cluster together"
+                yield (f"--topic asks for {partitions:,} partitions", why, "brokerdemo up --topic orders:12:3")
         for topic in self.topics or ():
             if self.connect is None and topic.rf > len(ids):
                 yield (
