@@ -16,7 +16,7 @@ OPEN_MAX = 10_240
 
 
 def prepare() -> None:
-    """Prepare a process of ours: raise its limit of open files. Exits with a sentence on Windows.
+    """Prepare a process of ours: open missing standard streams, and raise its limit of open files. Exits on Windows.
 
     This is its first call, before any other import. A shell gives 1024 open files on most of Linux and 256 on macOS,
     which a cluster of five brokers exceeds. The hard limit is far higher, and a process may raise its own soft limit up
@@ -27,6 +27,7 @@ def prepare() -> None:
         raise SystemExit(EXIT_ENVIRONMENT)
     import resource
 
+    _open_standard_streams()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (FILES_MAX, OPEN_MAX):
         if hard != resource.RLIM_INFINITY:
@@ -36,6 +37,15 @@ def prepare() -> None:
         with suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             return
+
+
+def _open_standard_streams() -> None:
+    """Put /dev/null in place of a closed stdin, stdout or stderr. The next file or pipe would otherwise become it."""
+    while (fd := os.open(os.devnull, os.O_RDWR)) <= 2:
+        os.set_inheritable(fd, True)
+        stream = open(fd, "w" if fd else "r", closefd=False)  # noqa: SIM115
+        setattr(sys, ("stdin", "stdout", "stderr")[fd], stream)
+    os.close(fd)
 
 
 def main(argv: list[str] | None = None) -> int:

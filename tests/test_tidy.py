@@ -29,6 +29,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "coordination.faults": set(),
     "coordination.moved_modules": set(),
     "coordination.paths": {"coordination.errors"},
+    "coordination.ports": set(),
     "coordination.properties": set(),
     "coordination.secret": set(),
     "coordination.text_files": {"coordination.durable_file"},
@@ -53,6 +54,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination.auth",
         "coordination.secret",
         "coordination.tree",
+        "coordination.ports",
         "coordination.processors",
         "coordination.properties",
         "coordination.storage",
@@ -156,6 +158,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination",
         "coordination.durable_file",
         "coordination.faults",
+        "coordination.ports",
         "coordination.storage",  # the lock on a data directory
     },
     "brokerdemo.client": {
@@ -180,6 +183,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination.__main__",
         "coordination.durable_file",
         "coordination.faults",
+        "coordination.ports",
     },
     "brokerdemo.dashboard": {"brokerdemo.cluster", "brokerdemo.observe", "brokerdemo.internal_topics"},
     "brokerdemo.external": {

@@ -26,6 +26,7 @@ from brokerdemo.broker.request_handlers import (  # noqa: F401 - each module add
 from brokerdemo.broker.secure_connection import SecureConnection, Security
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
 from coordination.faults.sockets import accept, network
+from coordination.ports import check_free
 
 BACKLOG = 1024
 # What accept() says when a client has gone already, and when the process is out of file descriptors.
@@ -37,8 +38,12 @@ SERVED = ServedApis(HANDLERS)
 
 
 async def bind(host: str, port: int) -> list[socket.socket]:
-    """The listening sockets. OSError when the address cannot be bound."""
-    listeners = await trio.open_tcp_listeners(port, host=host, backlog=BACKLOG)
+    """Return the listening sockets. Raise OSError, with the address as its `filename`, if it cannot be bound."""
+    try:
+        check_free(host, port)
+        listeners = await trio.open_tcp_listeners(port, host=host, backlog=BACKLOG)
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, f"{host}:{port}") from error
     bound = [socket.socket(fileno=listener.socket.detach()) for listener in listeners]
     for listener in bound:
         listener.setblocking(False)

@@ -11,10 +11,11 @@ Kafka counterpart: KafkaServer.
 (3) When a session expires, the broker emits broker_fenced, and registers again under a new broker epoch.
 (4) A broker whose disk fails stops as on a signal, so that others lead its partitions.
 (5) No log is opened before the data directory is checked and claimed, and a clean stop syncs all of them.
-(6) Exit codes: 0 stopped, 4 the broker id belongs to another broker or the data to another cluster, 7 the port, the
-    directory or the disk is unusable.
+(6) Exit codes: 0 stopped, 4 the broker id, a port or the directory is in use, or the data belongs to another cluster,
+    7 the address or the disk is unusable.
 """
 
+import errno
 import signal
 import sys
 import tempfile
@@ -54,7 +55,7 @@ from brokerdemo.observe import logs
 from brokerdemo.znodes import THIS_REGISTRATION, Worker
 from coordination.durable_file import replace_file
 from coordination.storage.directory_lock import DirectoryLock
-from coordination.storage.errors import StorageError
+from coordination.storage.errors import DirectoryLockedError, StorageError
 
 # Replies of the coordination service pass from kazoo's thread to trio's. A thread that is busy keeps the interpreter
 # for CPython's switch interval, 5 ms by default. On a busy machine with 2 cores, this interval brings the time to read
@@ -92,7 +93,8 @@ def run(start: StartSettings, log_level: str | None = None) -> int:
             migrate(Path(start.data_dir))
         code = trio.run(_process, start, channel)
     except* StorageError as group:
-        code = _give_up(channel, EXIT_ENVIRONMENT, f"broker {start.broker_id} cannot start: {_first(group)}")
+        code = EXIT_CONFLICT if group.subgroup(DirectoryLockedError) else EXIT_ENVIRONMENT
+        _give_up(channel, code, f"broker {start.broker_id} cannot start: {_first(group)}")
     finally:
         channel.flush_log()
     return code
@@ -180,9 +182,8 @@ class Broker:
         except OSError as error:
             return _give_up(
                 self._channel,
-                EXIT_ENVIRONMENT,
-                f"broker {self._id} cannot start: {error}. "
-                f"Free {start.host}:{start.port} and make {start.data_dir} writable, or choose others",
+                EXIT_CONFLICT if error.errno == errno.EADDRINUSE else EXIT_ENVIRONMENT,
+                f"broker {self._id} cannot start: {error.filename or data_dir}: {error.strerror}",
             )
         port, secure_port = (listener.port_of(found) if found else 0 for found in (listeners, secure_listeners))
         start = replace(start, port=port, secure_port=secure_port)  # the system may have chosen them

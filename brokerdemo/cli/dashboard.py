@@ -103,7 +103,7 @@ def _place() -> state_dir.StateDir:
 
 def start(name: str) -> str:
     """Start the dashboard of a running cluster in a process of its own, which ends with the cluster; its link."""
-    command = [sys.executable, "-m", "brokerdemo", "dashboard", "--cluster", name, "--until-down", "--json"]
+    command = [sys.executable, "-P", "-m", "brokerdemo", "dashboard", "--cluster", name, "--until-down", "--json"]
     with open(state_dir.layout(name).state_dir / "dashboard.log", "wb") as log:
         # In a session of its own: Ctrl-C is for the cluster, and the page shows how that stops.
         process = subprocess.Popen(

@@ -6,7 +6,6 @@ A plan is the JSON that `kafka-reassign-partitions` reads and writes.
 import json
 import sys
 from collections.abc import Collection, Mapping
-from pathlib import Path
 from typing import Annotated
 
 import trio
@@ -21,6 +20,7 @@ from brokerdemo.controller.placement import MovePlan
 from brokerdemo.controller.replica_moves import spread_evenly
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import partition_name
+from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream
 
 APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
 STATUS = "brokerdemo reassign status"
@@ -101,22 +101,26 @@ def plan(
         screen.say("nothing to move: replicas and leaders are spread evenly already")
 
 
-def read_plan(content: bytes) -> dict[TopicPartition, list[int] | None]:
-    """The replicas that a plan names; ClusterError 2 if it is none."""
+def read_plan(content: bytes, name: str = "stdin") -> dict[TopicPartition, list[int] | None]:
+    """Return the replicas that a plan names. Raises ClusterError, with the `name` of its file, if it is not a plan."""
     if not content.strip():
         raise ClusterError(Code.USAGE, "the plan is empty", "the command that makes it may have failed", APPLY)
     try:
-        plan = json.loads(content)  # which finds out whether it is UTF-8 or UTF-16
+        return _partitions_in(parse_json(decode(content, name), name))
     except ValueError as error:
-        raise _no_plan(f"it is not JSON: {error}") from None
+        why = str(error) if isinstance(error, TextFileError) else f"{name}: {error}"
+        raise ClusterError(Code.USAGE, "this is not a plan", why, APPLY) from None
+
+
+def _partitions_in(plan: object) -> dict[TopicPartition, list[int] | None]:
     listed = plan.get("partitions") if isinstance(plan, dict) else None
     if not isinstance(listed, list):
-        raise _no_plan('it has no list "partitions"')
+        raise ValueError('it has no list "partitions"')
     found: dict[TopicPartition, list[int] | None] = {}
     for one in listed:
         where, replicas = _entry(one)
         if where in found:
-            raise _no_plan(f"{partition_name(*where)} stands in it twice")
+            raise ValueError(f"{partition_name(*where)} stands in it twice")
         found[where] = replicas
     return found
 
@@ -125,16 +129,18 @@ def _entry(one: object) -> tuple[TopicPartition, list[int]]:
     try:
         match one:
             case {"topic": str(topic), "partition": partition, "replicas": [*replicas]}:
-                # By way of text, because int() would make 1 of true and of 1.5.
-                return (topic, int(str(partition))), [int(str(broker)) for broker in replicas]
+                return (topic, _int32(partition)), [_int32(broker) for broker in replicas]
     except ValueError:
         pass
     example = '{"topic": "demo", "partition": 0, "replicas": [1, 2]}'
-    raise _no_plan(f"it has {json.dumps(one)[:100]} where something like {example} belongs")
+    raise ValueError(f"it has {json.dumps(one)[:100]} where something like {example} belongs")
 
 
-def _no_plan(why: str) -> ClusterError:
-    return ClusterError(Code.USAGE, "this is not a plan", why, APPLY)
+def _int32(value: object) -> int:
+    number = int(str(value))  # by way of text, because int() would make 1 of true and of 1.5
+    if abs(number) > opt.INT32_MAX:
+        raise ValueError(number)
+    return number
 
 
 def apply(
@@ -146,10 +152,9 @@ def apply(
 ) -> None:
     """Move replicas as a plan says, and wait until they are in sync. Ctrl-C leaves the move running."""
     try:
-        content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
-    except OSError as error:
-        raise ClusterError(Code.USAGE, f"{file} cannot be read", str(error.strerror), APPLY) from None
-    wanted = read_plan(content)
+        wanted = read_plan(read_stream(sys.stdin.buffer).encode()) if file == "-" else read_plan(read_bytes(file), file)
+    except TextFileError as error:
+        raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), APPLY) from None
     within_ms = opt.duration_ms(within, "--within") or WITHIN_MS
 
     async def work(admin: AdminClient) -> None:

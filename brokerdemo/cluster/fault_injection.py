@@ -194,11 +194,12 @@ class FaultInjector:
             self._nursery.start_soon(self._report_unnoticed, fault)
         for fields in news.recovered:
             self._log.emit("fault_recovered", **fields)
-        if event["event"] == "broker_stopping":
-            # Somebody else may have told this broker to stop. It still hands over.
+        if event["event"] in ("broker_stopping", "disk_failed"):
+            # Its disk failed, or somebody else told this broker to stop. It still hands over.
             broker = self._brokers.by_id.get(event["broker"])
             if broker is not None and broker.child is not None and not self._is_explained(broker.child):
-                self._begin_exit(broker, event["t_ns"], {"signal": "TERM"})
+                disk = {"kind": "disk", "reason": event["reason"]} if event["event"] == "disk_failed" else None
+                self._begin_exit(broker, event["t_ns"], {"exit": disk} if disk else {"signal": "TERM"})
         if news.moved:
             self._progress.unpark_all()
 

@@ -139,6 +139,7 @@ _SENTENCES: Mapping[str, Callable[[JSON], str]] = {
     "first_ack": lambda e: (
         f"broker {e['broker']} acknowledges writes to {_partition(e)}, the first one after {e['waited_ms']:.1f} ms"
     ),
+    "load_limited": lambda e: f"{e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped",
     "writes_refused": lambda e: f"{_partition(e)}: {e['error']}",
     "write_failed": lambda e: f"{_partition(e)}: {e['records']} records, {e['error']}",
     "records_checked": lambda e: (

@@ -83,13 +83,14 @@ CATALOGUE: Final[dict[str, Kind]] = {
         "supervisor", ("fault", "kind", "target"),
         ("broker", "signal", "roles", "pid", "led", "follows", "controller", "coordination_leader", "together",
         "for_ms", "session_timeout_ms", "probed", "registered", "peers", "direction", "delay_ms", "jitter_ms", "disk",
-        "conditions", "rule", "at", "strike", "damage"),
+        "conditions", "rule", "at", "strike", "damage", "exit"),
         "t_ns is the instant before the signal; `led` maps the partitions the target led to their leader epochs; "
         "`probed` are the same for the prober's own topic; `registered` is false if the others had lost the broker "
         "before. Links to `peers` are cut or slow in the `direction` both, out (of the target) or in; a `disk` has "
         "the `kind` slow (by `delay_ms`), full or failing. `conditions` influence what is measured: `cpus`, "
         "`machine_load`, and the prober's `writes_per_s`. The strike of a request fault names its `rule`, its point "
-        "(`at`), and in `strike` what happened, in words. The `damage` of a kill is lose-disk or power-cut",
+        "(`at`), and in `strike` what happened, in words. The `damage` of a kill is lose-disk or power-cut. "
+        "`exit` has the `reason` of a real disk failure",
     ),
     "request_fault_armed": Kind("supervisor", ("rule", "at"), (), "`on` has armed this request fault"),
     "request_fault_struck": Kind(
@@ -218,6 +219,10 @@ CATALOGUE: Final[dict[str, Kind]] = {
     "write_failed": Kind(
         "prober", ("topic", "partition", "error", "records"), ("broker", "leader_epoch"),
         "the leader will never take these records: an error that no retry heals",
+    ),
+    "load_limited": Kind(
+        "prober", ("rate_per_s", "reached_per_s", "skipped"), (),
+        "its backlog was full, so it `skipped` writes since the last such event; 0 means that it keeps up again",
     ),
     "records_checked": Kind(
         "prober", ("topic", "acked", "lost", "unreadable", "duplicates", "reordered", "changed", "unavailable_ms"),

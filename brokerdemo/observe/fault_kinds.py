@@ -59,6 +59,9 @@ KINDS: Final = {
         name="SIGSTOP", state="paused", caption=("{who} hangs.", ""), request=("pause", {"wait": False}),
     ),
     "exit": FaultKind(name="exit", caption=("{who} ends.", "")),
+    "exit disk": FaultKind(
+        name="disk failure", state="failed", caption=("The disk of {who} fails.", ""), ends_process=True,
+    ),
     "restart": FaultKind(
         name="restart", caption=("{who} is restarted.", ""),
         request=("restart", {}), button=("Restart", "it stops, and comes back"),
@@ -105,7 +108,7 @@ KINDS: Final = {
     ),
 }  # fmt: skip
 """By the `kind` of the event, and for a kind with variants by theirs, too."""
-DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike", "damage")
+DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike", "damage", "exit")
 """The fields of an event that say what exactly is broken."""
 
 

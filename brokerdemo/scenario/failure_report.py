@@ -4,7 +4,6 @@ Both are made before the cluster is healed.
 """
 
 import json
-import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.scenario.cluster import Cluster
+from brokerdemo.scenario.evidence_folder import folder_for
 from brokerdemo.scenario.runner import keep_logs
 from brokerdemo.scenario.view import View
 from brokerdemo.scenario.waiting import drawn
@@ -56,8 +56,7 @@ async def explain(cluster: Cluster, name: str, begin: LogPositions) -> list[str]
 
 def save(name: str, test: str, text: str, reports: Path) -> Path:
     """Write the text, the page with the slow motion of the faults, the events and the logs; the folder."""
-    folder = reports / re.sub(r"[^\w.-]+", "-", test).strip("-")[-150:]
-    folder.mkdir(parents=True, exist_ok=True)
+    folder = folder_for(test, reports)
     (reports / ".gitignore").write_text("*\n")
     place = state_dir.layout(name)
     recording, external = Recording(state_dir.recorded_events(place)), not place.cluster_json.exists()

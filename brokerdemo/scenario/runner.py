@@ -90,6 +90,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
     result = Result(scenario, seed, repeat, directory, environment, self_test=options.self_test, last=last)
     try:
         result.write()  # as `running`, before anything can fail
+        (directory / "events.ndjson").unlink(missing_ok=True)  # of an earlier run with the same --out
     except OSError as error:
         raise ClusterError(Code.ENVIRONMENT, f"{directory} cannot be written", str(error), "--out elsewhere") from None
     numbers = [options.only_run] if options.only_run else range(1, repeat + 1)
@@ -251,7 +252,7 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         return
     scenario = result.scenario
     options = UpOptions(
-        name=f"{scenario.name[:20]}-{os.getpid()}-{one.number}",
+        name=f"{scenario.cluster_prefix}-{os.getpid()}-{one.number}",
         brokers=scenario.brokers,
         session_timeout_ms=scenario.session_timeout_ms,
         coordination=scenario.coordination,

@@ -14,6 +14,7 @@ from typing import Any
 
 from coordination import tls
 from coordination.faults.sockets import accept
+from coordination.ports import check_free
 from coordination.processors.connection import NEW, Connection
 from coordination.processors.pipeline import Pipeline
 from coordination.properties import ALL_ADDRESSES, is_loopback
@@ -39,6 +40,7 @@ def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket
     try:
         info = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, kind, protocol, _, address = info[0]
+        check_free(host, port)
         listener = socket.socket(family, kind, protocol)
         try:
             # Without this option a server that was killed could not listen on its port again for a minute.

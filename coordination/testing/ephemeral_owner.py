@@ -29,7 +29,7 @@ def start(connect: str, path: str, *, session_timeout_ms: int, then_timeout_ms: 
     With `then_timeout_ms` it has also changed its session timeout to that.
     """
     with tempfile.TemporaryDirectory(prefix="ephemeral-owner-") as scratch:
-        command = [sys.executable, "-m", "coordination.testing.ephemeral_owner", connect, path]
+        command = [sys.executable, "-P", "-m", "coordination.testing.ephemeral_owner", connect, path]
         owner = EphemeralOwner([*command, str(session_timeout_ms), str(then_timeout_ms)], Path(scratch, "output"))
         try:
             session_id, timeout_ms, password = owner.start_until_ready().split()

@@ -20,7 +20,7 @@ SESSION_TIMEOUT_MAX_MS = 60_000
 
 def member_command(config: Path) -> list[str]:
     """The command that starts this project's server with a zoo.cfg."""
-    return [sys.executable, "-m", "coordination", "serve", "--config", str(config)]
+    return [sys.executable, "-P", "-m", "coordination", "serve", "--config", str(config)]
 
 
 class Server(Process):
@@ -30,7 +30,18 @@ class Server(Process):
         where = ["--in-memory"] if data_dir is None else ["--data", str(data_dir)]
         limits = ["--min-session-timeout", str(SESSION_TIMEOUT_MIN_MS)]
         limits += ["--max-session-timeout", str(SESSION_TIMEOUT_MAX_MS)]
-        command = [sys.executable, "-m", "coordination", "serve", "--host", "127.0.0.1", *where, *limits, *options]
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            "coordination",
+            "serve",
+            "--host",
+            "127.0.0.1",
+            *where,
+            *limits,
+            *options,
+        ]
         super().__init__(command, output)
         self.data_dir = data_dir
         self.port = 0

@@ -22,7 +22,7 @@ STAYS = {"lion": True, "visitor": False, "ticket-": True, "place-": False}
 async def check(trial: Trial) -> dict[str, Any]:
     typed = "".join(f"{line}\n" for line in trial.file.read_text().splitlines() if not line.startswith("#"))
     with serve() as server, trial.output.open("wb") as output:
-        shell = [sys.executable, "-m", "coordination", "cli", "-c", server.connect, "--session-timeout", "1s"]
+        shell = [sys.executable, "-P", "-m", "coordination", "cli", "-c", server.connect, "--session-timeout", "1s"]
         run = partial(trio.run_process, shell, stdin=subprocess.PIPE, stdout=output, stderr=output, check=False)
         async with trio.open_nursery() as nursery, coordination.connect(server.connect) as zk:
             process = await nursery.start(run)

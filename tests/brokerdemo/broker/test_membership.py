@@ -219,19 +219,19 @@ async def test_a_graceful_stop_says_goodbye(cluster: Any, how: str) -> None:
     assert child.events.all(event="broker_fenced") == []
 
 
-async def test_a_port_in_use_is_told_with_code_7(cluster: Any, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_a_port_in_use_exits_with_code_4(cluster: Any, capsys: pytest.CaptureFixture[str]) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         running = cluster.start(1, port=taken.getsockname()[1])
         await running.ended.wait()
-    assert running.code == 7
+    assert running.code == 4
     assert "cannot start" in capsys.readouterr().err
 
 
-def test_a_directory_in_use_is_told_with_code_7(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_directory_in_use_exits_with_code_4(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     lock = DirectoryLock(tmp_path, LOCK_FILE)
-    assert run(StartSettings(broker_id=1, data_dir=str(tmp_path))) == 7
+    assert run(StartSettings(broker_id=1, data_dir=str(tmp_path))) == 4
     lock.release()
     assert f"the data directory {tmp_path} is in use by process {os.getpid()}" in capsys.readouterr().err
 
