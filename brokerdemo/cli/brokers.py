@@ -8,6 +8,7 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.status import waits
 from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.up_options import BROKERS_MAX
 
@@ -45,7 +46,11 @@ def restart(
     found = opt.client().call(
         "restart", targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within")
     )
-    _wait_for_shares({one["broker"] for one in found["restarted"] if "broker" in one})
+    if brokers := {one["broker"] for one in found["restarted"] if "broker" in one}:
+        status = opt.client().call("status")
+        for line in waits(status):  # a broker that lost its disk is in the last ISR, and still cannot lead
+            screen.say(line)
+        _wait_for_shares(brokers, status)
     if as_json:
         screen.emit(found, schema="brokerdemo.restart/1")
         return
@@ -59,14 +64,13 @@ def restart(
         screen.out(f"{screen.look().paint(name, 'strong')} restarted   " + "   ".join(parts))
 
 
-def _wait_for_shares(brokers: set[int]) -> None:
+def _wait_for_shares(brokers: set[int], status: dict[str, Any]) -> None:
     """Wait briefly until brokers that lost all their replicas while they were away have new ones."""
     client, deadline = opt.client(), time.monotonic() + SHARE_WITHIN_S
-    status = client.call("status")
     if not (empty := _due_for_a_share(status) & brokers):
         return
     for broker in sorted(empty):
-        screen.say(f"broker {broker} holds no replicas, which others have taken over; it gets a new share")
+        screen.say(f"broker {broker} holds no replicas any more, and gets a new share")
     with suppress(ClusterError):  # a large share is copied in the background
         while empty & (_due_for_a_share(status) | _receiving(status)):
             within_ms = max(0.0, deadline - time.monotonic()) * 1000

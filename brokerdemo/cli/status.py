@@ -18,6 +18,8 @@ from brokerdemo.observe.fault_kinds import lasting_fault
 JSON = Mapping[str, Any]
 """A cluster of the first release has no `members`, `faults`, `unsafe`, `prober` and `replica_moves_due`."""
 
+NAMED_MAX = 6
+"""A suggested command names the topics in place of more partitions than this."""
 _STATE_ROLE = {"live": "good", "suspect": "warn", "paused": "warn", "dead": "bad"}
 _ALTERNATE_SCREEN, _MAIN_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 
@@ -106,7 +108,7 @@ def _partitions(topics: list[JSON]) -> dict[str, JSON]:
 
 
 def _problems(found: JSON) -> list[str]:
-    """The reasons why the cluster is not healthy, one sentence each."""
+    """Return the reasons why the cluster is not healthy, one line each."""
     problems = [f"{lasting_fault(fault)} ({fault['fault']})" for fault in found.get("faults", ())]
     problems += [f"broker {one['id']} is {one['state']}" for one in found["brokers"] if one["state"] != "live"]
     members = found["coordination"].get("members", {})
@@ -119,7 +121,10 @@ def _problems(found: JSON) -> list[str]:
     if found["controller"]["id"] is None:
         problems.append("there is no controller")
     live = {broker["id"] for broker in found["brokers"] if broker["state"] == "live"}
+    problems += waits(found)
     for name, partition in _partitions(found["topics"]).items():
+        if _awaited(partition, live):
+            continue
         if partition["leader"] < 0:
             why = "no other leader was chosen yet" if live & set(partition["isr"]) else "no live replica in sync"
             problems.append(f"{name} is offline: {why}")
@@ -131,6 +136,32 @@ def _problems(found: JSON) -> list[str]:
     for what, ids in rejected.items():
         problems.append(f"rejected by broker{'s' if len(ids) > 1 else ''} {screen.ids(sorted(ids))}: {what}")
     return problems
+
+
+def _awaited(partition: JSON, live: set[int]) -> tuple[int, ...]:
+    """Return the absent brokers that a partition waits for. Live ones are awaited only until they have answered."""
+    return tuple(sorted(set(partition.get("waiting_for", ())) - live))
+
+
+def waits(found: JSON) -> list[str]:
+    """Return lines that say which offline partitions wait for which brokers, and how to end each wait."""
+    live = {broker["id"] for broker in found["brokers"] if broker["state"] == "live"}
+    probed = (found.get("prober") or {}).get("topic")
+    internal = [topic for topic in found.get("internal_topics", ()) if topic["name"] != probed]
+    partitions = _partitions([*found["topics"], *internal])
+    waiting = defaultdict(list)
+    for name, partition in partitions.items():
+        if brokers := _awaited(partition, live):
+            waiting[brokers].append(name)
+    lines = []
+    for brokers, names in waiting.items():
+        who = f"broker{'s' if len(brokers) > 1 else ''} {screen.ids(brokers)}"
+        verb = "is" if len(names) == 1 else "are"
+        lines.append(f"{some(names)} {verb} offline, waiting for {who}, which may have records that no live broker has")
+        if electable := [name for name in names if live & set(partitions[name]["replicas"])]:
+            chosen = electable if len(electable) <= NAMED_MAX else sorted({name.split("/")[0] for name in electable})
+            lines.append(f"  to go on without those records: brokerdemo elect --unclean {' '.join(chosen)}")
+    return lines
 
 
 def _lines(found: JSON, *, wide: bool) -> list[str]:
@@ -171,7 +202,7 @@ def _lines(found: JSON, *, wide: bool) -> list[str]:
         head, *rest = screen.table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC"), rows, right=(1, 2))
         lines += ["", paint(head, "dim"), *rest]
     if problems := [text for text in _problems(found) if "under-replicated" not in text]:
-        lines += ["", *(paint(f"! {text}", "warn") for text in problems)]
+        lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
     return lines + _moves(found)
 
 

@@ -304,17 +304,18 @@ class Startup:
             await trio.sleep(OFFLINE_CHECK_S)
             state, _fresh = await self._context.coordination.read_or_last_known()
             offline = {
-                partition_name(*key): partition.isr
+                partition_name(*key): partition.waiting_for
                 for key, partition in sorted(state.partitions.items())
-                if key[0] == topic and partition.leader == znodes.NO_LEADER and partition.isr
-                if set(partition.isr).isdisjoint(self._options.ids)
+                if key[0] == topic
+                and partition.waiting_for
+                and set(partition.waiting_for).isdisjoint(self._options.ids)
             }
             if offline:
-                needed = sorted({broker for isr in offline.values() for broker in isr})
+                needed = sorted({broker for awaited in offline.values() for broker in awaited})
                 raise ClusterError(
                     Code.CONFLICT,
                     f"the stored data needs more brokers: {_brokers_text(needed)} not started",
-                    f"no other broker has all records of {some(offline)}",
+                    f"no other broker is known to have all records of {some(offline)}",
                     self._up_with([*needed, *self._context.data.stored_brokers()]),
                 )
 

@@ -29,7 +29,8 @@ class ClientImpact:
         self.first_ack_ns = 0
         self._checked: Event = {}
         self._prober_ended = False
-        at_once = injected.get("signal", "KILL" if injected["kind"] == "exit" else "") in AT_ONCE
+        has_died = injected["kind"] == "exit" and "exit" not in injected  # after a disk failure it hands over first
+        at_once = injected.get("signal", "KILL" if has_died else "") in AT_ONCE
         self._silent_since: dict[str, int] = {}
         """Partitions of the users that nobody serves."""
         self._silent_ns = 0

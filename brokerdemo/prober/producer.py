@@ -45,11 +45,11 @@ class Schedule:
         """The first due time that `due` has not returned yet."""
         return self._start_ns + round(self._taken * NS_PER_S / self.rate_per_s)
 
-    def due(self, now_ns: int) -> list[int]:
-        """Return each due time up to `now_ns` once. Beyond `BACKLOG_MAX` of them, the rest is skipped."""
+    def due(self, now_ns: int, most: int = BACKLOG_MAX) -> list[int]:
+        """Return each due time up to `now_ns` once. Beyond `most` of them, the rest is skipped."""
         times: list[int] = []
         while (next_ns := self.next_ns) <= now_ns:
-            if len(times) == BACKLOG_MAX:
+            if len(times) >= most:
                 behind = 1 + int((now_ns - next_ns) * self.rate_per_s / NS_PER_S)
                 self._taken += behind
                 self.skipped += behind
@@ -164,7 +164,8 @@ class ScheduledProducer(Producer):
         watching = any(until_ns > now_ns for until_ns in self._watched.values())
         self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S * watching), now_ns)
         waiting_max = BACKLOG_MAX // len(self.histories)  # so that one offline partition does not stop the others
-        for due_ns in self._schedule.due(now_ns):
+        room = sum(max(0, waiting_max - len(partition.due)) for partition in self._partitions)
+        for due_ns in self._schedule.due(now_ns, room):
             if len(self._partitions[self._turn].due) < waiting_max:
                 self._write(self._turn, due_ns)
             else:

@@ -6,6 +6,7 @@ Each answers when its effect was seen: a broker is registered or in sync, or its
 import signal
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -30,6 +31,7 @@ from brokerdemo.controller.placement import plan_moves
 from brokerdemo.observe.events import Event
 
 SHARE_SCHEDULED_WITHIN_S = 0.5
+FORGET_WITHIN_S = 5.0
 DRAIN_WITHIN_MS = 120_000.0
 
 
@@ -160,10 +162,18 @@ class _Restart:
                     if record.event["event"] == "process_exited" and record.event["pid"] == child.pid:
                         raise start_failed(broker, record.event)
         if entry["in_sync_ms"] is None:
+            why = "registered" if entry["registered_ms"] is not None else "it did not register"
+            held = [
+                p for p in self.context.coordination.last_known.partitions.values() if broker.broker_id in p.replicas
+            ]
+            if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker.broker_id}):
+                why += (
+                    f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"
+                )
             raise ClusterError(
                 Code.TIMED_OUT,
                 f"broker {broker.broker_id} is not in sync within {self.within_ms:.0f} ms",
-                "registered" if entry["registered_ms"] is not None else "it did not register",
+                why,
                 "brokerdemo status --wide",
             )
 
@@ -246,6 +256,7 @@ async def remove(context: ClusterContext, request: Request) -> Any:
     """Stop brokers for good and delete their data; `drain` moves their replicas to others first."""
     within_ms, drain = request.ms("within_ms", DRAIN_WITHIN_MS), request.flag("drain")
     if forgotten := _forget_remote(context, request.targets()):
+        await _forget_data_directories(context, forgotten)
         return {"removed": forgotten}
     targets, _state = await context.find_targets(request.targets())
     ids = brokers_among(targets)
@@ -269,7 +280,17 @@ async def remove(context: ClusterContext, request: Request) -> Any:
                 del local[broker.broker_id]
                 context.log.emit("broker_removed", broker=broker.broker_id)
             context.write_cluster_json()
+            await _forget_data_directories(context, ids)
     return {"removed": ids}
+
+
+async def _forget_data_directories(context: ClusterContext, ids: list[int]) -> None:
+    """Delete the znodes that let new topics place replicas on these brokers while they are down."""
+    with suppress(ClusterError), trio.move_on_after(FORGET_WITHIN_S):  # the brokers are removed in any case
+        async with context.coordination.client("remove") as zk:
+            for broker_id in ids:
+                with suppress(coordination.NoNodeError):
+                    await zk.delete(znodes.data_directory_path(broker_id))
 
 
 def _forget_remote(context: ClusterContext, targets: list[str | int]) -> list[int]:

@@ -101,3 +101,16 @@ def test_status_shows_the_load_that_is_reached(fake: Fake, cli: Cli) -> None:
     prober = {"topic": "__prober", "rate_per_s": 100_000, "reached_per_s": 41_000}
     fake.answers["status"] = lambda request: STATUS | {"prober": prober}
     assert "100000 writes/s to __prober   only 41000/s are reached" in cli("status").out
+
+
+def test_status_names_the_brokers_that_a_partition_waits_for(fake: Fake, cli: Cli) -> None:
+    brokers = [{**row, "state": "live" if row["id"] == 1 else "dead"} for row in STATUS["brokers"]]
+    offline = {"leader": -1, "leader_epoch": 3, "isr": [2, 3], "waiting_for": [1, 2, 3]}
+    partitions = [{**offline, "partition": 0, "replicas": [1, 2, 3]}, {**offline, "partition": 1, "replicas": [2, 3]}]
+    fake.answers["status"] = lambda request: (
+        STATUS | {"brokers": brokers, "topics": [{"name": "t", "partitions": partitions}]}
+    )
+    assert cli("status").lines[-2:] == [
+        "! t/0, t/1 are offline, waiting for brokers 2,3, which may have records that no live broker has",
+        "!   to go on without those records: brokerdemo elect --unclean t/0",
+    ]
