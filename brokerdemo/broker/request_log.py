@@ -12,29 +12,41 @@ import json
 import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, FetchResponse
+from brokerdemo.kafka.api.group_membership import (
+    ConsumerGroupHeartbeatRequest,
+    HeartbeatRequest,
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    SyncGroupRequest,
+)
 from brokerdemo.kafka.api.group_offsets import (
     OffsetCommitRequest,
     OffsetCommitResponse,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
 )
-from brokerdemo.kafka.api.list_offsets import LATEST, ListOffsetsResponse
-from brokerdemo.kafka.api.produce import PRODUCE, ProduceRequest, ProduceResponse
+from brokerdemo.kafka.api.list_offsets import LATEST, ListOffsetsRequest
+from brokerdemo.kafka.api.produce import PRODUCE, ProduceRequest
+from brokerdemo.kafka.api.transactions import EndTxnRequest
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.frames import Chunk
-from brokerdemo.kafka.record_batch import Record
+from brokerdemo.kafka.record_batch import BatchHeader, Record
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.storage.segment import LogSlice
 
 Fields = dict[str, Any]
+KEY_BYTES_LOGGED = 64
 
 
 @dataclass(slots=True)
@@ -97,62 +109,107 @@ class RequestLog:
 
 
 def _batches(body: ProduceRequest) -> list[Fields]:
-    """The batches of a produce request. `ids` tells its records apart: clients may refill their batches before they
-    send them again, and a record is the same if its timestamp and its content are."""
-    found = []
+    """Describe the batches of a produce request."""
+    batches = []
     for topic in body.topic_data:
         for data in topic.partition_data:
-            try:
-                batches = [
-                    (header, [_id(record) for record in record_batch.records(batch)])
+            with suppress(KafkaError):  # the response says what is wrong
+                batches += [
+                    {"topic": topic.name, "partition": data.index, **_batch(header, list(record_batch.records(batch)))}
                     for header, batch in record_batch.batches(data.records or b"")
                 ]
-            except KafkaError:
-                continue  # the response says what is wrong
-            found += [
-                {
-                    "topic": topic.name,
-                    "partition": data.index,
-                    "crc": header.crc,
-                    "records": header.record_count,
-                    "first_timestamp_ms": header.base_timestamp_ms,
-                    "max_timestamp_ms": header.max_timestamp_ms,
-                    "producer_id": header.producer_id,
-                    "producer_epoch": header.producer_epoch,
-                    "ids": ids,
-                }
-                for header, ids in batches
-            ]
-    return found
+    return batches
 
 
-def _id(record: Record) -> int:
-    content = repr((record.timestamp_ms, record.key, record.value, record.headers)).encode()
-    return int.from_bytes(hashlib.blake2b(content, digest_size=6).digest())
+def _batch(header: BatchHeader, records: list[Record]) -> Fields:
+    """Describe a batch and its records. A client may put a record into another batch before it sends it again.
+
+    `ids` are hashes of the records with their timestamps, and `contents` are hashes of their keys and values alone.
+    """
+    contents = [_hash((record.key, record.value)) for record in records]
+    return {
+        "crc": header.crc,
+        "attributes": header.attributes,
+        "records": header.record_count,
+        "first_timestamp_ms": header.base_timestamp_ms,
+        "max_timestamp_ms": header.max_timestamp_ms,
+        "producer_id": header.producer_id,
+        "producer_epoch": header.producer_epoch,
+        "sequence": header.base_sequence,
+        "transactional": header.is_transactional,
+        "ids": [_hash((content, r.timestamp_ms, r.headers)) for content, r in zip(contents, records, strict=True)],
+        "contents": contents,
+        "keys": [None if r.key is None else r.key[:KEY_BYTES_LOGGED].decode("latin-1") for r in records],
+    }
+
+
+def _hash(content: object) -> int:
+    return int.from_bytes(hashlib.blake2b(repr(content).encode(), digest_size=6).digest())
 
 
 def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Fields:
-    """What the response says about records and offsets; nothing for an API that is not about them."""
-    match response:
-        case ProduceResponse():
+    """Describe what a request and its response say about records, offsets, group members and transactions."""
+    match body:
+        case ProduceRequest():
             produced = [
                 {"topic": t.name, "partition": p.index, "error": int(p.error_code), "offset": p.base_offset}
                 for t in response.responses
                 for p in t.partition_responses
             ]
             return {"produced": produced}
-        case FetchResponse():
+        case FetchRequest():
             return {"fetched": _fetched(metadata, body, response)}
-        case OffsetCommitResponse() | TxnOffsetCommitResponse():
-            return {"group": body.group_id, "committed": _committed(body, response)}
-        case ListOffsetsResponse():
+        case ListOffsetsRequest():
             asked = [(topic.name, p) for topic in body.topics for p in topic.partitions]
             return {"latest": [(name, p.partition_index) for name, p in asked if p.timestamp == LATEST]}
+        case OffsetCommitRequest() | TxnOffsetCommitRequest():
+            fields: Fields = {"member": body.member_id, "committed": _committed(body, response)}
+            if isinstance(body, TxnOffsetCommitRequest):
+                fields["producer"] = (body.producer_id, body.producer_epoch)
+            return fields
+        case OffsetFetchRequest():
+            return {"positions": _positions(body, response)}
+        case EndTxnRequest():
+            return {"producer": (body.producer_id, body.producer_epoch)}
+    return _membership(body, response)
+
+
+def _membership(body: Any, response: Any) -> Fields:
+    """Describe a request of either group protocol. `step` is join, revoked, assigned, heartbeat or leave."""
+    match body:
+        case JoinGroupRequest():
+            settings = {"instance": body.group_instance_id, "session_timeout_ms": body.session_timeout_ms}
+            return {"step": "join", "member": response.member_id or body.member_id, **settings}
+        case SyncGroupRequest():
+            return {"step": "assigned", "member": body.member_id}
+        case HeartbeatRequest():
+            return {"step": "heartbeat", "member": body.member_id}
+        case LeaveGroupRequest():
+            return {"step": "leave", "member": body.members[0].member_id if body.members else body.member_id}
+        case ConsumerGroupHeartbeatRequest():
+            step = "heartbeat" if body.topic_partitions is None else "revoked"
+            if body.member_epoch <= 0:
+                step = "leave" if body.member_epoch else "join"
+            elif response.assignment is not None and response.assignment.topic_partitions:
+                step = "assigned"
+            return {"step": step, "member": response.member_id or body.member_id, "instance": body.instance_id}
     return {}
 
 
+def _positions(body: OffsetFetchRequest, response: OffsetFetchResponse) -> list[Fields]:
+    """List the committed offsets that a consumer was given; -1 where its group has none."""
+    groups = [(group.group_id, group.topics) for group in response.groups] or [(body.group_id, response.topics)]
+    return [
+        {"group": group, "topic": topic.name, "partition": p.partition_index, "offset": p.committed_offset}
+        for group, topics in groups
+        for topic in topics
+        for p in topic.partitions
+        if not p.error_code
+    ]
+
+
 def _fetched(metadata: MetadataCache, body: FetchRequest, response: FetchResponse) -> list[Fields]:
-    """For each partition the offset asked for, and the one after the last whole batch of the response."""
+    """List for each partition the offset asked for, the offset after the response, and its transaction markers."""
     offsets = {
         (topic.topic, topic.topic_id, asked.partition): asked.fetch_offset
         for topic in body.topics
@@ -168,6 +225,8 @@ def _fetched(metadata: MetadataCache, body: FetchRequest, response: FetchRespons
             headers = [header for header, _ in record_batch.batches(records or b"")]
             if headers:
                 one |= {"next_offset": headers[-1].last_offset + 1, "first_timestamp_ms": headers[0].base_timestamp_ms}
+            if markers := [header.base_offset for header in headers if header.is_control]:
+                one["markers"] = markers
             found.append(one)
     return found
 

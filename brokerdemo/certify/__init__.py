@@ -1,10 +1,19 @@
-"""Certification: a user's own Kafka client goes through faults, and the brokers tell what became of its records.
+"""Verdicts on a user's own Kafka clients, from the requests that the brokers saw and the records that they store.
 
-    records.py             what became of the records that it has sent, and which ones it has read
-    history.py             all that it did, and what is wrong with it
-    advice.py              the settings that would have helped
-    request_log_reader.py  follows the request logs of the brokers, for `certify` and for a block of a test
-    certification.py       the run: a cluster, the program, and the faults, one after the other
+The judge, which is sans-IO:
 
-All but the last two are sans-IO.
+    records.py       the batches that clients sent, and the logs in which they should be
+    reads.py         what each consumer group fetched and committed
+    history.py       all requests; how long records waited, and whether a program has resumed its work
+    matching.py      which output belongs to which input
+    expectations.py  whether each committed input has an output that was safe in time
+    findings.py      the records that are gone or were at risk
+    advice.py        what would have helped, with the evidence
+
+Its users:
+
+    request_log_reader.py  reads the evidence from a running cluster
+    watch.py               `brokers.watch()`
+    certification.py       `brokerdemo certify`, with its faults.py and outcome.py
+    program.py, feed.py, topic_reader.py  run a program, feed it and read its topics; `explore` uses them too
 """

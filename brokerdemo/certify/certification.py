@@ -1,147 +1,63 @@
 """A certification: one cluster, the user's program, and one fault after the other.
 
-The program is started once and lives through all faults, as a service does. One that ends is started again for the next
-fault. At the end it gets SIGTERM.
-
-A fault is a context manager: it is there inside its block, and repaired after it. The block begins when the cluster
-serves clients again, so that a program that does not go on then has itself to blame. Two faults end by themselves.
+The program is started once and lives through all faults, as a service does. If it ends or hangs, it is started again
+for the next fault. At the end it gets SIGTERM.
 """
 
 import os
+import re
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
 
 import trio
 
-from brokerdemo.certify.advice import Advice, advise
-from brokerdemo.certify.history import Findings
-from brokerdemo.certify.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOPPED
+from brokerdemo.certify.advice import ACKS_ALL, advise, portability_warnings
+from brokerdemo.certify.faults import (
+    FAULTS,
+    KILL_PROGRAM,
+    REPAIRED_AFTER_S,
+    SECOND_INSTANCE,
+    STOP_PROGRAM,
+    WITHIN,
+    Used,
+)
+from brokerdemo.certify.faults import TITLES as TITLES
+from brokerdemo.certify.feed import Feed
+from brokerdemo.certify.outcome import Outcome as Outcome
+from brokerdemo.certify.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access
 from brokerdemo.certify.program import Program as Program
-from brokerdemo.certify.records import TopicPartition
-from brokerdemo.certify.request_log_reader import RequestLogs, append
+from brokerdemo.certify.reads import Member
+from brokerdemo.certify.request_log_reader import RequestLogs
+from brokerdemo.certify.request_log_tail import append
+from brokerdemo.certify.watch import expectations
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.errors import ClusterError, Code, cause
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.durations import format_ms
+from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.runner import fresh_cluster
+from brokerdemo.scenario.fresh_cluster import fresh_cluster
+from brokerdemo.scenario.waiting import NotInTime
 
 SCHEMA = "brokerdemo.certification/1"
-BEHIND_S = 0.3
-"""How long the followers hang before their leader dies. The session timeout is longer, so they stay in the ISR."""
-REJECTED_S = 3.0
-
-
-@dataclass(frozen=True, slots=True)
-class Used:
-    """What the program uses of the cluster."""
-
-    partition: TopicPartition
-    coordinator: int
-    """The broker that keeps the offsets of its group; -1 if it has committed none."""
-
-    @property
-    def leader(self) -> str:
-        return "leader:{}/{}".format(*self.partition)
-
-
-Fault: TypeAlias = Callable[[Cluster, Used], AbstractAsyncContextManager[None]]
-
-
-@asynccontextmanager
-async def kill_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """The leader of a partition dies (kill -9)."""
-    fault = await cluster.kill(used.leader)
-    await cluster.recovered(fault)
-    yield
-    await cluster.restart(fault.target)
-
-
-@asynccontextmanager
-async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """A leader dies with records that its followers do not have yet."""
-    leader = cluster.leader(*used.partition)
-    followers = [broker for broker in cluster.isr(*used.partition) if broker != leader]
-    for broker in followers:
-        await cluster.pause(broker)
-    await trio.sleep(BEHIND_S)
-    fault = await cluster.kill(used.leader)
-    for broker in followers:
-        await cluster.resume(broker)
-    await cluster.recovered(fault)
-    yield
-    await cluster.restart(fault.target)
-
-
-@asynccontextmanager
-async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """The coordinator of its consumer group dies."""
-    fault = await cluster.kill(used.coordinator)
-    await cluster.recovered(fault)
-    yield
-    await cluster.restart(fault.target)
-
-
-@asynccontextmanager
-async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """A leader hangs and keeps its connections."""
-    async with cluster.paused(used.leader) as fault:
-        await cluster.recovered(fault)
-        yield
-
-
-@asynccontextmanager
-async def cut_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """A leader is cut off: nothing reaches it, and nothing comes from it."""
-    async with cluster.cut(used.leader) as fault:
-        await cluster.recovered(fault)
-        yield
-
-
-@asynccontextmanager
-async def kill_two_brokers(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """All brokers but one die, and writes are rejected for 3 s."""
-    _leader, *others = sorted(cluster.live, key=lambda broker: broker != cluster.leader(*used.partition))
-    await cluster.kill_together(*others)
-    await trio.sleep(REJECTED_S)
-    await cluster.restart(",".join(map(str, others)))
-    yield
-
-
-@asynccontextmanager
-async def rolling_restart(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Every broker restarts, one after the other, as for an upgrade."""
-    await cluster.restart("all", rolling=True)
-    yield
-
-
-_FAULTS = (
-    kill_leader, kill_leader_ahead, pause_leader, cut_leader, kill_two_brokers, rolling_restart, kill_coordinator,
-)  # fmt: skip
-FAULTS: Mapping[str, Fault] = {fault.__name__: fault for fault in _FAULTS}
-KILL_PROGRAM, STOP_PROGRAM = "kill_program", "stop_program"
-TITLES = {
-    **{name: " ".join((fault.__doc__ or "").split()) for name, fault in FAULTS.items()},
-    KILL_PROGRAM: "The program itself dies (kill -9) and is started again.",
-    STOP_PROGRAM: "The program is told to end (SIGTERM).",
-}
-"""All faults in their order."""
 OUTPUT = "output.txt"
-WATCH_S = 1.0
-WATCH_S_MAX = 15.0
-"""A program is watched before the first fault, until it has done everything three times, or for so long."""
-FAULT_S_MAX = 10.0
-"""A fault is repaired when the program has gone on, or after this time."""
+SECOND_OUTPUT = "output-second-instance.txt"
+WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
+"""The warm-up ends when the program has written three times and committed once, if it does these things."""
+ASSIGNED_WITHIN_S = 15.0
+SECOND_WORKS_S = 3.0
+"""A second instance stays until it has committed, or for this long: it may not get a partition."""
+_PORT_IN_USE = re.compile(r"already in use|EADDRINUSE|BindException|already allocated", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertifyOptions:
-    """`feed_per_s` records a second go to the first topic. The program may stand still for `within_ms`."""
+    """`feed_per_s` records a second go to the first topic. The program may stall for `within_ms` after a fault."""
 
     command: str
     brokers: int
@@ -150,156 +66,118 @@ class CertifyOptions:
     faults: tuple[str, ...]
     within_ms: int
     expect: Mapping[str, str]
-    """The topic whose records the program copies, by the topic of the copies."""
-
-
-@dataclass(slots=True)
-class Outcome:
-    """How the program got through one fault."""
-
-    fault: str
-    findings: Findings
-    missing: list[str]
-    """What it has not taken up again."""
-    exit_code: int | None
-    """None: it was still running."""
-    advice: list[Advice]
-    is_judged: bool
-    """False: the program did nothing that could have suffered, so nobody knows."""
-
-    @property
-    def lost(self) -> int:
-        return self.findings.lost_records
-
-    @property
-    def survived(self) -> bool:
-        allowed = STOPPED if self.fault == STOP_PROGRAM else (None, 0)
-        return self.is_judged and not self.lost and not self.missing and self.exit_code in allowed
-
-    def as_json(self) -> dict[str, Any]:
-        found, wait = self.findings, self.findings.longest_wait
-        return {
-            "fault": self.fault,
-            "survived": self.survived,
-            "judged": self.is_judged,
-            "written": found.acked,
-            "read": found.read,
-            "lost": sum(batch.records for batch in found.lost),
-            "given_up": sum(batch.records for batch in found.given_up),
-            "skipped": sum(found.skipped.values()),
-            "not_copied": sum(found.not_copied.values()),
-            "stored_twice": found.stored_twice,
-            "read_twice": found.read_twice,
-            "longest_wait_ms": 0.0 if wait is None else wait.ms,
-            "still_waits": wait is not None and not wait.is_over,
-            "missing": self.missing,
-            "exit_code": self.exit_code,
-            "advice": [one._asdict() for one in self.advice],
-        }
+    """The topic that the program reads, by the topic of its outputs."""
+    id_field: str | None = None
+    group: str | None = None
+    feed: Feed = field(default_factory=Feed)
+    stop_within_ms: int = round(STOP_WITHIN_S * 1000)
+    is_script: bool = False
+    """Whether the program may end by itself at any time."""
+    listeners: UpOptions = field(default_factory=UpOptions)
+    """The addresses, TLS and SASL of the brokers."""
 
 
 def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome], None]) -> list[Outcome]:
-    """Run the program through the faults; `notify` is called after each.
+    """Run the program through the faults, and call `notify` after each.
 
-    `directory` gets the program's output, and the requests and events that the findings rest on.
-    ClusterError 2 when the program cannot be started, 11 when it neither writes nor reads.
+    `directory` gets the program's output, and the requests and events that the findings rest on. Raises ClusterError:
+    usage if the program cannot be started or an expectation is wrong, scenario broken if it neither writes nor reads.
     """
-    up = UpOptions(
-        name=f"certify-{os.getpid()}", brokers=options.brokers, topics=options.topics, base_port=0, certifies=True
+    name = f"certify-{os.getpid()}"
+    up = replace(
+        options.listeners, name=name, brokers=options.brokers, topics=options.topics, base_port=0, certifies=True
     )
+    certification = _Certification(options, directory, name)
     directory.mkdir(parents=True, exist_ok=True)
-    with fresh_cluster(up) as name:
-        return trio.run(_Certification(options, directory, name).run, notify)
+    with fresh_cluster(up):
+        try:
+            return trio.run(certification.run, notify)
+        except BaseExceptionGroup as group:  # of the nursery of the feed
+            raise cause(group) or group.exceptions[0] from None
 
 
 class _Certification:
     def __init__(self, options: CertifyOptions, directory: Path, name: str) -> None:
-        place = state_dir.layout(name)
         self._options = options
-        self._cluster = Cluster(AsyncControlClient(place.socket_path))
-        self._logs = RequestLogs(
-            self._cluster, place, range(1, options.brokers + 1), expect=options.expect, keep=directory
-        )
-        self._history = self._logs.history
+        self._within_s = options.within_ms / 1000
         self._directory = directory
+        self._cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
+        self._expectations = expectations(options.expect, options.id_field, options.group)
+        self._started_ns = 0
+        self._needs_start = True
         self._is_short = False
-        """The program ends by itself soon after its start, so the faults do not wait."""
+        """The program ends by itself during the warm-up, so the faults begin as soon as it works."""
 
     async def run(self, notify: Callable[[Outcome], None]) -> list[Outcome]:
-        await self._cluster.steady()
-        if self._options.feed_per_s:
-            await self._cluster.load(f"{self._options.feed_per_s}/s", topic=self._options.topics[0].name)
-        self._program = Program(self._options.command, self._cluster.bootstrap, self._directory / OUTPUT)
+        options, cluster = self._options, self._cluster
+        await cluster.steady(within=WITHIN)
+        copy = self._directory / "requests.ndjson"
+        self._logs = RequestLogs(cluster, self._expectations, start_ns=time.monotonic_ns(), copy=copy)
+        self._history = self._logs.history
+        bootstrap, environment = client_access(cluster)
+        self._instance = partial(Program, options.command, bootstrap, environment=environment)
+        self._program = self._instance(self._directory / OUTPUT)
         outcomes: list[Outcome] = []
-        try:
-            for name in self._options.faults:
-                try:
-                    outcome = await self._go_through(name)
-                except ClusterError:
-                    if outcomes and outcomes[-1].exit_code:
-                        break  # it does not start again after what the last fault did to it
-                    raise
-                if outcome is not None:
+        async with trio.open_nursery() as nursery:
+            if options.feed_per_s:
+                addresses, topic = parse_bootstrap(cluster.bootstrap), options.topics[0].name
+                nursery.start_soon(partial(options.feed.write, addresses, topic, per_s=options.feed_per_s))
+            try:
+                for name in options.faults:
+                    outcome = Outcome(name)
+                    is_started = await self._start(outcome, is_first=not outcomes)
+                    if is_started:
+                        await self._go_through(outcome)
                     outcomes.append(outcome)
                     notify(outcome)
-        finally:
-            with trio.CancelScope(shield=True):
-                await self._program.stop()
-                await self._program.kill()  # what it has started and left behind
+                    if not is_started:
+                        break
+            finally:
+                with trio.CancelScope(shield=True):
+                    await self._program.stop(min(options.stop_within_ms / 1000, STOP_WITHIN_S / 3))
+            nursery.cancel_scope.cancel()
         return outcomes
 
-    async def _go_through(self, name: str) -> Outcome | None:
-        """One fault; None if it does not concern the program."""
-        await self._start()
-        history, cluster = self._history, self._cluster
-        used = Used(history.used, history.coordinator)
-        if name == "kill_coordinator" and used.coordinator < 0:
-            return None
-        since = await cluster.now()
-        history.begin(time.monotonic_ns())
-        if name == STOP_PROGRAM:
-            await self._program.stop()
-        elif name == KILL_PROGRAM:
-            await self._program.kill()
-            history.killed(time.monotonic_ns())
-            await self._program.start()
-        else:
-            async with FAULTS[name](cluster, used):
-                await self._goes_on(FAULT_S_MAX)
-            await cluster.steady(within="30s")
-        missing = await self._goes_on(self._options.within_ms / 1000)
-        runs = self._program.runs()
-        findings = await self._logs.findings(runs=runs)
-        events = await cluster.events(since=since)
-        append(self._directory / "events.ndjson", events)
-        advice = advise(findings, history, events)
-        did_something = findings.acked or findings.read or (runs and history.is_expected)
-        judged = name == STOP_PROGRAM or bool(did_something) or bool(self._program.exit_code)
-        return Outcome(name, findings, missing, self._program.exit_code, advice, judged)
+    async def _until(self, holds: Callable[[], object], within_s: float) -> bool:
+        """Follow the requests until a condition holds. Return False if the time was up or the program ended first."""
+        with trio.move_on_after(within_s):
+            while self._program.runs():
+                await self._logs.look()
+                if holds():
+                    return True
+        self._logs.read()
+        return False
 
-    # --- the program
+    # --- the start
 
-    async def _start(self) -> None:
-        """Start the program, unless it runs, and watch what it does regularly."""
-        while not self._program.runs():
-            began_ns = time.monotonic_ns()
-            self._history.watch()
-            await self._program.start()
-            with trio.move_on_after(self._options.within_ms / 1000):
-                while self._history.progress_ns < began_ns and self._program.runs():
-                    await self._logs.look()
-            await self._logs.look()  # the last requests of a program that has ended
-            if self._history.progress_ns < began_ns:
-                raise self._did_nothing()
+    async def _start(self, outcome: Outcome, *, is_first: bool) -> bool:
+        """Start the program if necessary, and learn what it does regularly. Return False if that fails."""
+        history, program = self._history, self._program
+        while self._needs_start or (self._may_end and program.exit_code == 0):
+            self._started_ns, self._needs_start = time.monotonic_ns(), False
+            history.started(self._started_ns)
+            await program.start()
+            await self._until(lambda: history.progress_ns > self._started_ns, self._within_s)
+            if history.progress_ns < self._started_ns:
+                if is_first:
+                    raise self._did_nothing()
+                outcome.not_judged = f"after it was started again, {self._did_nothing().what}"
+                self._note_exit(outcome, " when it was started again")
+                return False
             if self._is_short:
-                return
-            watched_until = trio.current_time() + WATCH_S
-            with trio.move_on_after(WATCH_S_MAX):
-                while self._program.runs() and (
-                    trio.current_time() < watched_until or not self._history.rhythm_is_known
-                ):
-                    await self._logs.look()
-            self._is_short = not self._program.runs()
+                return True
+            warm_at = trio.current_time() + WARM_UP_S_MIN
+            is_warm = partial(history.is_warm, must_write=bool(self._options.expect))
+            await self._until(lambda: trio.current_time() > warm_at and is_warm(), WARM_UP_S_MAX)  # noqa: B023
+            if program.exit_code:
+                self._note_exit(outcome, " before the fault began")
+                return False
+            self._is_short = not program.runs()
+        return True
+
+    @property
+    def _may_end(self) -> bool:
+        return self._is_short or self._options.is_script
 
     def _did_nothing(self) -> ClusterError:
         code = self._program.exit_code
@@ -311,15 +189,159 @@ class _Certification:
             f"give it the address with {BOOTSTRAP} or ${BOOTSTRAP_VARIABLE}, and records with --topic t --feed 100/s",
         )
 
-    async def _goes_on(self, within_s: float) -> list[str]:
-        """Wait until the program does again what it did before the fault, or has ended; what is missing."""
+    def _note_exit(self, outcome: Outcome, when: str = "") -> None:
+        """Note it as a failure if the program has ended without being told to."""
+        code = outcome.exit_code = self._program.exit_code
+        if code:
+            outcome.ended = f"it crashed{when}: it ended with exit code {code}"
+        elif code == 0 and not self._may_end:
+            outcome.ended = f"it ended with exit code 0{when}, but a service must keep running (for a script: --script)"
+        outcome.last_output = self._program.last_output()
+
+    # --- one fault
+
+    async def _go_through(self, outcome: Outcome) -> None:
+        name, history, cluster = outcome.fault, self._history, self._cluster
+        used = self._used()
+        if reason := self._reason_to_skip(name, used):
+            outcome.skipped = reason
+            return
+        since = await cluster.now()
+        history.begin(time.monotonic_ns())
+        if not self._program.runs() and not self._may_end:
+            self._note_exit(outcome, " before the fault began")
+        elif name == STOP_PROGRAM:
+            history.stopped_ns = time.monotonic_ns()
+            await self._stop(self._program, outcome, "it")
+            outcome.exit_code = self._program.exit_code
+        else:
+            await self._inject(outcome, used)
+            if outcome.skipped:
+                return
+            outcome.missing = outcome.missing or await self._resumes(self._within_s)
+            if not outcome.ended:
+                self._note_exit(outcome)
+        await self._judge(outcome, used, since)
+        if outcome.missing:
+            await self._program.stop(1)  # or it would fail every later fault for the same reason
+            history.killed(time.monotonic_ns())
+        self._needs_start = not self._program.runs()
+
+    def _reason_to_skip(self, fault: str, used: Used) -> str:
+        if fault == "kill_coordinator" and used.coordinator < 0:
+            return "it has no consumer group"
+        if fault == SECOND_INSTANCE and not any(group.members for group in self._history.groups):
+            return "it is not a member of a consumer group"
+        if fault == SECOND_INSTANCE and (setting := self._history.reused_id(self._started_ns)):
+            return f"it cannot run twice: every start uses {setting}"
+        return ""
+
+    def _used(self) -> Used:
+        history = self._history
+        batches = history.writes.batches[::-1]
+        weakest = min(batches, key=lambda batch: batch.acks == ACKS_ALL, default=None)
+        partition = batches[0].partition if batches else history.last_read
+        assert partition is not None
+        return Used(partition, max((group.coordinator for group in history.groups), default=-1), weakest)
+
+    async def _inject(self, outcome: Outcome, used: Used) -> None:
+        if outcome.fault == KILL_PROGRAM:
+            await self._program.kill()
+            self._logs.read()
+            self._started_ns = time.monotonic_ns()
+            self._history.killed(self._started_ns)
+            await self._program.start()
+        elif outcome.fault == SECOND_INSTANCE:
+            second = self._instance(self._directory / SECOND_OUTPUT)
+            try:
+                await self._scale_out_and_in(second, outcome)
+            finally:
+                await second.kill()
+        else:
+            try:
+                async with FAULTS[outcome.fault](self._cluster, used):
+                    await self._resumes(REPAIRED_AFTER_S.get(outcome.fault, 0), commits=False)
+                await self._cluster.steady(within=WITHIN)
+            except NotInTime as late:
+                outcome.not_judged = f"the fault did not take effect: {str(late).splitlines()[0]}"
+                await self._cluster.heal()
+
+    async def _resumes(self, within_s: float, *, commits: bool = True) -> list[str]:
+        """Wait until the program has resumed its work or has ended. Return what it has not resumed."""
         since_ns = time.monotonic_ns()
-        missing: list[str] = []
-        with trio.move_on_after(within_s):
-            while self._program.runs():
-                missing = self._history.unfinished(since_ns, time.monotonic_ns())
-                if not missing:
-                    return []
-                await self._logs.look()
-        await self._logs.look()
-        return missing if self._program.runs() else []
+
+        def unfinished() -> list[str]:
+            return self._history.unfinished(since_ns, time.monotonic_ns(), commits=commits)
+
+        has_resumed = await self._until(lambda: not unfinished(), within_s)
+        return [] if has_resumed or not self._program.runs() else unfinished()
+
+    async def _stop(self, program: Program, outcome: Outcome, who: str) -> None:
+        """Send SIGTERM, and note it as a failure if the program does not end cleanly."""
+        if not await program.stop(self._options.stop_within_ms / 1000):
+            within = format_ms(self._options.stop_within_ms)
+            outcome.ended = f"{who} had not ended {within} after SIGTERM, so certify killed it (--stop-within)"
+        elif program.exit_code not in STOPPED:
+            outcome.ended = f"{who} ended with exit code {program.exit_code} after SIGTERM"
+        else:
+            return
+        outcome.last_output = program.last_output()
+
+    async def _scale_out_and_in(self, second: Program, outcome: Outcome) -> None:
+        history, groups, started_ns = self._history, self._history.groups, time.monotonic_ns()
+
+        def joined() -> list[Member]:
+            return [one for group in history.groups for one in group.members.values() if one.first_ns > started_ns]
+
+        async def until(holds: Callable[[], object], within_s: float) -> None:
+            await self._until(lambda: holds() or not second.runs() or history.reused_id(started_ns), within_s)
+
+        await second.start()
+        await until(joined, self._within_s)
+        if joined():
+            await until(lambda: any(member.assigned_ns for member in joined()), ASSIGNED_WITHIN_S)
+            await until(lambda: any(member.has_committed for member in joined()), SECOND_WORKS_S)
+        last_line = second.last_output(1) or "it printed nothing"
+        if setting := history.reused_id(started_ns):
+            outcome.skipped = f"it cannot run twice: every instance uses {setting}"
+        elif not self._program.runs():
+            outcome.not_judged = "it ended before the second instance had begun to work"
+        elif not second.runs() and (not joined() or _PORT_IN_USE.search(second.last_output(50))):
+            outcome.skipped = (
+                f"it cannot run twice: the second instance ended with code {second.exit_code}: {last_line}"
+            )
+        elif not any(member.first_ns > started_ns for group in groups for member in group.members.values()):
+            outcome.skipped = "the second instance did not join the group of the first"
+        elif second.runs():
+            outcome.missing = await self._resumes(self._within_s)
+        if outcome.skipped:
+            await second.stop(self._options.stop_within_ms / 1000)
+            if setting:  # the first instance is fenced
+                await self._program.stop(self._options.stop_within_ms / 1000)
+                self._logs.read()
+                history.killed(time.monotonic_ns())
+                self._needs_start = True
+        elif second.runs():
+            await self._stop(second, outcome, "the second instance")
+        elif second.exit_code or not self._may_end:
+            outcome.ended = f"the second instance ended with exit code {second.exit_code} after it had joined the group"
+            outcome.last_output = second.last_output()
+
+    async def _judge(self, outcome: Outcome, used: Used, since: int) -> None:
+        history, runs = self._history, self._program.runs()
+        if outcome.ended:  # the crash is the finding, also if it came before there was an output topic
+            with suppress(ClusterError):
+                outcome.findings = await self._logs.findings(may_retry=lambda _: runs, runs=runs)
+        else:
+            outcome.findings = await self._logs.findings(may_retry=lambda _: runs, runs=runs)
+        events = await self._cluster.events(since=since)
+        append(self._directory / "events.ndjson", events)
+        outcome.advice = advise(outcome.findings, history, events)
+        outcome.warnings = portability_warnings(history)
+        if outcome.not_judged or outcome.fault == STOP_PROGRAM:
+            return
+        injected_ns = next((event["t_ns"] for event in events if event["event"] == "fault_injected"), history.fault_ns)
+        if not history.has_worked_since(injected_ns) and not (runs and history.has_routine):
+            outcome.not_judged = "it did nothing regularly before the fault, and nothing after it"
+        elif outcome.fault == "kill_leader_ahead" and used.weakest_write and used.weakest_write.acks != ACKS_ALL:
+            outcome.not_judged = f"it writes with acks={used.weakest_write.acks}, but the fault hit no such write"

@@ -262,7 +262,7 @@ def _candidates(
             is_copied = source == target and not source.unit
             is_whole = source.part in ("key", "value") and not source.unit
             if id_field or (
-                candidate.explained >= 0.5
+                (candidate.explained >= 0.5 or 2 * len(shared) > len(inputs))
                 and (len(identifiers) > 1 or len(inputs) == 1)
                 and (uniqueness > 0.5 or len(shared) >= 20 or is_copied or is_whole)
                 and matched <= FAN_OUT_MAX * sum(identifiers[one] for one in shared)

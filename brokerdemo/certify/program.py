@@ -12,6 +12,8 @@ from subprocess import DEVNULL, STDOUT
 import trio
 
 from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.processes import security_files
+from brokerdemo.scenario.observer import ClusterObserver
 
 BOOTSTRAP = "{bootstrap}"
 BOOTSTRAP_VARIABLE = "KAFKA_BOOTSTRAP_SERVERS"
@@ -121,6 +123,16 @@ class Program:
         if self._group is not None and not _is_alive(self._group):
             self._group = None
         return self._group is not None
+
+
+def client_access(cluster: ClusterObserver) -> tuple[str, dict[str, str]]:
+    """Return the bootstrap address for a program, and the environment variables that it needs for TLS and SASL."""
+    settings = cluster.secure_settings
+    environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    if "security.protocol" in settings:
+        environment["KAFKA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.CLIENT)
+        environment["KAFKA_JAVA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.JAVA_CLIENT)
+    return settings["bootstrap.servers"], environment
 
 
 def _is_alive(group: int) -> bool:

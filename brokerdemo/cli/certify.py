@@ -1,12 +1,14 @@
 """The command `certify`: run a program of the user through faults, and say what it survived."""
 
 import os
+import shlex
+import sys
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from brokerdemo.cli import screen
+from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cluster import state_dir
@@ -14,9 +16,10 @@ from brokerdemo.cluster.errors import Code
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
 
 if TYPE_CHECKING:
-    from brokerdemo.certify.certification import Outcome
+    from brokerdemo.certify.outcome import Outcome
 
 HEADER = f"{'':<19}{'written':>8}{'read':>8}{'lost':>6}{'twice':>7}{'longest wait':>14}"
+FEED_FROM_RATE = "100/s"
 
 
 def add(app: typer.Typer) -> None:
@@ -24,27 +27,23 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo certify './orders.py {bootstrap}'",
             "brokerdemo certify 'java -jar billing.jar' --topic orders:6 --feed 100/s \\",
-            "    --expect invoices=orders",
+            "    --topic invoices --expect invoices=orders",
+            "brokerdemo certify ./billing --topic orders --feed-from orders.txt -K :",
             "brokerdemo certify 'node app.js' --fault kill_leader --json",
         )
     )(certify)
 
 
 def certify(
-    command: Annotated[
-        str,
-        typer.Argument(
-            metavar="'COMMAND ...'",
-            help="Your program. {bootstrap} becomes the brokers' address; $KAFKA_BOOTSTRAP_SERVERS has it, too.",
-            show_default=False,
-        ),
-    ],
+    command: program_options.Command,
     topic: Annotated[
         list[str] | None, typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create this topic first. Repeat.")
     ] = None,
     feed: Annotated[
         str, typer.Option("--feed", metavar="N/s", help="Records per second, written to the first topic.")
-    ] = "0",
+    ] = "",
+    feed_from: program_options.FeedFrom = "",
+    key_delimiter: program_options.KeyDelimiter = "",
     fault: Annotated[
         list[str] | None, typer.Option("--fault", metavar="NAME", help="Only this one, like kill_leader. Repeat.")
     ] = None,
@@ -52,24 +51,41 @@ def certify(
         list[str] | None,
         typer.Option("--expect", metavar="COPIES=ORIGINALS", help="It writes a copy of each record. Repeat."),
     ] = None,
+    id_field: program_options.IdField = "",
+    group: Annotated[
+        str, typer.Option("--group", metavar="NAME", help="The group that --expect is about, if it has several.")
+    ] = "",
     brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="How many brokers.")] = "3",
     within: Annotated[
-        str, typer.Option("--within", metavar="DURATION", help="How long it may stand still after a fault.")
+        str, typer.Option("--within", metavar="DURATION", help="How long it may stall after a fault.")
     ] = "60s",
+    stop_within: Annotated[
+        str, typer.Option("--stop-within", metavar="DURATION", help="How long it may take to end after SIGTERM.")
+    ] = "30s",
+    script: Annotated[bool, typer.Option("--script", help="It may end by itself, with exit code 0.")] = False,
+    host: program_options.Host = "",
+    advertise: program_options.Advertise = "",
+    tls: program_options.Tls = False,
+    sasl: program_options.Sasl = "",
     as_json: opt.Json = False,
 ) -> None:
     """Run your own Kafka client through faults. The brokers judge what it did."""
     from brokerdemo.certify import certification
-    from brokerdemo.certify.request_log_reader import parse_expect
+    from brokerdemo.certify.program import parse_command
+    from brokerdemo.certify.watch import parse_expect
 
+    parse_command(command)
     names = tuple(fault or certification.TITLES)
     if unknown := [name for name in names if name not in certification.TITLES]:
         raise opt.usage(f"there is no fault {unknown[0]!r}", f"--fault with {', '.join(certification.TITLES)}")
     topics = tuple(TopicSpec.parse(text) for text in topic or ())
-    feed_per_s = parse_load(feed)
+    feed_per_s = parse_load(feed or (FEED_FROM_RATE if feed_from else "0"))
     if feed_per_s and not topics:
-        raise opt.usage("--feed needs a topic to write to", "brokerdemo certify ... --topic orders --feed 100/s")
+        raise opt.usage(
+            "--feed needs a topic to write to", shlex.join(["brokerdemo", *sys.argv[1:], "--topic", "orders"])
+        )
     within_ms = opt.duration_ms(within, "--within")
+    stop_within_ms = opt.duration_ms(stop_within, "--stop-within")
     options = certification.CertifyOptions(
         command=command,
         brokers=opt.whole(brokers, "--brokers", 3),
@@ -78,6 +94,12 @@ def certify(
         faults=names,
         within_ms=60_000 if within_ms is None else within_ms,
         expect=dict(parse_expect(text) for text in expect or ()),
+        id_field=id_field,
+        group=group,
+        feed=program_options.feed(feed_from, key_delimiter),
+        stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
+        is_script=script,
+        listeners=program_options.listeners(host, advertise, tls, sasl),
     )
     directory = state_dir.home() / "runs" / f"certify-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
     print_line = screen.say if as_json else screen.out
@@ -89,29 +111,40 @@ def certify(
 
     with cleaning_up_first("\nStopped; the program and its cluster are gone."):
         outcomes = certification.certify(options, directory, show)
-    failed = [outcome for outcome in outcomes if not outcome.survived]
-    print_line(f"output   {directory}/output.txt")
+    tried = [outcome for outcome in outcomes if not outcome.skipped]
+    survived = bool(tried) and all(outcome.survived for outcome in tried)
+    warnings = list(dict.fromkeys(warning for outcome in outcomes for warning in outcome.warnings))
+    for comparison in next((one.findings.comparisons for one in reversed(tried) if one.findings.comparisons), ()):
+        print_line(f"expect   {comparison}")
+    for warning in warnings:
+        print_line(f"{screen.look().paint('warning', 'warn')}  {warning}")
+    print_line(f"output   {directory / certification.OUTPUT}")
     if as_json:
-        found = {"command": command, "survived": not failed, "faults": [outcome.as_json() for outcome in outcomes]}
-        screen.emit({**found, "directory": str(directory)}, schema=certification.SCHEMA)
-    if failed:
-        raise typer.Exit(Code.THRESHOLD if any(outcome.is_judged for outcome in failed) else Code.SCENARIO_BROKEN)
+        result = {
+            "command": command,
+            "survived": survived,
+            "faults": [outcome.as_json() for outcome in tried],
+            "skipped_faults": [{"fault": one.fault, "why": one.skipped} for one in outcomes if one.skipped],
+            "warnings": [warning._asdict() for warning in warnings],
+            "directory": str(directory),
+        }
+        screen.emit(result, schema=certification.SCHEMA)
+    if not survived:
+        raise typer.Exit(Code.THRESHOLD if any(outcome.failed for outcome in tried) else Code.SCENARIO_BROKEN)
 
 
 def _lines(outcome: "Outcome") -> list[str]:
-    """One row of the table, and below it what is wrong, with the settings that would have helped."""
-    look, found = screen.look(), outcome.findings
+    """Return one row of the table, and below it what is wrong and what would have helped."""
+    look, activity = screen.look(), outcome.findings.activity
+    if outcome.skipped:
+        return [f"{outcome.fault:<19}{look.paint(f'skipped: {outcome.skipped}', 'dim')}"]
     wait = "-"
-    if found.longest_wait is not None:
-        wait = f"{'' if found.longest_wait.is_over else '> '}{found.longest_wait.ms / 1000:.2f} s"
-    twice = found.stored_twice + found.read_twice
+    if activity.longest_wait is not None:
+        wait = f"{'' if activity.longest_wait.is_over else '> '}{activity.longest_wait.ms / 1000:.2f} s"
+    twice = outcome.findings.stored_twice + activity.read_twice
     end = look.paint("survived", "good") if outcome.survived else look.paint("FAILED", "bad")
     if not outcome.is_judged:
         end = look.paint("not judged", "warn")
-    row = f"{outcome.fault:<19}{found.acked:>8}{found.read:>8}{outcome.lost:>6}{twice:>7}{wait:>14}  {end}"
-    notes = [] if outcome.is_judged else ["it did nothing regularly before the fault, and nothing after it"]
-    notes += [f"it did not go on {what}" for what in outcome.missing]
-    if outcome.exit_code is not None and not outcome.survived:
-        notes.append(f"it ended with exit code {outcome.exit_code}")
-    notes += [f"{look.paint(one.setting, 'strong')}: {one.why}" if one.setting else one.why for one in outcome.advice]
-    return [row, *(f"    {note}" for note in notes)]
+    row = f"{outcome.fault:<19}{activity.acked:>8}{activity.read:>8}{outcome.lost:>6}{twice:>7}{wait:>14}  {end}"
+    advice = [f"{look.paint(one.setting, 'strong')}: {one.why}" if one.setting else one.why for one in outcome.advice]
+    return [row, *(f"    {note}" for note in [*outcome.notes(), *advice])]

@@ -1,19 +1,22 @@
 """What a failed test shows of its cluster: a text for the report of pytest, and a folder with everything else.
 
-Both are made before the cluster is healed.
+Both are created before the cluster is healed.
 """
 
-import json
+import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import trio
+
+from brokerdemo.certify.advice import advise, portability_warnings
+from brokerdemo.certify.records import NS_PER_S, RETRY_NS, Line
+from brokerdemo.certify.watch import WatchStart, follow
 from brokerdemo.cluster import state_dir
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.evidence_folder import folder_for
@@ -25,33 +28,41 @@ MIN_ISR = "min.insync.replicas"
 CLIENTS_SHOWN = 20
 
 
-@dataclass(frozen=True, slots=True)
-class LogPositions:
-    """The place in the events and in the request logs at which a test began."""
+async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mapping[str, Any]] = ()) -> list[str]:
+    """Describe the faults since `start`, what is wrong with the cluster now, and what the clients did.
 
-    seq: int
-    request_logs: Mapping[Path, int]
-
-    @classmethod
-    async def now(cls, cluster: Cluster, name: str) -> "LogPositions":
-        return cls(await cluster.now(), {path: path.stat().st_size for path in _request_logs(name)})
-
-
-async def explain(cluster: Cluster, name: str, begin: LogPositions) -> list[str]:
-    """The faults of the test, what is wrong with the cluster now, and what clients did and got."""
+    `verdicts` are the results (`Seen.as_json()`) of the test's own watches.
+    """
     view = await cluster.refresh()
-    faults = [event["fault"] for event in await cluster.events(since=begin.seq) if event["event"] == "fault_injected"]
-    found: list[str] = []
-    for fault in faults:
-        found += [*drawn(await cluster.timeline(fault)), ""]
-    rejected, did = _clients(name, begin)
+    events = await cluster.events(since=start.seq)
+    lines: list[str] = []
+    for fault in (event["fault"] for event in events if event["event"] == "fault_injected"):
+        lines += [*drawn(await cluster.timeline(fault)), ""]
+    requests: Iterable[Line] = ()
+    findings: list[str] = []
+    advice: list[str] = []
+    if not cluster.external:
+        logs, end_ns = follow(cluster, start, []), time.monotonic_ns()
+        if any(batch.error for batch in logs.history.writes.unsettled(end_ns)):
+            await trio.sleep(RETRY_NS / NS_PER_S)  # a client that has not given up retries within this time
+        judged = await logs.findings(may_retry=lambda batch: not batch.error or batch.sent_ns[-1] > end_ns)
+        requests, findings = logs.history.requests, judged.lines()
+        advice = [str(one) for one in advise(judged, logs.history, events)]
+        advice += [f"warning: {one}" for one in portability_warnings(logs.history)]
+    rejected, activity = _clients(requests)
     if wrong := [*_brokers(view), *await _partitions(cluster, view), *rejected]:
-        found += ["When the test failed:", *(f"  {line}" for line in wrong)]
+        lines += _section("When the test failed:", wrong)
     else:
-        found.append("When the test failed, the cluster was whole, and no client had been rejected.")
-    if did:
-        found += ["Until then:", *(f"  {line}" for line in did[:CLIENTS_SHOWN])]
-    return found
+        lines.append("When the test failed, the cluster was healthy, and no client had been rejected.")
+    watched = [line for verdict in verdicts for line in verdict["lines"]]
+    already_shown = {line.strip() for line in watched}
+    lines += _section("Until then:", [*activity[:CLIENTS_SHOWN], *(x for x in findings if x not in already_shown)])
+    lines += _section("What watch() found:", watched)
+    return lines + _section("What may help:", [line for line in advice if line not in already_shown])
+
+
+def _section(title: str, lines: Sequence[str]) -> list[str]:
+    return [title, *(f"  {line}" for line in lines)] if lines else []
 
 
 def save(name: str, test: str, text: str, reports: Path) -> Path:
@@ -94,18 +105,14 @@ async def _partitions(cluster: Cluster, view: View) -> list[str]:
     return found
 
 
-def _request_logs(name: str) -> list[Path]:
-    return sorted(state_dir.layout(name).state_dir.glob("brokers/*/requests.ndjson"))
-
-
-def _clients(name: str, begin: LogPositions) -> tuple[list[str], list[str]]:
-    """Which requests of the test's clients the brokers rejected, and what each client wrote and read."""
+def _clients(requests: Iterable[Line]) -> tuple[list[str], list[str]]:
+    """Describe the requests that the brokers rejected, and what each client wrote and read."""
     sent: dict[tuple[str, int, str, int], int] = {}
     rejected: Counter[tuple[str, str, str, str]] = Counter()
     wrote: Counter[tuple[str, str]] = Counter()
     read: dict[tuple[str, str], list[int]] = {}
     """How many records, and the first offset that was asked for."""
-    for line in _request_lines(name, begin):
+    for line in requests:
         client, connection = str(line["client_id"]), (line["client"], line["correlation_id"])
         for batch in line.get("batches", ()):
             sent[*connection, batch["topic"], batch["partition"]] = batch["records"]
@@ -118,7 +125,7 @@ def _clients(name: str, begin: LogPositions) -> tuple[list[str], list[str]]:
                     wrote[client, topic] += sent.get((*connection, topic, partition), 0)
                 elif kind == "fetched":
                     known = read.setdefault((client, topic), [0, one["offset"]])
-                    known[0] += one.get("next_offset", one["offset"]) - one["offset"]
+                    known[0] += one.get("next_offset", one["offset"]) - one["offset"] - len(one.get("markers", ()))
                     known[1] = min(known[1], one["offset"])
     rejections = [
         f"client {client} was rejected {count} times: {api} of {what} got {error}"
@@ -129,16 +136,6 @@ def _clients(name: str, begin: LogPositions) -> tuple[list[str], list[str]]:
         skipped = f", and started after {_records(offset)} (auto.offset.reset)" if offset and not count else ""
         did.append(f"client {client} read {_records(count)} of {topic}{skipped}")
     return rejections, did
-
-
-def _request_lines(name: str, begin: LogPositions) -> Iterator[Mapping[str, Any]]:
-    """What the brokers have logged since then of the test's own clients."""
-    for path in _request_logs(name):
-        with path.open("rb") as file:
-            file.seek(begin.request_logs.get(path, 0))
-            for text in file:
-                if text.endswith(b"\n") and not is_internal_client((line := json.loads(text))["client_id"]):
-                    yield line
 
 
 def _records(count: int) -> str:

@@ -64,7 +64,7 @@ def test_a_program_that_skips_records_does_not(careful: Path) -> None:
     assert (code, found["survived"]) == (10, False), found
     (restarted,) = found["faults"]
     assert restarted["skipped"] > 0
-    assert [one["setting"] for one in restarted["advice"]] == ["auto.offset.reset=earliest"]
+    assert any("do not seek to the end" in one["why"] for one in restarted["advice"])
 
 
 def test_a_program_that_does_nothing_is_told_so(careful: Path) -> None:

@@ -1,0 +1,57 @@
+"""The options of the commands that run a user's program on a cluster of their own: `certify` and `explore`."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster import up_options
+from brokerdemo.cluster.up_options import UpOptions
+
+if TYPE_CHECKING:
+    from brokerdemo.certify.feed import Feed
+
+
+def _as_in_up(name: str) -> Any:
+    option = up_options.up_options()[name]
+    return typer.Option(f"--{option.name}", metavar=option.metavar or None, help=option.does)
+
+
+Command = Annotated[
+    str,
+    typer.Argument(
+        metavar="'COMMAND ...'",
+        help="Your program. {bootstrap} becomes the brokers' address; $KAFKA_BOOTSTRAP_SERVERS has it, too.",
+        show_default=False,
+    ),
+]
+Host = Annotated[str, _as_in_up("host")]
+Advertise = Annotated[str, _as_in_up("advertise")]
+Tls = Annotated[bool, _as_in_up("tls")]
+Sasl = Annotated[str, _as_in_up("sasl")]
+FeedFrom = Annotated[
+    str, typer.Option("--feed-from", metavar="FILE", help="Feed its lines in turn; {n} is a running number.")
+]
+KeyDelimiter = Annotated[
+    str, typer.Option("-K", "--key-delimiter", metavar="TEXT", help="Each fed line is KEY, this text, VALUE.")
+]
+IdField = Annotated[
+    str, typer.Option("--id-field", metavar="NAME", help="The JSON field that an output shares with its input.")
+]
+
+
+def listeners(host: str, advertise: str, tls: bool, sasl: str) -> UpOptions:
+    """Return the options of a cluster with these listeners; `dataclasses.replace` adds the rest."""
+    return UpOptions(host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl)
+
+
+def feed(path: str, key_delimiter: str) -> "Feed":
+    """Return the feed of `--feed-from`, or one of bare numbers. Raises ClusterError (usage)."""
+    from brokerdemo.certify.feed import Feed
+
+    if key_delimiter and not path:
+        raise opt.usage(
+            "--key-delimiter describes the lines of a file, and there is none", "--feed-from orders.txt -K :"
+        )
+    return Feed.read(Path(path), key_delimiter) if path else Feed()
