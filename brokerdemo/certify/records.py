@@ -63,6 +63,8 @@ class SentBatch:
     offset: int = -1
     committed_ns: int = 0
     """When its transaction was committed."""
+    restamped: list["SentBatch"] = field(default_factory=list)
+    """Retries that have other timestamps. The log may have any one of them."""
 
     @property
     def records(self) -> int:
@@ -90,6 +92,8 @@ class SentBatch:
 
     def is_stored_as(self, header: BatchHeader) -> bool:
         """Compare with a stored batch, whose checksum changes with recompression, LogAppendTime and compaction."""
+        if any(retry.is_stored_as(header) for retry in self.restamped):
+            return True
         is_rewritten = (header.attributes, header.record_count) != (self.fields["attributes"], self.fields["records"])
         if is_rewritten and header.delete_horizon_ms is not None:
             return _signature(header)[:-1] == self.signature[:-1]
@@ -121,7 +125,8 @@ class Log:
         return batch.offset >= self.end if header is None else not batch.is_stored_as(header)
 
     def has(self, batch: SentBatch) -> bool:
-        return any(batch.is_stored_as(header) for header in self._by_signature.get(batch.signature, ()))
+        signatures = (one.signature for one in (batch, *batch.restamped))
+        return any(batch.is_stored_as(header) for one in signatures for header in self._by_signature.get(one, ()))
 
     @cached_property
     def _by_signature(self) -> Mapping[Signature, list[BatchHeader]]:
@@ -158,6 +163,7 @@ class Writes:
     def __init__(self) -> None:
         self.batches: list[SentBatch] = []
         self._by_signature: defaultdict[tuple[TopicPartition, Signature], list[SentBatch]] = defaultdict(list)
+        self._by_sequence: dict[tuple[object, ...], SentBatch] = {}
         self._by_request: dict[tuple[int, str, int], list[SentBatch]] = {}
         self._accepted: defaultdict[TopicPartition, list[SentBatch]] = defaultdict(list)
         self._open: dict[SentBatch, None] = {}
@@ -171,6 +177,10 @@ class Writes:
         )
         similar = self._by_signature[batch.partition, batch.signature]
         equal = next((one for one in reversed(similar) if one.fields["crc"] == fields["crc"]), None)
+        if equal is None and (original := self._restamped_original(batch)) is not None:
+            original.restamped.append(batch)
+            similar.append(original)
+            equal = original
         if equal is not None and batch.acks and equal.acked_to != line["client"]:
             batch = equal
         else:
@@ -184,6 +194,16 @@ class Writes:
         if batch.acks:
             self._by_request.setdefault(_request(line), []).append(batch)
         return batch
+
+    def _restamped_original(self, batch: SentBatch) -> SentBatch | None:
+        """Return the batch of which this is a retry with new timestamps, as kafkajs sends them."""
+        if batch.producer is None:
+            return None
+        key = (batch.partition, batch.producer, batch.fields["sequence"], *batch.fields["contents"])
+        first = self._by_sequence.setdefault(key, batch)
+        if first is batch or (first.fields["transactional"] and first not in self._in_transaction[first.producer]):
+            return None
+        return first
 
     def produced(self, line: Line, response: Line) -> SentBatch | None:
         """Add a broker's response for one partition. Return the batch if this is its first acknowledgement."""

@@ -147,6 +147,16 @@ def test_a_reused_sequence_number_is_blamed_on_the_client(clients):
     assert "bug of the client" in clients.advice
 
 
+@pytest.mark.parametrize("is_first_stored", [True, False])
+def test_an_idempotent_retry_with_new_timestamps_is_the_same_batch(clients, is_first_stored):
+    idempotent = {**TRANSACTION, "is_transactional": False}
+    clients.write("invoices", "a", header=idempotent, error=None, stored=is_first_stored)
+    stored, clients.segments["invoices"] = clients.segments["invoices"], []
+    clients.write("invoices", "a", header=idempotent, connection="b")
+    clients.segments["invoices"] = stored or clients.segments["invoices"]
+    assert clients.findings().lost_records == 0
+
+
 def test_a_batch_that_the_broker_rewrote_or_compacted_is_not_lost(clients):
     for value in "abc":
         clients.write("invoices", value)
