@@ -289,8 +289,8 @@ class ProgramHistory:
     def unfinished(self, since_ns: int, now_ns: int, *, commits: bool = True) -> list[str]:
         """Describe what the program did before the fault and has not resumed since `since_ns`.
 
-        A consumer has resumed when it has committed a record that was written since then. With `commits` false, or
-        if it commits nothing or has no new input, it only has to fetch.
+        A consumer has resumed when it has committed a record that was written since then. If it commits nothing or has
+        no new input, it only has to fetch. With `commits` false it is enough to write, or else to fetch.
         """
         missing = ["to write a record"] if self._expects_writes and not self._writing.has_resumed(since_ns) else []
         judged_by_commits: set[TopicPartition] = set()
@@ -302,7 +302,8 @@ class ProgramHistory:
             judged_by_commits.update(*targets)
             if not groups or any(_is_behind(*pair, since_ns) for pair in zip(groups, targets, strict=True)):
                 missing.append("to commit what it reads")
-        fetched = (partition for partition in self._expected_fetches if partition not in judged_by_commits)
+        must_fetch = self._expected_fetches if commits or not self._expects_writes else []
+        fetched = (partition for partition in must_fetch if partition not in judged_by_commits)
         if unread := [partition for partition in fetched if not self._fetching[partition].has_resumed(since_ns)]:
             missing.append(f"to read {_names(unread)}")
         if unsettled := [batch for batch in self.writes.unsettled(now_ns) if batch.sent_ns[0] <= since_ns]:

@@ -9,19 +9,10 @@ from typing import Any
 
 import pytest
 
+from bench import verdicts
+from brokerdemo.certify.faults import TITLES
+
 PAGE = Path(__file__).parents[3] / "docs" / "certify.md"
-FROM_THE_END = """
-from confluent_kafka import OFFSET_END
-
-
-def skip(consumer, partitions):
-    for partition in partitions:
-        partition.offset = OFFSET_END
-    consumer.assign(partitions)
-
-
-consumer.subscribe(["orders"], on_assign=skip)
-"""
 
 
 @pytest.fixture
@@ -49,6 +40,7 @@ def test_a_careful_program_survives(careful: Path) -> None:
     code, found = certify(careful, "--fault", "stop_program", "--fault", "kill_leader")
     assert (code, found["survived"]) == (0, True), found
     stopped, killed = found["faults"]
+    assert found["warnings"] == [], "the example must work on Apache Kafka"
     assert killed["read"] > 0
     assert killed["longest_wait_ms"] > 0
     assert stopped["exit_code"] == 0
@@ -56,15 +48,32 @@ def test_a_careful_program_survives(careful: Path) -> None:
     assert (Path(found["directory"]) / "output.txt").read_text().count("billing ended") == 2
 
 
-def test_a_program_that_skips_records_does_not(careful: Path) -> None:
-    text = careful.read_text()
-    careful.write_text(text.replace('consumer.subscribe(["orders"])\n', FROM_THE_END))
-    assert careful.read_text() != text
-    code, found = certify(careful, "--fault", "kill_program")
-    assert (code, found["survived"]) == (10, False), found
-    (restarted,) = found["faults"]
-    assert restarted["skipped"] > 0
-    assert any("do not seek to the end" in one["why"] for one in restarted["advice"])
+@pytest.mark.parametrize(
+    ("name", "fault"),
+    [
+        ("confluent_kafka/seeks_to_end", "kill_program"),
+        ("confluent_kafka/quits", "kill_two_brokers"),
+        ("aiokafka/acks_1", "kill_leader_ahead"),
+        ("confluent_kafka/commits_on_shutdown", "second_instance"),
+    ],
+)
+def test_a_planted_bug_fails_for_its_cause(name: str, fault: str, careful: Path) -> None:
+    (service,) = (service for service in verdicts.CORPUS if str(service) == name)
+    run = verdicts.certify(service, [fault])
+    assert verdicts.is_right(run), run["table"]
+
+
+def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) -> None:
+    careful.write_text(careful.read_text().replace("print(message.value())", "sys.exit('not JSON')"))
+    code, found = certify(careful, "--topic", "invoices", "--expect", "invoices=orders")
+    (crashed,) = found["faults"]
+    assert (code, crashed["gone"], crashed["advice"]) == (10, 0, [])
+    assert crashed["notes"][0].startswith("it crashed")
+    assert "not JSON" in "".join(crashed["notes"])
+
+
+def test_the_page_describes_every_fault() -> None:
+    assert [name for name, title in TITLES.items() if f"| `{name}` | {title} |" not in PAGE.read_text()] == []
 
 
 def test_a_program_that_does_nothing_is_told_so(careful: Path) -> None:
