@@ -113,7 +113,8 @@ def main() -> None:
         if order is not None and not order.error():
             pending.append(order)
         batch_s = 1 if VARIANT == "drops_on_revoke" else 0.1
-        if pending and (time.monotonic() > billed_s + batch_s or stopping.is_set()):
+        is_full = len(pending) >= (20 if VARIANT == "busy" else 1000)
+        if pending and (is_full or time.monotonic() > billed_s + batch_s or stopping.is_set()):
             bill_in_transaction() if is_transactional else bill()
             pending.clear()
             billed_s = time.monotonic()
