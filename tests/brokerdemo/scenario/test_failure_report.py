@@ -36,7 +36,9 @@ def test_reads(brokers):
     consumer = Consumer({**settings, "group.id": "billing"})
     consumer.subscribe(["orders"])
     brokers.until(lambda: consumer.poll(0.1) or consumer.assignment(), "the assignment")
-    assert consumer.consume(1, 3)
+    with brokers.watch() as seen:
+        consumer.consume(1, 3)
+    assert seen.lost == 0
 
 
 def test_after(brokers):
@@ -58,6 +60,7 @@ def test_a_failed_test_explains_itself(project: Path) -> None:
         assert re.search(r"orders/0 took no writes with acks=all: .* is 2, in sync was only broker \d", out)
         assert re.search(r"client shop was rejected \d+ times: Produce of orders/0 got NOT_ENOUGH_REPLICAS", out)
         assert "delivery.timeout.ms: 1 record was given up" in out
+        assert re.search(r"What watch\(\) found:\n  not judged\n    no client wrote or read a record", out)
         assert "next:" not in out
         folder = project / "brokers-report" / "test_shop.py-test_paid"
         assert {"report.html", "brokers.txt", "events.ndjson", "brokers"} <= {path.name for path in folder.iterdir()}
