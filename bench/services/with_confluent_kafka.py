@@ -91,10 +91,12 @@ def assigned(_: object, partitions: list[Any]) -> None:
         consumer.assign(partitions)
 
 
-def revoked(*_: object) -> None:
+def revoked(_: object, partitions: list[Any]) -> None:
     if VARIANT == "drops_on_revoke" and pending:
         commit()
-    pending.clear()
+    # The incremental protocols revoke only some partitions, and the orders of the others do not come again.
+    numbers = {partition.partition for partition in partitions}
+    pending[:] = [order for order in pending if order.partition() not in numbers]
 
 
 def main() -> None:
