@@ -234,7 +234,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.kafka",
         "brokerdemo.cluster",
         "brokerdemo.scenario",
-        "brokerdemo.storage",  # what was acknowledged is looked for in the logs of the brokers
+        "brokerdemo.external",  # parses addresses
     },
     "brokerdemo.exercise": {
         "brokerdemo.cluster",
@@ -284,8 +284,11 @@ SANS_IO = (
     "brokerdemo.client.partitions",
     "brokerdemo.client.producer",
     "brokerdemo.certify.advice",
+    "brokerdemo.certify.expectations",
+    "brokerdemo.certify.findings",
     "brokerdemo.certify.history",
     "brokerdemo.certify.matching",
+    "brokerdemo.certify.reads",
     "brokerdemo.certify.records",
     "brokerdemo.transaction_coordinator",
     "brokerdemo.prober.history",

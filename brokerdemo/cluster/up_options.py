@@ -190,7 +190,7 @@ class UpOptions:
         READY_WITHIN_MS, parse_ms, "wait", "DURATION", "Give up if not ready by then (DEFAULT).", text="30s"
     )
     certifies: bool = _option(False, _truth, "log-requests", "", "Log the requests of clients, for `watch`.")
-    """Whether clients are judged here: brokers log their requests, and spare them no error that Apache Kafka gives."""
+    """Whether clients are judged here: brokers log their requests. Their responses are the same either way."""
     coordination_port: int | None = None
     controller: int | None = None
     """The broker that starts before the others and so becomes the controller; None starts all of them at once."""

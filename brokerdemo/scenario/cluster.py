@@ -18,7 +18,7 @@ from typing import Any
 
 import trio
 
-from brokerdemo.certify.request_log_reader import Watch
+from brokerdemo.certify.watch import Watch
 from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
@@ -53,6 +53,7 @@ class Cluster(ClusterObserver):
         self._record = record
         self.awaited: dict[str, None] = {}
         """The faults that were passed to `recovered`, in this order."""
+        self.watches: list[Watch] = []
         self.unique_topics: list[str] = []
         """The names that `topic` has generated."""
         self.random = rng or random.Random()
@@ -271,12 +272,16 @@ class Cluster(ClusterObserver):
 
     # --- clients and measurements
 
-    def watch(self, expect: Mapping[str, str] | None = None) -> Watch:
+    def watch(
+        self, expect: Mapping[str, str] | None = None, *, id_field: str | None = None, group: str | None = None
+    ) -> Watch:
         """Judge what all clients do inside the block. The verdict is available after the block.
 
         `expect={"invoices": "orders"}`: each record of `orders` that was read must have a copy in `invoices`.
+        `id_field` is the JSON field that they share and `group` the service's group; by default both are inferred.
         """
-        return Watch(self, self.place, expect)
+        self.watches.append(Watch(self, expect, id_field=id_field, group=group))
+        return self.watches[-1]
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
         """Have the prober write so much from now on; returns at its first acknowledgement. `"0"` ends it.

@@ -19,7 +19,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
 import trio
 
-from brokerdemo.certify.request_log_reader import Watch
+from brokerdemo.certify.watch import WatchStart
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError, Code
@@ -29,7 +29,6 @@ from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.scenario import failure_report
 from brokerdemo.scenario.asyncio_bridge import AnyLoopCluster, in_asyncio
 from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.failure_report import LogPositions
 from brokerdemo.scenario.isolation import Baseline
 from brokerdemo.scenario.observer import WITHIN
 from brokerdemo.scenario.request_faults import SelectedRequest
@@ -115,8 +114,7 @@ class Brokers:
         """The async interface: `await brokers.aio.kill("controller")`, `async with brokers.aio.paused(3): ...`"""
         self._first: Baseline | None = None
         self._before: Baseline | None = None
-        self._begin = LogPositions(0, {})
-        self._watch: Watch | None = None
+        self._begin = WatchStart(0, 0, {})
         self.failed = False
         """Whether the present test has failed."""
         self.isolate = True
@@ -248,16 +246,14 @@ class Brokers:
             self._before = now if self.kept else now.limited_to(self._first)
             if now.topics.keys() - self._before.topics.keys() or now.groups - self._before.groups:
                 self._undo()  # a client that the test before has left running has made them
-        self._begin = self._run(partial(LogPositions.now, self.aio, self.name))
-        self._watch = self.aio.watch()
-        self._run(self._watch.__aenter__)
+        self._begin = self._run(partial(WatchStart.now, self.aio))
+        self.aio.watches.clear()
 
     def explain(self, test: str, reports: Path) -> str:
         """Why the present test may have failed. Everything else that is known goes into a folder in `reports`."""
         self.failed = True
-        lines = self._run(partial(failure_report.explain, self.aio, self.name, self._begin))
-        if self._watch is not None and (advice := self._run(partial(self._watch.judge, 0)).advice):
-            lines += ["What may help:", *(f"  {one.setting}: {one.why}".replace("  : ", "  ") for one in advice)]
+        verdicts = [watch.seen.as_json() for watch in self.aio.watches if watch.seen.is_known]
+        lines = self._run(partial(failure_report.explain, self.aio, self._begin, verdicts))
         text = "\n".join(lines)
         return f"{text}\nreport.html, events and logs: {failure_report.save(self.name, test, text, reports)}"
 
@@ -323,7 +319,7 @@ class ExternalBrokers(Brokers):
         self._lock.enter_context(one_at_a_time(self._options))
         try:
             self._found = self._run(self._read)
-            self._begin = self._run(partial(LogPositions.now, self.aio, self.name))
+            self._begin = self._run(partial(WatchStart.now, self.aio))
             self._make_topics()
             if settings := self.shape.get("settings"):
                 self.configure("cluster", settings)

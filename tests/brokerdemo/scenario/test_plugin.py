@@ -282,13 +282,14 @@ def test_a_program_that_commits_before_it_has_written_its_copy(brokers):
         produce(brokers, "invoices", [b"invoice for 1", b"invoice for 3"])
     consumer.close()
     assert (seen.read, seen.lost) == (3, 3)
-    assert "3 records were committed before the copy in invoices was acknowledged" in repr(seen)
+    assert ([record.value for record in seen.gone_records], seen.at_risk) == ([b"2"], 2)
+    assert "2 records were committed before the copy in invoices was acknowledged" in repr(seen)
 
 
 async def test_trio(brokers):
     async with brokers.aio.watch() as seen:
         await brokers.aio.restart(1)
-    assert (seen.lost, seen.written) == (0, 0)
+    assert (seen.lost, seen.written, seen.verdict) == (None, 0, "not judged")
 """
 
 
