@@ -1,0 +1,91 @@
+"""The command `run`: a cluster that lives as long as a test runner."""
+
+import os
+import shutil
+import signal
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import trio
+import typer
+
+from brokerdemo.cli import screen
+from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.up_settings import Given, read_options, with_up_options
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.up_options import UpOptions
+
+LEFTOVERS_END_WITHIN_S = 2.0
+CANNOT_EXECUTE, NOT_FOUND = 126, 127
+"""The exit codes of shells."""
+
+
+def add(app: typer.Typer) -> None:
+    app.command(
+        context_settings={"allow_interspersed_args": False},
+        epilog=opt.examples(
+            "brokerdemo run -n 3 -- mvn test",
+            "brokerdemo run -n 3 --topic orders:1:3 -- go test -count=1 ./...",
+            "brokerdemo run --host 172.17.0.1 -- ./tests-in-containers.sh",
+        ),
+    )(run)
+
+
+@with_up_options
+def run(
+    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The test runner.", show_default=False)],
+    *,
+    report: Annotated[
+        str, typer.Option("--report", metavar="DIR", help="Where a failure leaves its report and logs.")
+    ] = "brokers-report",
+    yes: opt.ManyBrokers = False,
+    **given: str | bool | list[str] | None,
+) -> None:
+    """Run a test suite in any language with a cluster of its own.
+
+    The cluster has a name of its own, free ports and no load, unless options say otherwise. The command gets
+    KAFKA_BOOTSTRAP_SERVERS, ZOOKEEPER_CONNECT and BROKERDEMO_CLUSTER. Its exit code is passed on.
+    """
+    options = _options(given)
+    if not yes:
+        opt.confirm_many_brokers(len(options.ids))
+    if shutil.which(command[0]) is None and command[0] != "brokerdemo" and not os.path.exists(command[0]):
+        raise ClusterError(NOT_FOUND, f"there is no command {command[0]!r}", "", "brokerdemo run -n 3 -- mvn test")
+    from brokerdemo.scenario.fresh_cluster import fresh_cluster
+    from brokerdemo.scenario.shell_fixture import ShellFixture
+    from coordination.tools.process_group import run_group
+
+    with fresh_cluster(options) as name:
+        fixture = ShellFixture(state_dir.layout(name))
+        environment = fixture.begin_run()
+        try:
+            code = trio.run(partial(run_group, command, environment, LEFTOVERS_END_WITHIN_S, always_end_group=True))
+        except OSError as error:
+            raise ClusterError(CANNOT_EXECUTE, f"{command[0]} cannot be executed", str(error.strerror)) from None
+        if code not in (0, 128 + signal.SIGINT):
+            # Arguments may hold secrets, and two runs of one command must not share a folder.
+            title = f"{Path(command[0]).name} {name}"
+            try:
+                text = fixture.explain(title, Path(report))
+            except (ClusterError, OSError) as error:
+                screen.warn(f"there is no report: {error}")
+            else:
+                for line in ("", f"{command[0]} ended with exit code {code}.", "", *text.splitlines()):
+                    screen.say(line)
+    raise typer.Exit(code)
+
+
+def _options(given: Given) -> UpOptions:
+    """Read the options of `up`. Those that two runs must not share are taken from the command line only."""
+    name = given["name"] or f"run-{os.urandom(4).hex()}"
+    options = read_options({**given, "name": name, "base_port": given["base_port"] or "auto"}, {"load": "0"})
+    place = state_dir.layout(options.name)
+    if state_dir.is_running(place):
+        raise state_dir.already_running(place)
+    if any(place.state_dir.glob("**/brokers/*/data")):
+        what, why = f'an earlier cluster "{place.name}" has left data', f"`run` would delete {place.state_dir}"
+        raise ClusterError(Code.CONFLICT, what, why, "choose another --name, or none")
+    return replace(options, data=options.data if given["data"] else None, certifies=True)

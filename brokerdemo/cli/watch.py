@@ -1,0 +1,66 @@
+"""The commands `watch begin` and `watch end`: the verdict of `brokers.watch()`, for tests in any language."""
+
+from typing import Annotated, Any
+
+import typer
+
+from brokerdemo.cli import screen
+from brokerdemo.cli import shared_options as opt
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.errors import Code
+
+Expect = Annotated[
+    list[str] | None,
+    typer.Option("--expect", metavar="OUTPUT=INPUT", help="Each committed record of INPUT has one in OUTPUT."),
+]
+IdField = Annotated[str, typer.Option("--id-field", metavar="NAME", help="The JSON field that both records share.")]
+Group = Annotated[str, typer.Option("--group", metavar="ID", help="The consumer group that --expect is about.")]
+
+
+def add(app: typer.Typer) -> None:
+    group = typer.Typer(
+        help="Judge what clients do between two moments of a test.",
+        epilog=opt.examples(
+            "brokerdemo watch begin --expect invoices=orders",
+            "brokerdemo kill leader:orders/0",
+            "brokerdemo watch end --json",
+        ),
+        no_args_is_help=True,
+    )
+    group.command(epilog=opt.examples("brokerdemo watch begin --expect invoices=orders"))(begin)
+    group.command(epilog=opt.examples("brokerdemo watch end --json"))(end)
+    app.add_typer(group, name="watch")
+
+
+def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_json: opt.Json = False) -> None:
+    """Begin to watch the clients.
+
+    The cluster must come from `run`, or from `up --log-requests`.
+    """
+    from brokerdemo.scenario.shell_fixture import ShellFixture
+
+    place = state_dir.select()
+    ShellFixture(place).begin_watch(_given(expect, id_field, group))
+    if as_json:
+        screen.emit({"cluster": place.name}, schema="brokerdemo.watch_begin/1")
+
+
+def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_json: opt.Json = False) -> None:
+    """Print the verdict. Exit with 10 if records were lost, and with 11 if no client wrote or read any."""
+    from brokerdemo.certify.watch import FAILED, PASSED
+    from brokerdemo.scenario.shell_fixture import ShellFixture
+
+    seen = ShellFixture(state_dir.select()).end_watch(_given(expect, id_field, group))
+    if as_json:
+        screen.emit(seen.as_json(), schema="brokerdemo.watch/1")
+    else:
+        for line in seen.lines():
+            screen.out(line)
+    raise typer.Exit({PASSED: Code.OK, FAILED: Code.THRESHOLD}.get(seen.verdict, Code.SCENARIO_BROKEN))
+
+
+def _given(expect: list[str] | None, id_field: str, group: str) -> dict[str, Any]:
+    from brokerdemo.certify.watch import parse_expect
+
+    options = {"expect": dict(map(parse_expect, expect or ())), "id_field": id_field, "group": group}
+    return {name: value for name, value in options.items() if value}
