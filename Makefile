@@ -15,7 +15,7 @@ COMPILE := $(BIN)/python -m compileall -q brokerdemo coordination
 # The tests' own bytecode is kept: without it every worker compiles every file.
 PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 
-.PHONY: up test unit check format bench pictures peers dist clean
+.PHONY: up test unit check format examples bench pictures peers dist clean
 
 up: $(PRODUCT)  ## five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
@@ -39,6 +39,13 @@ check: $(STAMP)  ## the one gate: lint, format, types
 format: $(STAMP)
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
+
+RUN_EXAMPLE := $(abspath $(BIN))/brokerdemo run -n 3 --topic orders:1:3 --
+
+examples: $(PRODUCT)  ## the tests of docs/other-languages.md (needs Maven with Java 17, Go and Node 20)
+	cd examples/junit && $(RUN_EXAMPLE) mvn -q -B test
+	cd examples/go && go mod tidy && $(RUN_EXAMPLE) go test -count=1 -p 1 ./...
+	cd examples/node && npm install --no-package-lock --no-audit --no-fund && $(RUN_EXAMPLE) node --test --test-concurrency=1
 
 bench: $(STAMP)  ## every budget in the README, ours and the peer in turn
 	@$(COMPILE)

@@ -1,6 +1,6 @@
 """The pages for users: their commands parse, their Python is valid, their links lead somewhere, their tables are right.
 
-Nothing is run here. The examples of the recipes and of service discovery run in `tests/coordination/recipes`.
+Nothing is run here. `test_examples.py` runs the examples.
 """
 
 import argparse
@@ -15,6 +15,7 @@ import pytest
 import typer.main
 
 import coordination.cli
+from brokerdemo.broker import start_settings
 from brokerdemo.broker.setting_types import as_text
 from brokerdemo.broker.settings import SETTINGS
 from brokerdemo.cli import COMMANDS as BROKERDEMO
@@ -32,7 +33,7 @@ SEPARATORS = {"|", "||", "&", "&&", ";", "<", "<<", ">", ">>"}
 def command_lines(text: str) -> Iterator[tuple[int, list[str]]]:
     """Every command of this project in an indented block, or behind a `$` in a fenced one, with its line number."""
     for number, line in enumerate(text.splitlines(), 1):
-        if not line.startswith(("    ", "$ ")) or not any(program in line for program in PROGRAMS):
+        if not line.startswith(("    ", "$ ")) or not any(f"{program} " in line for program in PROGRAMS):
             continue
         lexer = shlex.shlex(line.removeprefix("$ "), posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
@@ -75,6 +76,9 @@ def parse_brokerdemo(command: Any, words: list[str]) -> None:
 
 @pytest.mark.parametrize("words", COMMANDS)
 def test_command_parses(words: list[str], brokerdemo_command: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    if words[:2] == ["brokerdemo", "broker"]:
+        start_settings.parse(words[2:])
+        return
     if words[0] == "brokerdemo":
         parse_brokerdemo(brokerdemo_command, words[1:])
         return

@@ -43,6 +43,9 @@ async def use_every_kind_of_member(cluster):
     async with cluster.watch() as seen, cluster.slow(1, 2, "1ms") as fault:
         assert fault.kind == "slow"
     assert seen.written == 0
+    with pytest.raises(AssertionError, match="did not strike"):
+        async with cluster.on("Produce", topic=topic).drop_reply():
+            pass
     with pytest.raises(ClusterError, match="is not a target"):
         await cluster.kill("contoller")
 

@@ -1,0 +1,165 @@
+"""The examples in the manual run: as tests, as programs against a cluster, and as a systemd unit."""
+
+import configparser
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from coordination.testing.apache import free_ports
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+ROOT = Path(__file__).parents[2]
+PAGES = {path.name: path.read_text() for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))}
+
+TEST_PAGES = ("testing.md", "faults.md", "security.md")
+PROGRAM_PAGES = ("client.md", "concepts.md", "teaching.md", "tutorial.md")
+RUN_ELSEWHERE = {
+    "README.md": "tests/brokerdemo/scenario/test_plugin.py",
+    "certify.md": "tests/brokerdemo/certify/test_certify.py",
+    "discovery.md": "tests/coordination/recipes/test_docs.py",
+    "recipes.md": "tests/coordination/recipes/test_docs.py",
+}
+
+
+def blocks(page: str, language: str = "python") -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```", PAGES[page], re.DOTALL | re.MULTILINE)
+
+
+def test_every_page_with_python_has_a_test_that_runs_it() -> None:
+    assert {page for page in PAGES if blocks(page)} == {*TEST_PAGES, *PROGRAM_PAGES, *RUN_ELSEWHERE}
+    assert [page for page, test in RUN_ELSEWHERE.items() if page not in (ROOT / test).read_text()] == []
+
+
+SHOP = """
+import signal, sys
+from confluent_kafka import Consumer, Producer
+
+stopped = []
+signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
+settings = {"bootstrap.servers": sys.argv[2], "log_level": 0}
+producer = Producer({**settings, "enable.idempotence": True})
+consumer = Consumer({**settings, "group.id": "shop", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+consumer.subscribe(["orders"])
+while not stopped:
+    if (order := consumer.poll(0.1)) is not None and order.error() is None:
+        producer.produce("invoices", b"invoice for " + order.value())
+        producer.flush()
+        consumer.commit(order)
+consumer.close()
+"""
+
+CONFTEST = """
+import asyncio, inspect
+import pytest
+
+@pytest.fixture(scope="session")
+def brokers_arguments():
+    return {"n": 3, "session_timeout": "3s"}
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):  # what pytest-asyncio does
+    if inspect.iscoroutinefunction(pyfuncitem.obj):
+        asyncio.run(pyfuncitem.obj(pyfuncitem.funcargs["brokers"]))
+        return True
+"""
+
+
+@pytest.mark.timeout(240)
+def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "shop").write_text(f"#!{sys.executable}{SHOP}")
+    (tmp_path / "shop").chmod(0o755)
+    (tmp_path / "pytest.ini").write_text("")
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    examples = [code for page in TEST_PAGES for code in blocks(page)]
+    for number, code in enumerate(examples):
+        (tmp_path / f"test_{number}.py").write_text(f"import pytest\nfrom confluent_kafka import Producer\n{code}")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+    code, out = run(tmp_path, *PLAIN)
+    assert code == 0, out
+    assert f"{len(examples)} passed" in out
+
+
+@pytest.mark.brokers(n=3, session_timeout="8s", topics={"demo": (2, 3), "orders": (1, 3)})
+@pytest.mark.parametrize(
+    ("page", "shorter", "output"),
+    [
+        ("concepts.md", {}, "Press Enter to commit. "),
+        ("tutorial.md", {"range(1200)": "range(2)", "> 50": "> 0"}, r"record 0 waited \d+ ms\nrecord 1 .*\n"),
+        (
+            "teaching.md",
+            {"--for 4s": "--for 1ms", "sleep(5)": "sleep(0)", "sleep(3)": "sleep(0)"},
+            r"(?s).*\n[1-9]\d* records acknowledged, 0 of them lost\n",
+        ),
+        ("client.md", {"print(item)": "return print(item)"}, r"\(b'20', .*\n"),
+    ],
+    ids=lambda value: value if value in PROGRAM_PAGES else "",
+)
+def test_the_example_program_runs(page: str, shorter: dict[str, str], output: str, brokers) -> None:
+    """Each of these pages begins with a whole program. It gets the cluster's addresses, and less to wait for."""
+    code = re.sub(r"127\.0\.0\.1:19092[\d.:,]*", brokers.bootstrap, blocks(page)[0])
+    for old, new in {"127.0.0.1:2181": brokers.zookeeper, **shorter}.items():
+        code = code.replace(old, new)
+    path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
+    environment = os.environ | {"BROKERDEMO_CLUSTER": brokers.name, "PATH": path}
+    done = subprocess.run(
+        [sys.executable, "-c", code, "all"], input="\n", env=environment, capture_output=True, text=True, timeout=100
+    )
+    assert done.returncode == 0, done.stderr
+    assert re.fullmatch(output, done.stdout)
+
+
+def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path) -> None:
+    """Run the unit's commands as systemd would, with the page's zoo.cfg reduced to this machine."""
+    unit = configparser.ConfigParser(interpolation=None)
+    unit.read_string(blocks("operations.md", "ini")[0])
+    assert unit["Service"]["Type"] == "notify"
+    zoo_cfg = re.sub(r"^server\..*\n", "", blocks("operations.md", "properties")[0], flags=re.MULTILINE)
+    for old, new in zip(("/var/lib/coordination", "2181", "7000"), (tmp_path, *free_ports(2)), strict=True):
+        zoo_cfg = re.sub(f"={old}$", f"={new}", zoo_cfg, flags=re.MULTILINE)
+    (tmp_path / "zoo.cfg").write_text(zoo_cfg)
+
+    def command(key: str) -> list[str]:
+        here = {"/opt/brokerdemo/bin": str(Path(sys.executable).parent), "/etc/coordination": str(tmp_path)}
+        return [re.sub("|".join(here), lambda old: here[old[0]], word) for word in shlex.split(unit["Service"][key])]
+
+    subprocess.run(command("ExecStartPre"), check=True, capture_output=True)
+    with (
+        tempfile.TemporaryDirectory(dir="/tmp") as directory,  # the path of a socket must be short
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd,
+    ):
+        systemd.bind(f"{directory}/notify")
+        systemd.settimeout(60)
+        with subprocess.Popen(
+            command("ExecStart"), env=os.environ | {"NOTIFY_SOCKET": f"{directory}/notify"}
+        ) as server:
+            try:
+                assert systemd.recv(100) == b"READY=1"
+            finally:
+                server.terminate()
+    assert server.returncode == 0  # else `systemctl stop` would leave the unit failed
+
+
+@pytest.mark.parametrize(
+    ("language", "file"),
+    [("java", "junit/src/test/java/OrdersTest.java"), ("go", "go/orders_test.go"), ("js", "node/orders.test.js")],
+)
+def test_the_page_shows_the_files_that_make_examples_runs(language: str, file: str) -> None:
+    assert blocks("other-languages.md", language) == [(ROOT / "examples" / file).read_text()]
+
+
+# The defaults of group.min.session.timeout.ms, group.max.session.timeout.ms and transaction.max.timeout.ms.
+KAFKA_ACCEPTS = {"session": range(6_000, 1_800_001), "transaction": range(1, 900_001)}
+
+
+@pytest.mark.parametrize("page", sorted(page for page in PAGES if re.search("confluent_kafka|aiokafka", PAGES[page])))
+def test_clients_in_examples_use_timeouts_that_apache_kafka_accepts(page: str) -> None:
+    timeouts = re.findall(r"(session|transaction)[._]timeout[._]ms\"?\s*[:=]\s*\"?([\d_]+)", "".join(blocks(page)))
+    assert [(name, ms) for name, ms in timeouts if int(ms) not in KAFKA_ACCEPTS[name]] == []
