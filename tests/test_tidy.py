@@ -259,6 +259,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.scenario",
         "brokerdemo.znodes",  # `produce` and `consume` know which names a topic can have
         "coordination.__main__",  # `brokerdemo zk` is `coordination cli`
+        "coordination.tools",  # `run` guards a process group as `coordination lock` does
     },
 }
 ANY_MAY_IMPORT = {"coordination.text_files"}  # the one reader of users' files
