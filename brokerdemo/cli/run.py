@@ -71,7 +71,7 @@ def run(
             try:
                 text = fixture.explain(title, Path(report))
             except (ClusterError, OSError) as error:
-                screen.warn(f"there is no report: {error}")
+                screen.warn(f"there is no report: {str(error).splitlines()[0]}")
             else:
                 for line in ("", f"{command[0]} ended with exit code {code}.", "", *text.splitlines()):
                     screen.say(line)
