@@ -59,7 +59,7 @@ PERSISTENT_PARENTS = (
 NO_LEADER = -1
 THIS_REGISTRATION = -1
 PARTITIONS_MAX = 10_000
-"""The most partitions that the users' topics of a cluster may have together."""
+"""The most partitions of one topic."""
 # Kafka's rule (Topic.java): the name becomes a directory name with "-<partition>" after it.
 TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -275,7 +275,7 @@ class ReplicaAssignment:
 
     @property
     def target(self) -> tuple[int, ...]:
-        return tuple(b for b in self.replicas if b not in self.removing)
+        return tuple(b for b in self.replicas if b not in self.removing) if self.removing else self.replicas
 
     @property
     def moving(self) -> bool:
@@ -296,6 +296,9 @@ class Topic:
 
     `first_leader_epoch` is that of all its partitions, higher than any of a deleted topic. A client that read an
     earlier topic of this name learns from it that its position means nothing here.
+
+    `hashed_partitions` is set when partitions are added to an internal topic. Groups and transactional ids stay spread
+    over that many, so that each keeps its coordinator and its state.
     """
 
     topic_id: str
@@ -303,6 +306,7 @@ class Topic:
     request: TopicRequest | None = None
     first_leader_epoch: int = 0
     extra: Mapping[str, object] = field(default_factory=dict)
+    hashed_partitions: int = 0
 
     def encode(self) -> bytes:
         partitions = {
@@ -319,6 +323,8 @@ class Topic:
             extra["request"] = asdict(self.request)
         if self.first_leader_epoch:
             extra["first_leader_epoch"] = self.first_leader_epoch
+        if self.hashed_partitions:
+            extra["hashed_partitions"] = self.hashed_partitions
         return to_json(extra, topic_id=self.topic_id, partitions=partitions)
 
     @classmethod
@@ -345,7 +351,10 @@ class Topic:
             of = Reader(znode, asked, "request.")
             request = TopicRequest(of.whole("partitions", 1), of.whole("replication_factor", 1))
         first_leader_epoch = read.whole("first_leader_epoch", 0, 0)
-        return cls(topic_id, dict(sorted(partitions.items())), request, first_leader_epoch, read.rest())
+        hashed_partitions = read.whole("hashed_partitions", 0, 0)
+        return cls(
+            topic_id, dict(sorted(partitions.items())), request, first_leader_epoch, read.rest(), hashed_partitions
+        )
 
 
 class FormerMember(NamedTuple):

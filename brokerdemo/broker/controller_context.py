@@ -7,7 +7,7 @@ Kafka counterpart: KafkaController.initializeControllerContext.
     that this broker has seen before; their states are read without waiting for the topic's value. A wrong guess costs a
     read.
 (3) The controller's own writes are taken over with the versions in their replies (`wrote`), without another read. Every
-    write checks these versions. If one is wrong, the write fails and everything is read again.
+    write checks these versions. If one is wrong, the write fails and `read_after_rejection` corrects it.
 (4) A value that cannot be decoded is reported once and left out.
 """
 
@@ -22,7 +22,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
-from brokerdemo.controller.model import Broker, ControllerView, Create, Delete, Operation, Set, TopicView
+from brokerdemo.controller.model import Broker, Check, ControllerView, Create, Delete, Operation, Set, TopicView
 from brokerdemo.znodes import (
     DeletedTopics,
     ElectionRequest,
@@ -34,6 +34,8 @@ from brokerdemo.znodes import (
 )
 
 T = TypeVar("T")
+# Enough to keep the connection busy. The replies of thousands would be handled in one turn of the event loop.
+READS_IN_FLIGHT = 128
 
 
 class ControllerContext:
@@ -49,6 +51,7 @@ class ControllerContext:
         self._zk = zk
         self._known = known
         self._rejected = rejected
+        self.after_read: Callable[[], None] = lambda: None
         self._reported: set[str] = set()
         self._topics: dict[str, TopicView] = {}
         self.view = ControllerView(version, topics=self._topics)
@@ -67,6 +70,24 @@ class ControllerContext:
         reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_next_leader_epoch]
         await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
         await self.read_topics(self.view.deletions & self._topics.keys())
+
+    async def read_after_rejection(self, operations: Sequence[Operation]) -> None:
+        """Read what a rejected multi shows to be out of date: only its states, if a replica has changed one of them."""
+        states = [znodes.partition_of_state_path(one.path) for one in operations if not isinstance(one, Check)]
+        is_explained = False
+
+        async def read(name: str, partition: int) -> None:
+            nonlocal is_explained
+            state, stat = await self._read(znodes.state_path(name, partition), PartitionState.decode)
+            if state is not None and stat is not None:
+                self.state_read(name, partition, state, stat.version)
+                is_explained |= stat.version > versions[znodes.state_path(name, partition)]
+
+        versions = {one.path: one.version for one in operations if isinstance(one, Set)}
+        if all(states) and len(versions) == len(states):
+            await side_by_side([partial(read, *where) for where in states if where is not None])
+        if not is_explained:
+            await self.read_everything()
 
     async def read_workers(self) -> None:
         names = await self._children(znodes.WORKERS)
@@ -126,7 +147,8 @@ class ControllerContext:
             pass
         except ZnodeValueError as error:
             request = error  # the controller answers it
-        self.view = replace(self.view, reassign=request)
+        joined = _ids(await self._children(znodes.DATA_DIRECTORIES)) if request is not None else ()
+        self.view = replace(self.view, reassign=request, joined=frozenset(joined))
 
     async def _read_elections(self) -> None:
         request, stat = await self._read(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest.decode)
@@ -159,7 +181,9 @@ class ControllerContext:
             self._topics.pop(name, None)
             return
         topic = topic or Topic("")
-        await side_by_side([partial(read_state, partition) for partition in topic.partitions if partition not in guess])
+        unread = [partition for partition in topic.partitions if partition not in guess]
+        if len(unread) <= READS_IN_FLIGHT:  # more may be new ones without a state, which the list below shows sooner
+            await side_by_side([partial(read_state, partition) for partition in unread])
         found = states.keys() | unreadable
         partitions_node, partition_nodes = True, frozenset(found)
         if not topic.partitions.keys() <= found or name in self.view.deletions or not found:
@@ -180,6 +204,8 @@ class ControllerContext:
             value, stat = await self._zk.get(path)
         except coordination.NoNodeError:
             return None, None
+        finally:
+            self.after_read()
         try:
             return decode(value, path), stat
         except ZnodeValueError as error:
@@ -201,28 +227,38 @@ class ControllerContext:
         topic = self._topics.get(name)
         if topic is None or partition not in topic.states or version <= topic.states[partition][1]:
             return False
-        self._topics[name] = replace(topic, states={**topic.states, partition: (state, version)})
+        topic.states[partition] = (state, version)
         return True
 
     def wrote(self, operations: Sequence[Operation], results: "Sequence[str | coordination.Stat | bool]") -> bool:
         """Take over the changes of the controller's own multi. False: other znodes changed, and must be read."""
         known = True
+        created: dict[str, set[int]] = {}
         for operation, result in zip(operations, results, strict=True):
             match operation:
                 case Set(path, value, _) | Create(path, value) if where := znodes.partition_of_state_path(path):
                     name, partition = where
-                    topic = self._topics[name]
                     version = result.version if isinstance(result, coordination.Stat) else 0
+                    self._topics[name].states[partition] = (PartitionState.decode(value, path), version)
+                    if isinstance(operation, Create):
+                        created.setdefault(name, set()).add(partition)
+                case Set(path, value, _) if path.startswith(f"{znodes.TOPICS}/") and isinstance(
+                    result, coordination.Stat
+                ):
+                    name = path.removeprefix(f"{znodes.TOPICS}/")
                     self._topics[name] = replace(
-                        topic,
-                        partitions_node=True,
-                        partition_nodes=topic.partition_nodes | {partition},
-                        states={**topic.states, partition: (PartitionState.decode(value, path), version)},
+                        self._topics[name], topic=Topic.decode(value, path), version=result.version
                     )
+                    self.topic_mzxids[name] = result.mzxid
                 case Set() | Delete():
                     known = False
                 case _:
                     pass  # parents, and the check
+        for name, partitions in created.items():
+            topic = self._topics[name]
+            self._topics[name] = replace(
+                topic, partitions_node=True, partition_nodes=topic.partition_nodes | partitions
+            )
         return known
 
 
@@ -232,14 +268,19 @@ def _ids(names: Iterable[str]) -> list[int]:
 
 
 async def side_by_side(reads: Sequence[Callable[[], Awaitable[None]]]) -> None:
-    """Run all reads concurrently; their requests share one connection."""
-    if len(reads) <= 1:
-        for read in reads:
+    """Run the reads concurrently, at most `READS_IN_FLIGHT` at a time; their requests share one connection."""
+    waiting = iter(reads)
+
+    async def work() -> None:
+        for read in waiting:
             await read()
+
+    if len(reads) <= 1:
+        await work()
         return
     async with trio.open_nursery() as nursery:
-        for read in reads:
-            nursery.start_soon(read)
+        for _ in range(min(len(reads), READS_IN_FLIGHT)):
+            nursery.start_soon(work)
 
 
 class LostBrokers:

@@ -17,7 +17,8 @@ ControllerEventManager.
 import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from dataclasses import astuple, replace
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -39,6 +40,9 @@ from brokerdemo.znodes import Master, MasterEpoch, PartitionState, Worker, Znode
 REJECTIONS_AT_ONCE = 3
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 5.0
+# A plan looks at every partition. Changes of ISRs by leaders are collected for this long, per partition of the cluster,
+# so that planning takes a small share of the time while thousands of them arrive.
+ISR_CHANGES_DELAY_S = 0.0001
 
 
 class ControllerLoop:
@@ -65,6 +69,7 @@ class ControllerLoop:
         self._unread: set[Callable[[], Awaitable[None]]] = set()  # what reads the changes that watches have reported
         self._unread_topics: set[str] = set()
         self._changed = trio.Event()
+        self._state_changed = trio.Event()
         self._deposed = ""  # why, once it is
         self._context: ControllerContext | None = None  # while controller
         self._last_epoch = 0  # that this candidate knows of
@@ -250,6 +255,7 @@ class ControllerLoop:
             nursery.start_soon(self._watch_request, znodes.PREFERRED_REPLICA_ELECTION, context)
             nursery.start_soon(self._watch_topics, context)
             nursery.start_soon(self._watch_settings)
+            nursery.start_soon(self._watch_states, context)
             controller.replica_moves.remember_lost(await lost.since_ms())
             nursery.start_soon(lost.run)
             while True:
@@ -321,6 +327,13 @@ class ControllerLoop:
             self._changed.set()
             await changed.wait()
 
+    async def _watch_states(self, context: ControllerContext) -> None:
+        while True:
+            await self._state_changed.wait()
+            await trio.sleep(ISR_CHANGES_DELAY_S * sum(len(topic.states) for topic in context.view.topics.values()))
+            self._state_changed = trio.Event()
+            self._changed.set()
+
     async def _watch_master(self) -> None:
         async with self._zk.watch_exists(znodes.MASTER) as changes:
             async for stat in changes:
@@ -332,7 +345,7 @@ class ControllerLoop:
     def state_read(self, topic: str, partition: int, state: PartitionState, version: int) -> None:
         """This broker's watch has read a partition's state, which a leader may have changed."""
         if self._context is not None and self._context.state_read(topic, partition, state, version):
-            self._changed.set()
+            self._state_changed.set()
 
     async def _read_changes(self, context: ControllerContext) -> None:
         await self._fence.until_lifted()
@@ -383,7 +396,7 @@ class ControllerLoop:
                 self._deposed = f"another controller was elected: {znodes.MASTER_EPOCH} moved on"
             else:
                 self._channel.log("info", "plan_refused", index=rejected.index, error=str(rejected.error))
-                self._unread.add(context.read_everything)
+                self._unread.add(partial(context.read_after_rejection, multi.operations))
             return False
         except OUTCOME_UNKNOWN:
             self._unread.add(context.read_everything)
@@ -407,4 +420,6 @@ class ControllerLoop:
 
 def translate(operation: Operation) -> Any:
     """The client's operation for one of the core; it has the same name and fields."""
-    return getattr(coordination, type(operation).__name__)(*astuple(operation))
+    return getattr(coordination, type(operation).__name__)(
+        *(getattr(operation, name) for name in operation.__match_args__)
+    )

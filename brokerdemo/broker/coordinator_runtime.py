@@ -265,7 +265,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
         topic = self._metadata.topics.get(self._topic)
         if topic is None or not topic.partitions:
             return None
-        return self._topic, partition_of(name, len(topic.partitions))
+        return self._topic, partition_of(name, topic.hashed_partitions or len(topic.partitions))
 
     # --- requests
 

@@ -16,6 +16,7 @@ Kafka counterpart: KafkaServer.
 """
 
 import errno
+import gc
 import signal
 import sys
 import tempfile
@@ -61,6 +62,8 @@ from coordination.storage.errors import DirectoryLockedError, StorageError
 # for CPython's switch interval, 5 ms by default. On a busy machine with 2 cores, this interval brings the time to read
 # the controller's view from 8.4 ms to 5 ms.
 SWITCH_INTERVAL_S = 0.0005
+# With CPython's 700, collections took a quarter of the CPU time to open 10,000 replicas.
+GC_THRESHOLD = 10_000
 
 EXIT_STOPPED = 0
 EXIT_CONFLICT = 4
@@ -87,6 +90,7 @@ def run(start: StartSettings, log_level: str | None = None) -> int:
         logs.set_up(process=f"broker {start.broker_id}", file=start.log_file)
     channel = Channel(start.broker_id, start.channel_fd)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    gc.set_threshold(GC_THRESHOLD)
     try:
         if start.data_dir is not None:
             DirectoryLock(Path(start.data_dir), LOCK_FILE)  # until the process ends

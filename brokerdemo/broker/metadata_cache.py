@@ -53,12 +53,13 @@ class TopicMetadata:
     topic_id: bytes
     version: int = 0  # the data version of the topic's znode
     first_leader_epoch: int = 0
+    hashed_partitions: int = 0
     partitions: dict[int, PartitionMetadata] = field(default_factory=dict)
 
     @property
     def led(self) -> bool:
-        """Whether every partition has a leader."""
-        return bool(self.partitions) and all(p.leader != NO_LEADER for p in self.partitions.values())
+        """Whether every partition has a leader. The last ones get theirs last, so they are checked first."""
+        return bool(self.partitions) and all(p.leader != NO_LEADER for p in reversed(self.partitions.values()))
 
 
 def topic_id_bytes(text: str) -> bytes:
@@ -77,12 +78,16 @@ class MetadataCache:
         """Whether this session has read everything. Clients forget a broker or a topic that an answer leaves out."""
         self.brokers: dict[int, LiveBroker] = {}
         self.epochs: dict[int, int] = {}  # broker epoch by id, for the partitions that this broker leads
+        self.joined: frozenset[int] = frozenset()
+        """The brokers that have ever joined the cluster, and were not removed."""
         self.controller = -1
         self.cluster_id = ""
         self.unreachable: set[int] = set()
         """Brokers whose connection broke a moment ago, before the coordination service knows of a death."""
         self._departed: dict[int, tuple[LiveBroker, float]] = {}
         self.topics: dict[str, TopicMetadata] = {}
+        self.being_created: dict[str, int] = {}
+        """The partition counts of the topics that this broker is creating. They count for the cluster's limit."""
         self.names: dict[bytes, str] = {}
         self.deleted: deque[str] = deque(maxlen=DELETED_KEPT)
         """The names of the topics that were deleted last. Some clients go on as if nothing had happened."""
@@ -103,8 +108,13 @@ class MetadataCache:
         self.epochs.pop(broker_id, None)
         self.notify()
 
-    def listed_brokers(self) -> list[tuple[int, Worker]]:
-        """The brokers to name to clients: the live ones, and for a few seconds those that were.
+    def absent_brokers(self) -> list[int]:
+        """Return the brokers of the cluster that are down. Those of earlier releases are known by their replicas."""
+        holders = {b for topic in self.topics.values() for one in topic.partitions.values() for b in one.replicas}
+        return sorted((self.joined | holders) - self.brokers.keys())
+
+    def listed_brokers(self, *, with_departed: bool = True) -> list[tuple[int, Worker]]:
+        """Return the brokers to name to clients: the live ones, and `with_departed` those that left a moment ago.
 
         librdkafka drops a broker that is listed no more together with the partitions that it led, also where the same
         response names their new leaders. They are written again a second later, at its next refresh.
@@ -113,7 +123,7 @@ class MetadataCache:
         self._departed = {b: gone for b, gone in self._departed.items() if gone[1] > now_s}
         return sorted(
             [(b, live.worker) for b, live in self.brokers.items()]
-            + [(b, gone.worker) for b, (gone, _) in self._departed.items()]
+            + [(b, gone.worker) for b, (gone, _) in self._departed.items() if with_departed]
         )
 
     def set_reachable(self, broker_id: int, reachable: bool) -> None:
@@ -136,6 +146,7 @@ class MetadataCache:
         assignments: Mapping[int, ReplicaAssignment],
         version: int = 0,
         first_leader_epoch: int = 0,
+        hashed_partitions: int = 0,
     ) -> None:
         """A topic's assignment. States that are known are kept, unless it is another topic of that name."""
         topic = self.topics.get(name)
@@ -144,6 +155,7 @@ class MetadataCache:
             topic = self.topics[name] = TopicMetadata(name, topic_id)
             self.names[topic_id] = name
         topic.version, topic.first_leader_epoch = version, first_leader_epoch
+        topic.hashed_partitions = hashed_partitions
         before = topic.partitions
         topic.partitions = {}
         for number, assigned in sorted(assignments.items()):

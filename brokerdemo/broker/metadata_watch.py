@@ -4,16 +4,22 @@ Every broker watches the state of every partition, because clients may ask any b
 partitions that it holds a replica of also tell it to lead or to follow. What is read counts; a change that was missed
 in between was not needed.
 
+A watch for each partition is the quickest way to learn of an election, but takes a task. Beyond `OWN_WATCHES_MAX`
+partitions, a topic gets one recursive watch instead (ZooKeeper 3.6 or later), and one task reads what has changed.
+
 Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. There the controller sends what
 our brokers read.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 
 import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.controller_context import side_by_side
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica_manager import ReplicaManager
@@ -22,6 +28,10 @@ from brokerdemo.znodes import Master, PartitionState, Topic, Worker, ZnodeValueE
 # A broker that is gone counts at once. A moment later, when a failover does not wait for it, this broker looks whether
 # others have registered again between two looks.
 READ_AGAIN_S = 0.1
+OWN_WATCHES_MAX = 500
+# Long loops let other tasks run after this many steps.
+STEPS_PER_TURN = 100
+UNREAD = Topic("")
 
 StateRead = Callable[[str, int, PartitionState, int], None]
 
@@ -44,6 +54,10 @@ class MetadataWatch:
         self._state_read = state_read
         self._topics: dict[str, trio.CancelScope] = {}
         self._states: dict[tuple[str, int], tuple[PartitionState, int]] = {}
+        self._own_watches = 0
+        self._changed_states: dict[tuple[str, int], trio.CancelScope] = {}
+        """The states that a recursive watch has reported, each with the scope of that watch."""
+        self._state_changed = trio.Event()
         self._unread: set[tuple[str, int | None]] = {(znodes.WORKERS, None), (znodes.TOPICS, None)}
         """What this session has not read yet: both lists, each topic, and the state of each partition."""
         self._changes_seen = 0
@@ -54,7 +68,9 @@ class MetadataWatch:
         self._cache.complete = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_topics)
+            nursery.start_soon(self._read_changed_states)
             nursery.start_soon(self._watch_brokers)
+            nursery.start_soon(self._watch_joined)
             nursery.start_soon(self._watch_controller)
 
     def _was_read(self, what: str, number: int | None = None) -> None:
@@ -71,30 +87,34 @@ class MetadataWatch:
                 if names is None:
                     continue  # /topics itself is gone: a mistake of somebody, and no reason to delete records
                 present = set(names)
-                for name in present - self._topics.keys():
+                for name in self._topics.keys() - present:
+                    self._topics.pop(name).cancel()
+                    self._unread.discard((name, None))
+                for name in {*self._cache.topics, *(topic for topic, _ in self._replicas.replicas)} - present:
+                    await self._forget(name)
+                for count, name in enumerate(present - self._topics.keys(), 1):
                     self._unread.add((name, None))
                     self._topics[name] = trio.CancelScope()
                     nursery.start_soon(self._watch_topic, name, self._topics[name])
-                for name in self._topics.keys() - present:
-                    self._topics.pop(name).cancel()
-                    self._forget(name)
-                for name in {*self._cache.topics, *(topic for topic, _ in self._replicas.replicas)} - present:
-                    self._forget(name)
+                    if count % STEPS_PER_TURN == 0:
+                        await self._zk.exists(znodes.TOPICS)  # its reply follows those to these topics
                 self._was_read(znodes.TOPICS)
 
-    def _forget(self, name: str) -> None:
-        """The topic is deleted."""
-        self._unread = {unread for unread in self._unread if unread[0] != name}
-        for where in [w for w in self._states if w[0] == name]:
-            del self._states[where]
-        for topic, number in [w for w in self._replicas.replicas if w[0] == name]:
+    async def _forget(self, name: str) -> None:
+        """Remove a deleted topic and its replicas. Its watches must be cancelled."""
+        for number in self._cache.partitions_of(name):
+            self._unread.discard((name, number))
+            self._states.pop((name, number), None)
+        for count, (topic, number) in enumerate([where for where in self._replicas.replicas if where[0] == name], 1):
             self._replicas.remove(topic, number)
+            if count % STEPS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
         self._cache.remove_topic(name)
 
     async def _watch_topic(self, name: str, scope: trio.CancelScope) -> None:
         path = znodes.topic_path(name)
-        partitions: dict[int, trio.CancelScope] = {}
-        topic_id = b""
+        watches: dict[int | None, trio.CancelScope] = {}  # by partition; None is the recursive one
+        before = UNREAD
         with scope:
             async with trio.open_nursery() as nursery, self._zk.watch_data(path) as changes:
                 async for item in changes:
@@ -106,42 +126,96 @@ class MetadataWatch:
                         self._rejected(error)
                         self._was_read(name)
                         continue
-                    if topic_id not in (b"", topic_id_bytes(topic.topic_id)):
-                        self._forget(name)  # deleted and made again
-                        for running in partitions.values():
-                            running.cancel()
-                        partitions.clear()
-                    topic_id = topic_id_bytes(topic.topic_id)
-                    self._cache.put_topic(name, topic_id, topic.partitions, item[1].version, topic.first_leader_epoch)
+                    if before is not UNREAD and topic.topic_id != before.topic_id:  # deleted and created again
+                        _cancel_all(watches)
+                        await self._forget(name)
+                        before = UNREAD
+                    self._cache.put_topic(
+                        name, topic_id_bytes(topic.topic_id), topic.partitions, item[1].version,
+                        topic.first_leader_epoch, topic.hashed_partitions,
+                    )  # fmt: skip
+                    self._watch_states(name, topic.partitions.keys() - before.partitions.keys(), watches, nursery)
                     for number, assignment in topic.partitions.items():
-                        if number not in partitions:
-                            self._unread.add((name, number))
-                            partitions[number] = trio.CancelScope()
-                            nursery.start_soon(self._watch_partition, name, number, partitions[number])
-                        elif self._replicas.broker_id not in assignment.replicas:
+                        if before.partitions.get(number) == assignment:
+                            continue
+                        if self._replicas.broker_id not in assignment.replicas:
                             self._replicas.remove(name, number)
                         elif (name, number) in self._states:
                             self._lead_or_follow(name, number)
+                    before = topic
                     self._was_read(name)
 
-    async def _watch_partition(self, topic: str, number: int, scope: trio.CancelScope) -> None:
-        path = znodes.state_path(topic, number)
-        with scope:
-            async with self._zk.watch_data(path) as changes:
-                async for item in changes:
-                    if item is None:
-                        self._cache.put_state(topic, number, None)
-                    else:
-                        try:
-                            state = PartitionState.decode(item[0], path)
-                        except ZnodeValueError as error:
-                            self._rejected(error)
-                        else:
-                            self._states[topic, number] = (state, item[1].version)
-                            self._lead_or_follow(topic, number)
-                            self._cache.put_state(topic, number, state)
-                            self._state_read(topic, number, state, item[1].version)
-                    self._was_read(topic, number)
+    def _watch_states(
+        self, topic: str, numbers: set[int], watches: dict[int | None, trio.CancelScope], nursery: trio.Nursery
+    ) -> None:
+        """Begin to watch the states of these new partitions."""
+        self._unread.update((topic, number) for number in numbers)
+        if None not in watches and self._own_watches + len(numbers) <= OWN_WATCHES_MAX:
+            self._own_watches += len(numbers)
+            for number in sorted(numbers):
+                watches[number] = trio.CancelScope()
+                nursery.start_soon(self._watch_state, topic, number, watches[number])
+        elif numbers:
+            _cancel_all(watches)
+            watches[None] = trio.CancelScope()
+            nursery.start_soon(self._watch_all_states, topic, watches[None])
+
+    async def _watch_state(self, topic: str, number: int, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                async with self._zk.watch_data(znodes.state_path(topic, number)) as changes:
+                    async for item in changes:
+                        self._apply_state(topic, number, item)
+        finally:
+            self._own_watches -= 1
+
+    async def _watch_all_states(self, topic: str, scope: trio.CancelScope) -> None:
+        parent = znodes.partitions_path(topic)
+        try:
+            with scope:
+                async with self._zk.watch_tree(parent) as changes:
+                    async for paths in changes:
+                        if paths is None:  # anything may have changed
+                            paths = set()
+                            with suppress(coordination.NoNodeError):
+                                paths = {f"{parent}/{child}/state" for child in await self._zk.children(parent)}
+                            for number in self._cache.partitions_of(topic):
+                                if znodes.state_path(topic, number) not in paths:
+                                    self._apply_state(topic, number, None)
+                        changed = sorted(filter(None, map(znodes.partition_of_state_path, paths)))
+                        self._changed_states.update(dict.fromkeys(changed, scope))
+                        self._state_changed.set()
+        finally:
+            scope.cancel()  # also when the topic's scope has ended it: pending reads are void
+
+    async def _read_changed_states(self) -> None:
+        async def read(topic: str, number: int, watch: trio.CancelScope) -> None:
+            item = None
+            if not watch.cancel_called:
+                with suppress(coordination.NoNodeError):
+                    item = await self._zk.get(znodes.state_path(topic, number))
+            if not watch.cancel_called:
+                self._apply_state(topic, number, item)
+
+        while True:
+            await self._state_changed.wait()
+            changed, self._changed_states, self._state_changed = self._changed_states, {}, trio.Event()
+            await side_by_side([partial(read, *where, watch) for where, watch in changed.items()])
+
+    def _apply_state(self, topic: str, number: int, item: "tuple[bytes, coordination.Stat] | None") -> None:
+        if item is None:
+            self._cache.put_state(topic, number, None)
+        elif self._cache.partition(topic, number) is not None:
+            try:
+                state = PartitionState.decode(item[0], znodes.state_path(topic, number))
+            except ZnodeValueError as error:
+                self._rejected(error)
+            else:
+                self._states[topic, number] = (state, item[1].version)
+                self._lead_or_follow(topic, number)
+                self._cache.put_state(topic, number, state)
+                self._state_read(topic, number, state, item[1].version)
+        self._was_read(topic, number)
 
     def _lead_or_follow(self, topic: str, number: int) -> None:
         """Tell the replica manager, if a replica of the partition belongs here."""
@@ -209,6 +283,12 @@ class MetadataWatch:
                 self._replicas.stay_connected(broker_id)
             return
 
+    async def _watch_joined(self) -> None:
+        async with self._zk.watch_children(znodes.DATA_DIRECTORIES) as changes:
+            async for names in changes:
+                self._cache.joined = frozenset(b for name in names or () if (b := znodes.parse_id(name)) is not None)
+                self._cache.notify()
+
     async def _watch_controller(self) -> None:
         async with self._zk.watch_data(znodes.MASTER) as changes:
             async for item in changes:
@@ -216,3 +296,8 @@ class MetadataWatch:
                     self._cache.controller = Master.decode(item[0]).broker if item is not None else -1
                 except ZnodeValueError as error:
                     self._rejected(error)
+
+
+def _cancel_all(watches: dict[int | None, trio.CancelScope]) -> None:
+    while watches:
+        watches.popitem()[1].cancel()

@@ -17,6 +17,8 @@ from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
 # How long a rejected write waits for this broker's watch to read the topic's new assignment.
 ASSIGNMENT_READ_S = 1.0
+# A broker that returns joins thousands of ISRs at once. Other requests of the session must not wait behind them all.
+WRITES_IN_FLIGHT = 64
 
 
 class Replica:
@@ -97,6 +99,7 @@ class IsrWriter:
 
     def __init__(self, manager: Replicas) -> None:
         self._manager = manager
+        self._in_flight = trio.Semaphore(WRITES_IN_FLIGHT)
         self._zk: coordination.Client | None = None
         self._nursery: trio.Nursery | None = None
 
@@ -126,7 +129,8 @@ class IsrWriter:
         path = znodes.state_path(replica.topic, replica.number)
         checked = coordination.Check(znodes.topic_path(replica.topic), assignment_version)
         try:
-            _, stat = await zk.multi([checked, coordination.Set(path, change.state.encode(), change.version)])
+            async with self._in_flight:
+                _, stat = await zk.multi([checked, coordination.Set(path, change.state.encode(), change.version)])
         except (coordination.MultiError, *OUTCOME_UNKNOWN):
             await self._recheck(zk, replica, path)
             return
@@ -150,7 +154,7 @@ class IsrWriter:
         while True:
             await zk.wait_for(coordination.ConnectionState.CONNECTED)
             try:
-                _, topic_stat = await zk.get(znodes.topic_path(replica.topic))
+                topic_stat = await zk.exists(znodes.topic_path(replica.topic))
                 value, stat = await zk.get(path)
                 state = PartitionState.decode(value, path)
                 break
@@ -161,7 +165,7 @@ class IsrWriter:
 
         def is_read() -> bool:
             topic = metadata.topics.get(replica.topic)
-            return topic is None or topic.version >= topic_stat.version
+            return topic is None or topic_stat is None or topic.version >= topic_stat.version
 
         await metadata.until(is_read, ASSIGNMENT_READ_S)
         partition = metadata.partition(replica.topic, replica.number)

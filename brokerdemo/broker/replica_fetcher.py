@@ -9,6 +9,7 @@ Kafka counterpart: ReplicaFetcherThread.
 
 import socket
 from functools import partial
+from itertools import islice
 
 import trio
 
@@ -26,10 +27,13 @@ from coordination.faults.sockets import TcpSocket, TcpStream, network
 MAX_WAIT_MS = 500  # replica.fetch.wait.max.ms
 PARTITION_BYTES_MAX = 1 << 20  # replica.fetch.max.bytes
 RESPONSE_BYTES_MAX = 10 << 20  # replica.fetch.response.max.bytes
+NAMED_MAX = 1000  # partitions in one request
 CONNECT_TIMEOUT_S = 2.0
 # A leader that has not read of its election yet rejects for a few milliseconds.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.5
+# It takes longer to read of thousands of elections, and rejecting them again and again would slow it down.
+RETRY_EACH_S = 0.0005
 
 
 def question(replica: Replica) -> FetchPartition:
@@ -225,9 +229,12 @@ class ReplicaFetcher:
         if self._socket is None or (self._session.is_empty and not self._due):
             return
         request = self._request()
-        self._session.ask(request, {key: question(self._replicas[key]) for key in self._due})
-        self._due.clear()
-        # A request is a few kilobytes, and the leader reads it before it answers: it always fits the socket's buffer.
+        named = {key: question(self._replicas[key]) for key in islice(self._due, NAMED_MAX)}
+        self._due -= named.keys()
+        if self._due:
+            request.max_wait_ms = 0  # the next request follows the response
+        self._session.ask(request, named)
+        # A request is at most 40 KB, and the leader reads it before it answers: it always fits the socket's buffer.
         frame = self._connection.request(FETCH, request)
         if self._socket.send(frame) < len(frame):
             raise ConnectionResetError(f"broker {self.leader} does not read")
@@ -246,8 +253,8 @@ class ReplicaFetcher:
                     "error", "copy_failed", topic=replica.topic, partition=replica.number, reason=str(failure)
                 )
             if error is not ErrorCode.NONE:
-                _, pause_s = self._rejected.get(key, (0.0, RETRY_FIRST_S))
-                self._rejected[key] = (trio.current_time() + pause_s, min(2 * pause_s, RETRY_MAX_S))
+                _, pause_s = self._rejected.get(key, (0.0, RETRY_FIRST_S + RETRY_EACH_S * len(self._rejected)))
+                self._rejected[key] = (trio.current_time() + pause_s, max(pause_s, min(2 * pause_s, RETRY_MAX_S)))
                 self._session.forget(key)
                 self._changed.set()
                 continue

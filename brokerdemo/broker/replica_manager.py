@@ -27,8 +27,9 @@ from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.fetch_session import FetchSession
-from brokerdemo.replication.partition import Acknowledge, Partition, Role
+from brokerdemo.replication.partition import Acknowledge, Partition, ReplicationSettings, Role
 from brokerdemo.storage.log_directory import HIGH_WATERMARKS, discard, read_offsets, remove_discarded, write_offsets
+from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import Appended, PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
@@ -76,6 +77,8 @@ class ReplicaManager:
         """Asked before each append, and before each acknowledgement. `main.py` sets it: false while fenced."""
         self.data_dir = data_dir
         self._live = live
+        self._settings = live.present, "", log_settings(live.present, ""), replication_settings(live.present, "")
+        """The settings of the topic that was asked for last, and what they were derived from."""
         self._nursery = nursery
         self._fetchers: dict[int, ReplicaFetcher] = {}
         self._to_notify: set[FetchSession] = set()  # followers for which there is news
@@ -129,7 +132,7 @@ class ReplicaManager:
         self._acknowledge_and_notify(replica)
 
     def _open(self, topic: str, topic_id: bytes, number: int) -> Replica | None:
-        settings = log_settings(self._live.present, topic)
+        settings, replication = self._settings_of(topic)
         try:
             try:
                 log = PartitionLog.open(self.data_dir, topic, number, topic_id, settings)
@@ -150,13 +153,19 @@ class ReplicaManager:
             (topic, number, topic_id), self._checkpointed.get((topic, number, b""), 0)
         )
         high_watermark = max(min(checkpointed, end), log.log_start_offset)
-        replication = replication_settings(self._live.present, topic)
         partition = Partition(
             self.broker_id, replication, high_watermark, end, live=self.metadata.epochs, heard_ms=self.heard_ms
         )
         replica = self.replicas[topic, number] = Replica(topic, topic_id, number, partition, log)
         self._apply_flush_settings(replica)
         return replica
+
+    def _settings_of(self, topic: str) -> tuple[LogSettings, ReplicationSettings]:
+        """Return the settings of a topic, which its partitions share."""
+        present = self._live.present
+        if self._settings[0] is not present or self._settings[1] != topic:
+            self._settings = present, topic, log_settings(present, topic), replication_settings(present, topic)
+        return self._settings[2:]
 
     def _is_shared(self, topic: str, number: int) -> bool:
         """Whether the directory belongs to a topic of another name, because the file system ignores case."""
@@ -390,8 +399,8 @@ class ReplicaManager:
         while True:
             changed = self._live.changed
             for replica in list(self.replicas.values()):
-                replica.log.settings = log_settings(self._live.present, replica.topic)
-                replica.partition.apply_settings(replication_settings(self._live.present, replica.topic))
+                replica.log.settings, replication = self._settings_of(replica.topic)
+                replica.partition.apply_settings(replication)
                 self._on_flushed(replica)
             await changed.wait()
 

@@ -44,6 +44,7 @@ from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.observe.events import UNCLEAN_ELECTIONS
 from brokerdemo.replication.partition import ReplicationSettings
 from brokerdemo.storage.log_validator import LogSettings
+from brokerdemo.znodes import PARTITIONS_MAX
 
 DAY_MS = 86_400_000
 INT64_MAX = 2**63 - 1
@@ -91,12 +92,12 @@ AUTO_CREATE_TOPICS = SETTINGS.define(
     "A topic is created when a client first asks for it.",
 )  # fmt: skip
 NUM_PARTITIONS = SETTINGS.define(
-    "num.partitions", 1, integer(1, 10_000), (CLUSTER,),
+    "num.partitions", 1, integer(1, PARTITIONS_MAX), (CLUSTER,),
     "The number of partitions of a topic whose creator names none.",
 )  # fmt: skip
 DEFAULT_REPLICATION_FACTOR = SETTINGS.define(
     "default.replication.factor", 3, integer(1, 100), (CLUSTER,),
-    "The number of replicas of a topic whose creator names none; fewer if fewer brokers are alive.",
+    "The replicas of a topic whose creator names none; fewer if fewer brokers are alive. Internal topics grow to it.",
 )  # fmt: skip
 OFFSETS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
     "offsets.topic.num.partitions", 8, integer(1, 1000), (CLUSTER,),
@@ -344,6 +345,7 @@ def controller_settings(settings: Settings) -> ControllerSettings:
         topic_reassign_delay_ms=delays,
         unclean_elections=settings.get(UNCLEAN_LEADER_ELECTION),
         topic_unclean_elections={topic: settings.get(UNCLEAN_LEADER_ELECTION, topic) for topic in delays},
+        replication_factor=settings.get(DEFAULT_REPLICATION_FACTOR),
     )
 
 

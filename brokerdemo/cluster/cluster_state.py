@@ -1,11 +1,11 @@
 """State of the cluster as its znodes describe it, and as the events of brokers do; also the settings they reject.
 
-A `ClusterState` is not a snapshot: its znodes are read one by one, all requests at once. It serves status output and
+A `ClusterState` is not a snapshot: its znodes are read one by one, many requests at once. It serves status output and
 the choice of targets; no decision about partitions depends on it. A znode that cannot be read is named in `problems`.
 """
 
 import time
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -40,6 +40,11 @@ class Partition:
     def moving(self) -> bool:
         """Whether a replica of the partition is on its way to another broker."""
         return bool(self.adding or self.removing)
+
+    def to_json(self, number: int) -> dict[str, Any]:
+        """Return the partition as `brokerdemo.status/1` lists it."""
+        lists = {name: list(getattr(self, name)) for name in ("replicas", "isr", "adding", "removing", "waiting_for")}
+        return {"partition": number, "leader": self.leader, "leader_epoch": self.leader_epoch, **lists}
 
 
 @dataclass(slots=True)
@@ -94,28 +99,15 @@ class ClusterState:
 
     def topics_json(self, *, internal: bool = False) -> list[dict[str, Any]]:
         """The field `topics` of `brokerdemo.status/1`, or `internal_topics`."""
-        return [
-            {"name": topic, "partitions": self.partitions_json(topic)}
-            for topic in self.topics
-            if (topic in OWN_TOPICS) == internal
-        ]
+        topics: dict[str, list[dict[str, Any]]] = {name: [] for name in self.topics if (name in OWN_TOPICS) == internal}
+        for (name, number), partition in sorted(self.partitions.items()):
+            if name in topics:
+                topics[name].append(partition.to_json(number))
+        return [{"name": name, "partitions": partitions} for name, partitions in topics.items()]
 
     def partitions_json(self, topic: str) -> list[dict[str, Any]]:
         """One topic's partitions, in order."""
-        return [
-            {
-                "partition": number,
-                "leader": p.leader,
-                "leader_epoch": p.leader_epoch,
-                "replicas": list(p.replicas),
-                "isr": list(p.isr),
-                "adding": list(p.adding),
-                "removing": list(p.removing),
-                "waiting_for": list(p.waiting_for),
-            }
-            for (name, number), p in sorted(self.partitions.items())
-            if name == topic
-        ]
+        return [p.to_json(number) for (name, number), p in sorted(self.partitions.items()) if name == topic]
 
     def degraded(self) -> dict[str, int]:
         """The number of the users' partitions, and how many of them lack a replica or a leader."""
@@ -127,8 +119,8 @@ class ClusterState:
         }
 
 
-async def read(zk: coordination.Client) -> ClusterState:
-    """Read /master, /workers and /topics; raises the client's errors when the service does not answer."""
+async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda: None) -> ClusterState:
+    """Read /master, /workers and /topics, and call `after_read` for each znode. Raises the client's errors."""
     state = ClusterState(read_ns=time.monotonic_ns())
 
     def reject(error: znodes.ZnodeValueError) -> None:
@@ -145,6 +137,7 @@ async def read(zk: coordination.Client) -> ClusterState:
             reject(error)
 
     reader = ControllerContext(zk, reject, known=lambda _topic: ())
+    reader.after_read = after_read
     await side_by_side([master, reader.read_workers, reader.read_all_topics])
     state.workers = {broker_id: (broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()}
     state.topics = sorted(reader.view.topics)

@@ -22,6 +22,8 @@ from brokerdemo.observe.events import Event, partition_name
 # Within what a stock ensemble grants.
 OWN_SESSION_TIMEOUT_MS = 10_000
 READ_WITHIN_S = 1.0
+# Each znode that was read extends that time, so that a large cluster is not mistaken for a silent service.
+READ_EXTENSION_S = 0.003
 RETRY_AFTER_S = 0.2
 SOURCE = "znodes"
 """Of the events that are made of changed znodes."""
@@ -119,13 +121,18 @@ class CoordinationClient:
 
     async def read_or_last_known(self) -> tuple[cluster_state.ClusterState, bool]:
         """The state of the cluster now and True; the last known state and False when the service does not answer."""
-        with trio.move_on_after(READ_WITHIN_S):
+        patience = trio.move_on_at(trio.current_time() + READ_WITHIN_S)
+
+        def extend() -> None:
+            patience.deadline += READ_EXTENSION_S
+
+        with patience:
             try:
                 await self._zk_ready.wait()
                 if self._zk is None:
                     return self.last_known, False
                 await self._zk.sync()  # a member of an ensemble may be behind the broker that has just registered
-                self.last_known = await cluster_state.read(self._zk)
+                self.last_known = await cluster_state.read(self._zk, extend)
                 return self.last_known, True
             except* coordination.CoordinationError:
                 pass

@@ -8,11 +8,13 @@ written plan until the plan is empty.
 (2) A broker whose epoch (czxid) has changed was away, even if no view was read meanwhile. It is reported as lost.
 (3) The writes that repair the loss of a broker come first: elections, then new topics, moves and deletions.
 (4) Every write checks the version that it was decided on. After a rejected write the view is read again.
-(5) Topics that are to be deleted or cannot be read take no part in elections and moves.
+(5) A plan has at most `STEPS_MAX` elections and creations, so that the broker serves its clients between two plans.
+(6) Topics that are to be deleted or cannot be read take no part in elections and moves.
 """
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from itertools import islice
 
 from brokerdemo import znodes
 from brokerdemo.controller import elections, placement, replica_moves
@@ -33,6 +35,8 @@ from brokerdemo.controller.model import (
 )
 from brokerdemo.controller.replica_moves import ReplicaMoves, targets_of
 from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment
+
+STEPS_MAX = 2000
 
 
 class Controller:
@@ -60,8 +64,8 @@ class Controller:
         moves, move_facts = self.replica_moves.plan(view, topics, now_ms)
         facts += move_facts
         groups = [
-            list(self._elections(view, topics, now_ms)),
-            list(self._creations(view, topics)),
+            list(islice(self._elections(view, topics, now_ms), STEPS_MAX)),
+            list(islice(self._creations(view, topics), STEPS_MAX)),
             list(replica_moves.steps(view, topics, moves.targets)),
         ]
         groups += self._deletions(view)
@@ -120,27 +124,33 @@ class Controller:
         self._leader_return_ms = None
         request = view.elections or ElectionRequest(frozenset())
         live, intact_since, is_on_loopback = view.live, view.intact_since, view.is_on_loopback
-        for name, topic in topics.items():
-            for partition, assignment in topic.topic.partitions.items():
-                if partition not in topic.states:
-                    continue
-                state, version = topic.states[partition]
-                is_asked = (name, partition) in request.partitions
-                new = elections.next_state(
-                    assignment,
-                    state,
-                    live,
-                    controller_epoch=self.controller_epoch,
-                    return_to_preferred=(is_asked and not request.unclean)
-                    or self._may_return(view, assignment, state, now_ms),
-                    stopping=view.stopping,
-                    intact_since=intact_since,
-                    unclean=is_on_loopback and view.settings.may_elect_uncleanly(name),
-                    forced=is_asked and request.unclean,
-                )
-                if new is not None:
-                    write = Set(znodes.state_path(name, partition), new.encode(), version)
-                    yield self._state_step(TopicPartition(name, partition), (write,), state, new)
+        unsettled = [
+            (name, partition, assignment, *topic.states[partition])
+            for name, topic in topics.items()
+            for partition, assignment in topic.topic.partitions.items()
+            if partition in topic.states
+            and (view.stopping or not elections.is_at_rest(assignment, topic.states[partition][0], live))
+        ]
+        if len(unsettled) > STEPS_MAX:
+            # Small topics, such as those of the coordinators, come first, and then partitions without a live leader.
+            unsettled.sort(key=lambda one: (len(topics[one[0]].states), one[3].leader in live))
+        for name, partition, assignment, state, version in unsettled:
+            is_asked = (name, partition) in request.partitions
+            new = elections.next_state(
+                assignment,
+                state,
+                live,
+                controller_epoch=self.controller_epoch,
+                return_to_preferred=(is_asked and not request.unclean)
+                or self._may_return(view, assignment, state, now_ms),
+                stopping=view.stopping,
+                intact_since=intact_since,
+                unclean=is_on_loopback and view.settings.may_elect_uncleanly(name),
+                forced=is_asked and request.unclean,
+            )
+            if new is not None:
+                write = Set(znodes.state_path(name, partition), new.encode(), version)
+                yield self._state_step(TopicPartition(name, partition), (write,), state, new)
         if view.elections is not None:
             yield Step((Delete(znodes.PREFERRED_REPLICA_ELECTION),))
 
@@ -173,12 +183,14 @@ class Controller:
     # --- new topics
 
     def _creations(self, view: ControllerView, topics: Mapping[str, TopicView]) -> Iterator[Step]:
-        taken = targets_of(topics)
+        taken: dict[tuple[str, int], tuple[int, ...]] = {}
+        live = view.live
         for name, topic in topics.items():
             if topic.topic.request is not None and not topic.topic.partitions:
                 request = topic.topic.request
                 if not view.brokers or request.replication_factor > len(view.brokers):
                     continue  # until enough brokers have registered, which begins the next step
+                taken = taken or targets_of(topics)
                 placed = placement.assign_new_topic(request.partitions, request.replication_factor, view.racks, taken)
                 taken.update({(name, p): replicas for p, replicas in placed.items()})
                 assigned = {p: ReplicaAssignment(replicas) for p, replicas in placed.items()}
@@ -201,7 +213,7 @@ class Controller:
             for partition in missing:
                 state = elections.first_state(
                     value.partitions[partition],
-                    view.live,
+                    live,
                     controller_epoch=self.controller_epoch,
                     leader_epoch=value.first_leader_epoch,
                     topic_id=value.topic_id,

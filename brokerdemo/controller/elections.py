@@ -42,6 +42,16 @@ def first_state(
     return PartitionState(isr[0], leader_epoch, isr, controller_epoch, epochs, topic_id, former_isr=absent)
 
 
+def is_at_rest(assignment: ReplicaAssignment, state: PartitionState, live: Mapping[int, int]) -> bool:
+    """Return True if the preferred replica leads and no member of the ISR was away. Much faster than `next_state`."""
+    return (
+        state.leader == assignment.replicas[0]
+        and not assignment.moving
+        and state.broker_epochs.keys() == set(state.isr) <= set(assignment.replicas)
+        and state.broker_epochs.items() <= live.items()
+    )
+
+
 def next_state(
     assignment: ReplicaAssignment,
     state: PartitionState,
@@ -126,8 +136,10 @@ def _best_log(
 def _allowed(assignment: ReplicaAssignment, in_sync: list[int]) -> tuple[int, ...]:
     """The replicas that may be in the ISR: all of them, but only the target ones at the end of a move.
 
-    The end has come when every target replica is in sync. If the replicas to be removed are out of sync anyway, the
-    added ones are enough.
+    A move ends when the added replicas are in sync, and the target has as many in sync as the old replicas have, or all
+    of its own. So a dead replica that stays does not hold up the move of another one.
     """
-    waited_for = assignment.target if set(in_sync) & set(assignment.removing) else assignment.adding
-    return assignment.target if set(waited_for) <= set(in_sync) else assignment.replicas
+    if not assignment.moving or not set(assignment.adding) <= set(in_sync):
+        return assignment.replicas
+    required = min(len(in_sync) - len(assignment.adding), len(assignment.target))
+    return assignment.target if len(set(in_sync) & set(assignment.target)) >= required else assignment.replicas

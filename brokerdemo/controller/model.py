@@ -53,7 +53,7 @@ class TopicView:
     version: int
     partitions_node: bool = True
     partition_nodes: frozenset[int] = frozenset()
-    states: Mapping[int, tuple[PartitionState, int]] = field(default_factory=dict)
+    states: dict[int, tuple[PartitionState, int]] = field(default_factory=dict)
     unreadable: frozenset[int] = frozenset()
 
 
@@ -68,6 +68,7 @@ class ControllerSettings:
     leader_return_delay_ms: int = 10_000
     unclean_elections: bool = False
     topic_unclean_elections: Mapping[str, bool] = field(default_factory=dict)
+    replication_factor: int = 3
 
     def reassign_delay_of(self, topic: str) -> int:
         return self.topic_reassign_delay_ms.get(topic, self.reassign_delay_ms)
@@ -97,6 +98,8 @@ class ControllerView:
     stopping: frozenset[int] = frozenset()
     elections: ElectionRequest | None = None
     next_leader_epoch: int = 0
+    joined: frozenset[int] = frozenset()
+    """The brokers that have ever joined the cluster, as of the last request to move replicas."""
 
     @property
     def is_on_loopback(self) -> bool:

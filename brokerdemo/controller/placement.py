@@ -36,22 +36,32 @@ class MovePlan:
 
 
 def assign_new_topic(
-    partitions: int, replication_factor: int, racks: Mapping[int, str], existing: Assignments | None = None
+    partitions: int,
+    replication_factor: int,
+    racks: Mapping[int, str],
+    existing: Assignments | None = None,
+    absent: Sequence[int] = (),
 ) -> dict[int, tuple[int, ...]]:
     """Replicas for partitions 0 .. `partitions`-1 of a new topic on the brokers in `racks` (id -> rack, "" = none).
 
     Each broker gets the same number of the topic's replicas and leaders within one (racks permitting); brokers that
-    hold less of `existing` are preferred for the odd ones. ValueError when there are fewer brokers than replicas.
+    hold less of `existing` are preferred for the odd ones. If there are fewer live brokers than replicas, the
+    `absent` ones take the rest in turn, as in KRaft. ValueError when there are too few of both.
     """
     if partitions < 1:
         raise ValueError(f"a topic of {partitions} partitions: ask for at least 1")
     if replication_factor < 1:
         raise ValueError(f"replication factor {replication_factor}: ask for at least 1")
-    if replication_factor > len(racks):
-        raise ValueError(
-            f"replication factor {replication_factor} needs {replication_factor} live brokers and there are "
-            f"{len(racks)}: start brokers or ask for fewer replicas"
-        )
+    if (lacking := replication_factor - len(racks)) > 0:
+        if lacking > len(absent) or not racks:
+            raise ValueError(
+                f"replication factor {replication_factor} needs {replication_factor} brokers, one of them live, and "
+                f"there are {len(racks)} live and {len(absent)} dead ones: start brokers or ask for fewer replicas"
+            )
+        return {
+            partition: (*live, *(absent[(partition + turn) % len(absent)] for turn in range(lacking)))
+            for partition, live in assign_new_topic(partitions, len(racks), racks, existing).items()
+        }
     brokers = sorted(racks)
     held_elsewhere = dict.fromkeys(brokers, 0)
     led_elsewhere = dict.fromkeys(brokers, 0)

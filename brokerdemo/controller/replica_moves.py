@@ -1,10 +1,11 @@
 """Decides which replicas move to other brokers, and when, and takes the steps of each move.
 
-Replicas move for three reasons, of which the first that applies is planned:
+Replicas move for four reasons, of which the first that applies is planned:
 
-    requested       an operator asked for it in /admin/reassign_partitions
-    broker_lost     a broker has been away for `reassign.delay.ms`
-    broker_joined   a broker joined that holds no replica: it gets its share (`auto.replica.rebalance.enable`)
+    requested         an operator asked for it in /admin/reassign_partitions
+    broker_lost       a broker has been away for `reassign.delay.ms`
+    too_few_replicas  an internal topic was created while brokers were away, and can have all its replicas now
+    broker_joined     a broker joined that holds no replica: it gets its share (`auto.replica.rebalance.enable`)
 
 A move adds the new replicas, waits until they are in sync, and removes the old ones. Each step follows from the
 persisted assignment, so a new controller continues where the old one stopped:
@@ -12,19 +13,20 @@ persisted assignment, so a new controller continues where the old one stopped:
     replicas [1,2,3]  --target [1,4,3]-->  replicas [1,4,3,2] adding [4] removing [2]
                       --4 in the ISR--->   ISR without 2 (elections), then replicas [1,4,3]
 
-(1) A removed replica stays until every target replica is in sync, unless it is out of sync itself.
+(1) A removed replica that is in sync stays until the added ones are in sync, and the ISR loses nothing without it.
 (2) The target comes first in `replicas`, in its order; so the preferred leader is the target's first.
 
 Kafka counterpart: KIP-455 and KafkaController.onPartitionReassignment; Cruise Control for the reasons to begin a move.
 """
 
 from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
 from brokerdemo import znodes
 from brokerdemo.controller import placement
 from brokerdemo.controller.model import ControllerView, Delete, Fact, Set, Step, TopicView, names
-from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OWN_TOPICS
 from brokerdemo.znodes import (
     NO_LEADER,
     REASSIGN_PARTITIONS,
@@ -77,16 +79,15 @@ def finish(
 
 
 def reject(
-    request: ReassignRequest, partitions: Mapping[tuple[str, int], ReplicaAssignment], live: Mapping[int, int]
+    request: ReassignRequest, partitions: Mapping[tuple[str, int], ReplicaAssignment], known: AbstractSet[int]
 ) -> ZnodeValueError | None:
-    """Why a request cannot be carried out, or None. Part of a request is never carried out."""
+    """Return why a request cannot be carried out, or None. `known` are the brokers of the cluster, live or not."""
     for (topic, partition), replicas in sorted(request.partitions.items()):
         where = f"{topic}-{partition}"
         if (topic, partition) not in partitions:
             return ZnodeValueError(REASSIGN_PARTITIONS, where, list(replicas), "there is no such partition")
-        absent = [b for b in replicas if b not in live]
-        if absent:
-            reason = f"broker {absent[0]} is not live: name live brokers ({', '.join(map(str, sorted(live)))})"
+        if unknown := [b for b in replicas if b not in known]:
+            reason = f"there is no broker {unknown[0]}: use {', '.join(map(str, sorted(known)))}"
             return ZnodeValueError(REASSIGN_PARTITIONS, where, list(replicas), reason)
     return None
 
@@ -149,6 +150,8 @@ class ReplicaMoves:
                 return requested, facts
             facts.append(_rejected(requested))
         if not moves.moves:
+            moves = _of_internal_topics(view, topics)
+        if not moves.moves:
             moves, move_facts = self._of_joined_brokers(view, topics, now_ms)
             facts += move_facts
         return moves, facts
@@ -197,7 +200,7 @@ class ReplicaMoves:
         self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
     ) -> tuple[Moves, list[Fact]]:
         """A share of the replicas for brokers that joined without any."""
-        targets = targets_of(topics)
+        targets = targets_of(topics) if self._joined else {}
         if self._share and all(targets.get(where) == replicas for where, replicas in self._share.items()):
             self._joined.clear()  # the plan was written
         self._share = {}
@@ -226,7 +229,22 @@ class ReplicaMoves:
 def _movable(targets: Targets, view: ControllerView) -> set[int]:
     """Brokers that hold a replica which another live broker could take."""
     live = view.brokers.keys()
-    return {broker for replicas in targets.values() if live - set(replicas) for broker in replicas}
+    return {broker for replicas in set(targets.values()) if live - set(replicas) for broker in replicas}
+
+
+def _of_internal_topics(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves:
+    """Return more replicas for the coordinators' partitions that have fewer than `default.replication.factor`."""
+    racks = {broker: rack for broker, rack in view.racks.items() if broker not in view.stopping}
+    short: dict[tuple[str, int], tuple[int, ...]] = {}
+    for where, replicas in targets_of({name: topics[name] for name in INTERNAL_TOPICS if name in topics}).items():
+        lacking = min(view.settings.replication_factor - len(replicas), len(racks.keys() - set(replicas)))
+        if lacking > 0:
+            # Each lacking replica is planned as that of a broker which is gone, and has a negative id.
+            short[where] = (*replicas, *range(-lacking, 0))
+    if not short:
+        return Moves()
+    plan = placement.plan_moves(short, racks, gone=frozenset(range(-view.settings.replication_factor, 0)))
+    return Moves(plan.assignments, plan.moves, plan.lower_bound, "too_few_replicas")
 
 
 def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves | ZnodeValueError:
@@ -236,7 +254,8 @@ def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves |
         return request
     assert isinstance(request, ReassignRequest), "only called when something is asked"
     partitions = {(t, p): a for t, topic in topics.items() for p, a in topic.topic.partitions.items()}
-    if (rejection := reject(request, partitions, view.live)) is not None:
+    known = {*view.brokers, *view.joined, *(b for assignment in partitions.values() for b in assignment.replicas)}
+    if (rejection := reject(request, partitions, known)) is not None:
         return rejection
     targets = targets_of(topics)
     wished = {where: r for where, r in sorted(request.partitions.items()) if targets[where] != r}
@@ -274,6 +293,7 @@ def _rejected(rejection: ZnodeValueError) -> Fact:
 def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets) -> Iterator[Step]:
     """The writes that begin the wished moves and end those that are complete, one per topic; then the answered request
     is removed."""
+    live = view.live
     for name, topic in topics.items():
         changed: dict[int, ReplicaAssignment] = {}
         finished: list[tuple[str, int]] = []
@@ -281,7 +301,7 @@ def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets
             state = topic.states[partition][0] if partition in topic.states else None
             if (name, partition) in wished:
                 changed[partition] = begin(assignment, wished[name, partition])
-            elif (done := finish(assignment, state, view.live)) is not None:
+            elif (done := finish(assignment, state, live)) is not None:
                 changed[partition] = done
                 finished.append((name, partition))
         if changed:

@@ -34,6 +34,7 @@ from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment
 
 UNKNOWN = -1
 ACKS_ALL = -1
+FIRST_FETCH_GRACE = 5  # times replica.lag.time.max.ms
 NOT_ASSIGNED = ReplicaAssignment(())
 
 Acknowledge = Callable[[ErrorCode], None]
@@ -248,9 +249,10 @@ class Partition:
         self._advance_high_watermark()
 
     def is_level(self, replica: int) -> bool:
-        """Whether an in-sync follower holds every record. It need not ask again until there is another one."""
+        """Return whether a follower has every record, and is in the ISR or joining it. It has nothing to learn."""
         remote = self._remotes.get(replica)
-        return remote is not None and remote.log_end_offset == self.log_end_offset and replica in self.isr
+        is_member = replica in self.isr or replica in self._may_have_joined
+        return remote is not None and remote.log_end_offset == self.log_end_offset and is_member
 
     def _caught_up_ms(self, replica: int, remote: Remote) -> int:
         """When a follower last held every record that the leader had.
@@ -258,8 +260,13 @@ class Partition:
         A fetch request names only the partitions of which the follower asks something new. It confirms all others: a
         follower that holds everything is caught up with each request, until the leader appends.
         """
+        heard_ms = self.heard_ms.get(replica, UNKNOWN)
         if remote.log_end_offset == self.log_end_offset:
-            return max(remote.caught_up_ms, self.heard_ms.get(replica, UNKNOWN))
+            return max(remote.caught_up_ms, heard_ms)
+        if remote.log_end_offset == UNKNOWN and self.high_watermark == self.log_end_offset and replica in self.isr:
+            # It has not read of this epoch yet, perhaps behind thousands of others, but no record waits for it.
+            grace_ms = FIRST_FETCH_GRACE * self.settings.replica_lag_time_max_ms
+            return max(remote.caught_up_ms, min(heard_ms, remote.caught_up_ms + grace_ms))
         return remote.caught_up_ms
 
     def copied(self, log_end_offset: int, leader_high_watermark: int) -> None:

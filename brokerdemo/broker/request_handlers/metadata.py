@@ -3,6 +3,8 @@
 Kafka counterpart: KafkaApis.handleTopicMetadataRequest, AutoTopicCreationManager.
 """
 
+import os
+import re
 import shutil
 from collections.abc import Awaitable, Iterator
 
@@ -14,6 +16,7 @@ from brokerdemo.broker.request_handlers.topics import check_topic, create_topic
 from brokerdemo.broker.settings import AUTO_CREATE_TOPICS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.metadata import (
+    ALTER_REPLICA_LOG_DIRS,
     BROKERS,
     CONTROLLERS,
     DESCRIBE_CLUSTER,
@@ -22,6 +25,10 @@ from brokerdemo.kafka.api.metadata import (
     NOT_ASKED,
     ON_CLUSTER,
     ON_TOPIC,
+    AlterReplicaLogDirPartitionResult,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    AlterReplicaLogDirTopicResult,
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,
@@ -42,6 +49,7 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.znodes import NO_LEADER
 
 ELECTION_WAIT_S = 0.5
+LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
 
 
 @handles(METADATA)
@@ -51,7 +59,7 @@ def metadata(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awa
         # Often a client asks because its leader has just died, and its request is read before the broken connection is.
         apis.replica_manager.notice_deaths()
         if not _awaits_election(apis, request.body):
-            pending.answer(_response(apis, request.version, request.body, {}))
+            pending.answer(_response(apis, request, pending, {}))
             return None
     return _answer_later(apis, request, pending)
 
@@ -83,12 +91,18 @@ async def _answer_later(apis: KafkaApis, request: Request, pending: PendingRespo
             errors[name] = ErrorCode.LEADER_NOT_AVAILABLE if exists else error.code
     # An answer that names a dead leader costs the client another 100 ms.
     await apis.metadata.until(lambda: not _awaits_election(apis, request.body), ELECTION_WAIT_S)
-    pending.answer(_response(apis, request.version, request.body, errors))
+    pending.answer(_response(apis, request, pending, errors))
 
 
-def _response(apis: KafkaApis, version: int, body: MetadataRequest, errors: dict[str, ErrorCode]) -> MetadataResponse:
+def _response(
+    apis: KafkaApis, request: Request, pending: PendingResponse, errors: dict[str, ErrorCode]
+) -> MetadataResponse:
     cache = apis.metadata
-    everything = body.topics is None or (version == 0 and not body.topics)
+    body: MetadataRequest = request.body
+    everything = body.topics is None or (request.version == 0 and not body.topics)
+    # A broker that has just left is listed for clients that look for leaders, because librdkafka fails over faster
+    # then. Admin clients name no topic. They would send requests to every listed broker, and wait for the dead one.
+    looks_for_leaders = LIBRDKAFKA.search(pending.connection.client_software) if everything else body.topics
     topics = [_topic(apis, topic) for topic in cache.topics.values()] if everything else [*_topics(apis, body, errors)]
     if body.include_topic_authorized_operations:
         for topic in topics:
@@ -96,7 +110,7 @@ def _response(apis: KafkaApis, version: int, body: MetadataRequest, errors: dict
     return MetadataResponse(
         brokers=[
             MetadataResponseBroker(node_id=broker_id, host=worker.host, port=worker.port, rack=worker.rack or None)
-            for broker_id, worker in cache.listed_brokers()
+            for broker_id, worker in cache.listed_brokers(with_departed=bool(looks_for_leaders))
         ],
         cluster_id=cache.cluster_id,
         controller_id=cache.controller,
@@ -197,3 +211,25 @@ def describe_log_dirs(apis: KafkaApis, request: Request, pending: PendingRespons
         usable_bytes=disk.free,
     )
     pending.answer(DescribeLogDirsResponse(results=[result]))
+
+
+@handles(ALTER_REPLICA_LOG_DIRS)
+def alter_replica_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
+    """Accept a move to the broker's only directory, which changes nothing. A rollback plan of Kafka's tool asks for it.
+
+    As in Kafka, a replica that is not here yet gets REPLICA_NOT_AVAILABLE, and the tool asks again when it has moved.
+    """
+    body: AlterReplicaLogDirsRequest = request.body
+    manager = apis.replica_manager
+    topics: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
+    for directory in body.dirs:
+        for topic in directory.topics:
+            for number in topic.partitions:
+                result = AlterReplicaLogDirPartitionResult(partition_index=number)
+                if os.path.normpath(directory.path) != os.path.normpath(manager.data_dir):
+                    result.error_code = ErrorCode.LOG_DIR_NOT_FOUND
+                elif (topic.name, number) not in manager.replicas:
+                    result.error_code = ErrorCode.REPLICA_NOT_AVAILABLE
+                topics.setdefault(topic.name, []).append(result)
+    results = [AlterReplicaLogDirTopicResult(topic_name=name, partitions=found) for name, found in topics.items()]
+    pending.answer(AlterReplicaLogDirsResponse(results=results))

@@ -6,7 +6,7 @@ elects: the preferred replica, or in an unclean election any live replica of a p
 Kafka counterparts: KafkaController.alterPartitionReassignments, KafkaController.electLeaders.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 import trio
@@ -62,10 +62,11 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
 
     def begin(topic: Topic) -> Topic:
         begun.clear()
+        known = {*apis.metadata.brokers, *apis.metadata.absent_brokers()}
         for one in asked.partitions:
             result = results[one.partition_index] = ReassignablePartitionResponse(partition_index=one.partition_index)
             with errors_in(result):
-                moved = _moved(topic.partitions, one, apis.metadata.brokers)
+                moved = _moved(topic.partitions, one, known)
                 if moved != topic.partitions[one.partition_index]:
                     begun[one.partition_index] = moved
         return replace(topic, partitions={**topic.partitions, **begun})
@@ -89,7 +90,7 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
 
 
 def _moved(
-    partitions: Mapping[int, ReplicaAssignment], asked: ReassignablePartition, live: Mapping[int, object]
+    partitions: Mapping[int, ReplicaAssignment], asked: ReassignablePartition, known: Collection[int]
 ) -> ReplicaAssignment:
     """The assignment that begins a move, or takes it back. Raises `KafkaError`."""
     assignment = partitions.get(asked.partition_index)
@@ -99,7 +100,7 @@ def _moved(
         if not assignment.moving:
             raise KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
         return replica_moves.cancel(assignment)
-    check_replicas(asked.partition_index, tuple(asked.replicas), live)
+    check_replicas(asked.partition_index, tuple(asked.replicas), known)
     return replica_moves.begin(assignment, tuple(asked.replicas))
 
 

@@ -5,7 +5,7 @@ Any broker does this, not only the controller: a topic is a znode, and the contr
 
 import os
 import uuid
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -27,6 +27,7 @@ from brokerdemo.broker.settings import (
     OFFSETS_TOPIC_NUM_PARTITIONS,
     TRANSACTIONS_TOPIC_NUM_PARTITIONS,
 )
+from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.topics import (
@@ -53,12 +54,12 @@ from brokerdemo.kafka.api.topics import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.observe.events import some
 from brokerdemo.replication.partition import Role
 from brokerdemo.znodes import Config, ReplicaAssignment, Topic, TopicRequest, ZnodeValueError
 
 DEFAULT = -1
 NO_ASSIGNMENT: Mapping[int, tuple[int, ...]] = {}
-PARTITIONS_MAX = 10_000
 INTERNAL_NUM_PARTITIONS = {
     OFFSETS_TOPIC: OFFSETS_TOPIC_NUM_PARTITIONS,
     TRANSACTIONS_TOPIC: TRANSACTIONS_TOPIC_NUM_PARTITIONS,
@@ -102,44 +103,73 @@ def check_topic(
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST, "give replica assignments, or numbers of partitions and replicas, not both"
             )
-        _check_assignment(assignment, live)
+        _check_size(apis, name, len(assignment), max(map(len, assignment.values())))
+        _check_assignment(apis, assignment)
         return Topic(str(uuid.uuid4()), {p: ReplicaAssignment(r) for p, r in sorted(assignment.items())})
     present = apis.live.present
     if partitions == DEFAULT:
         partitions = present.get(INTERNAL_NUM_PARTITIONS.get(name, NUM_PARTITIONS))
-    if not 1 <= partitions <= PARTITIONS_MAX:
-        raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"{partitions} partitions: ask for 1 to {PARTITIONS_MAX}")
     if replication_factor == DEFAULT:
         # A small cluster is no reason to reject a client that did not ask for a number.
         replication_factor = min(present.get(DEFAULT_REPLICATION_FACTOR), max(1, len(live)))
-    if not 1 <= replication_factor <= len(live):
-        raise KafkaError(
-            ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"replication factor {replication_factor}, and {len(live)} brokers are alive: ask for 1 to {len(live)}",
-        )
-    return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))
+    _check_size(apis, name, partitions, min(replication_factor, len(live) + len(apis.metadata.absent_brokers())))
+    if 1 <= replication_factor <= len(live):
+        return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))
+    placed = _place(apis, partitions, replication_factor)  # the controller would wait for enough live brokers
+    return Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})
 
 
-def _check_assignment(assignment: Mapping[int, tuple[int, ...]], live: Mapping[int, object]) -> None:
+def _size_of(topic: Topic) -> TopicRequest:
+    return topic.request or TopicRequest(len(topic.partitions), len(topic.partitions[0].replicas))
+
+
+def _check_size(apis: KafkaApis, name: str, partitions: int, replication_factor: int) -> None:
+    existing = {
+        topic.name: len(topic.partitions) for topic in apis.metadata.topics.values()
+    } | apis.metadata.being_created
+    try:
+        check_partitions(name, partitions, replication_factor, existing)
+    except ValueError as error:
+        raise KafkaError(ErrorCode.INVALID_PARTITIONS, str(error)) from None
+
+
+def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[int, tuple[int, ...]]:
+    """Choose the replicas of new partitions. Raises `KafkaError` if the cluster has too few brokers."""
+    metadata = apis.metadata
+    existing = {
+        (one.name, p): found.replicas for one in metadata.topics.values() for p, found in one.partitions.items()
+    }
+    racks = {broker: one.worker.rack for broker, one in metadata.brokers.items()}
+    try:
+        return assign_new_topic(partitions, replication_factor, racks, existing, metadata.absent_brokers())
+    except ValueError as error:
+        raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, str(error)) from None
+
+
+def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]], first: int = 0) -> None:
+    """Raise `KafkaError` unless the new partitions, from number `first` on, can have these replicas."""
     problem = ""
-    if sorted(assignment) != list(range(len(assignment))):
-        problem = f"the partitions are {sorted(assignment)}; number them from 0 without gaps"
+    live = apis.metadata.brokers.keys()
+    known = {*live, *apis.metadata.absent_brokers()}
+    for partition, replicas in assignment.items():
+        check_replicas(partition, replicas, known)
+    if sorted(assignment) != list(range(first, first + len(assignment))):
+        problem = f"the partitions are {some(sorted(assignment), 10)}; number them from {first} without gaps"
     elif len({len(replicas) for replicas in assignment.values()}) > 1:
         problem = "all partitions need the same number of replicas"
+    elif leaderless := [partition for partition, replicas in assignment.items() if live.isdisjoint(replicas)]:
+        problem = f"partition {leaderless[0]} needs a replica on a live broker ({', '.join(map(str, sorted(live)))})"
     if problem:
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
-    for partition, replicas in assignment.items():
-        check_replicas(partition, replicas, live)
 
 
-def check_replicas(partition: int, replicas: tuple[int, ...], live: Mapping[int, object]) -> None:
-    """Raises `KafkaError` unless a partition can have these replicas."""
+def check_replicas(partition: int, replicas: tuple[int, ...], known: Collection[int]) -> None:
+    """Raise `KafkaError` unless a partition can have these replicas. `known` are the brokers, live or not."""
     problem = ""
     if not replicas or len(set(replicas)) != len(replicas):
         problem = f"partition {partition} needs replicas on different brokers, not {list(replicas)}"
-    elif unknown := [broker for broker in replicas if broker not in live]:
-        alive = ", ".join(map(str, sorted(live)))
-        problem = f"partition {partition}: broker {unknown[0]} is not alive; name live brokers ({alive})"
+    elif unknown := [broker for broker in replicas if broker not in known]:
+        problem = f"partition {partition}: there is no broker {unknown[0]}; use {', '.join(map(str, sorted(known)))}"
     if problem:
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
 
@@ -153,18 +183,19 @@ async def create_topic(
     if config:
         operations.append(coordination.Create(znodes.topic_config_path(name), Config(config).encode()))
     operations.append(coordination.Create(znodes.topic_path(name), topic.encode()))
+    apis.metadata.being_created[name] = _size_of(topic).partitions  # no `await` since the check of the limits
     try:
-        await zk.multi(operations)
+        with suppress(*OUTCOME_UNKNOWN):  # it may be there; the wait tells
+            await zk.multi(operations)
+        topics = apis.metadata.topics
+        if not await apis.metadata.until(lambda: name in topics and topics[name].led, timeout_s):
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has no leaders after {timeout_s:g} s")
     except coordination.MultiError as rejected:
         if not isinstance(rejected.error, coordination.NodeExistsError):
             raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected
         raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists") from None
-    except OUTCOME_UNKNOWN:
-        pass  # it may be there; the wait tells
-    if not await apis.metadata.until(
-        lambda: name in apis.metadata.topics and apis.metadata.topics[name].led, timeout_s
-    ):
-        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has no leaders after {timeout_s:g} s")
+    finally:
+        apis.metadata.being_created.pop(name, None)
     if config:
         await settings_applied(apis, TOPIC, znodes.topic_config_path(name), config)
 
@@ -240,7 +271,7 @@ async def _create(
             await create_topic(apis, asked.name, topic, config, body.timeout_ms / 1000)
         if (created := apis.metadata.topics.get(asked.name)) is not None:
             result.topic_id = created.topic_id
-        size = topic.request or TopicRequest(len(assignment), len(assignment[0]))
+        size = _size_of(topic)
         result.num_partitions, result.replication_factor = size.partitions, size.replication_factor
         result.configs = [
             CreatableTopicConfigs(
@@ -312,8 +343,7 @@ async def _add_partitions(
 
 
 def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic:
-    """The topic with the new partitions."""
-    live = apis.metadata.brokers
+    """Return the topic with the new partitions. Raises `KafkaError`."""
     present = len(topic.partitions)
     added = asked.count - present
     if added <= 0:
@@ -321,31 +351,28 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
             ErrorCode.INVALID_PARTITIONS,
             f"topic {asked.name} has {present} partitions: ask for more than that, not for {asked.count}",
         )
+    if not present:
+        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {asked.name} is still being created")
     replication_factor = len(topic.partitions[0].target)
-    if asked.assignments is not None:
-        if len(asked.assignments) != added:
+    _check_size(apis, asked.name, asked.count, replication_factor)
+    if asked.assignments is None:
+        placed = {present + number: replicas for number, replicas in _place(apis, added, replication_factor).items()}
+    else:
+        placed = {number: tuple(one.broker_ids) for number, one in enumerate(asked.assignments, present)}
+        if len(placed) != added:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                f"{added} partitions are new, and replicas are given for {len(asked.assignments)}",
+                f"{added} partitions are new, and replicas are given for {len(placed)}",
             )
-        placed = {n: tuple(one.broker_ids) for n, one in enumerate(asked.assignments)}
-        for number, replicas in placed.items():
-            check_replicas(present + number, replicas, live)
-            if len(replicas) != replication_factor:
-                raise KafkaError(
-                    ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                    f"partition {present + number} needs {replication_factor} replicas, as the others have",
-                )
-    else:
-        topics = apis.metadata.topics.values()
-        existing = {(one.name, p): found.replicas for one in topics for p, found in one.partitions.items()}
-        racks = {broker: one.worker.rack for broker, one in live.items()}
-        try:
-            placed = assign_new_topic(added, replication_factor, racks, existing)
-        except ValueError as error:
-            raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, str(error)) from None
-    new = {present + number: ReplicaAssignment(replicas) for number, replicas in placed.items()}
-    return replace(topic, partitions={**topic.partitions, **new})
+        _check_assignment(apis, placed, present)
+        if len(placed[present]) != replication_factor:
+            raise KafkaError(
+                ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+                f"partition {present} needs {replication_factor} replicas, as the others have",
+            )
+    new = {number: ReplicaAssignment(replicas) for number, replicas in placed.items()}
+    hashed_partitions = topic.hashed_partitions or (present if asked.name in INTERNAL_TOPICS else 0)
+    return replace(topic, partitions={**topic.partitions, **new}, hashed_partitions=hashed_partitions)
 
 
 @handles(DELETE_RECORDS)

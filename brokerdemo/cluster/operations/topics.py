@@ -6,6 +6,7 @@ of a new topic with the controller's own algorithm; leaders are chosen by the co
 
 import time
 import uuid
+from collections import Counter
 from typing import Any
 
 import trio
@@ -19,6 +20,7 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.operations.settings import ANSWER_WITHIN_MS, checked
 from brokerdemo.cluster.operations.status import as_served
+from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.observe.events import partition_name
 
@@ -36,15 +38,20 @@ async def create(
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics create orders") from None
     config = checked(f"topic:{name}", configs or {})
     racks = {broker: worker.rack for broker, (worker, _czxid) in state.workers.items()}
+    absent = sorted({*context.brokers.by_id, *context.remote_brokers.lost} - racks.keys())
+    try:
+        check_partitions(name, partitions, rf, Counter(topic for topic, _ in state.partitions))
+    except ValueError as error:
+        raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics list") from None
     try:
         existing = {key: p.replicas for key, p in state.partitions.items()}
-        placed = assign_new_topic(partitions, rf, racks, existing)
+        placed = assign_new_topic(partitions, rf, racks, existing, absent)
     except ValueError as error:
         raise ClusterError(
             Code.USAGE,
             f"topic {name} cannot be created",
             str(error),
-            f"brokerdemo topics create {name} -p {partitions} -r {max(1, min(rf, len(racks)))}",
+            f"brokerdemo topics create {name} -p {partitions} -r {max(1, min(rf, len(racks) + len(absent)))}",
         ) from None
     topic = znodes.Topic(
         uuid.uuid4().hex, {number: znodes.ReplicaAssignment(replicas) for number, replicas in placed.items()}
@@ -96,7 +103,7 @@ async def wait_led(context: ClusterContext, name: str, partitions: int, since: i
 
 async def topics_create(context: ClusterContext, request: Request) -> Any:
     name = request.text("name")
-    partitions = request.whole("partitions", 6, least=1, most=10_000)
+    partitions = request.whole("partitions", 6, least=1)
     rf = request.whole("rf", 3, least=1, most=200)
     within_ms = request.ms("within_ms", ANSWER_WITHIN_MS)
     began_ns = time.monotonic_ns()

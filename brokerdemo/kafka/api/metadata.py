@@ -183,6 +183,48 @@ DESCRIBE_LOG_DIRS = Api(35, DescribeLogDirsRequest, DescribeLogDirsResponse, ver
 
 
 @message
+class AlterReplicaLogDirTopic:
+    name: str
+    partitions: list[Int32]
+
+
+@message
+class AlterReplicaLogDir:
+    path: str
+    topics: list[AlterReplicaLogDirTopic]
+
+
+@message
+class AlterReplicaLogDirsRequest:
+    """AlterReplicaLogDirs (key 34): move replicas between the directories of one broker."""
+
+    dirs: list[AlterReplicaLogDir]
+
+
+@message
+class AlterReplicaLogDirPartitionResult:
+    partition_index: Int32
+    error_code: Int16 = 0
+
+
+@message
+class AlterReplicaLogDirTopicResult:
+    topic_name: str
+    partitions: list[AlterReplicaLogDirPartitionResult]
+
+
+@message
+class AlterReplicaLogDirsResponse:
+    throttle_time_ms: Int32 = 0
+    results: list[AlterReplicaLogDirTopicResult]
+
+
+ALTER_REPLICA_LOG_DIRS = Api(
+    34, AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, versions=(0, 2), flexible_since=2
+)
+
+
+@message
 class QuorumPartition:
     partition_index: Int32
 

@@ -6,6 +6,7 @@ from brokerdemo import znodes
 from brokerdemo.controller import replica_moves
 from brokerdemo.controller.controller import Controller
 from brokerdemo.controller.model import MULTI_BYTES_MAX, MULTI_OPERATIONS_MAX, Check, ControllerSettings, Create, Set
+from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.znodes import (
     Config,
     ElectionRequest,
@@ -299,3 +300,35 @@ def test_big_plans_are_cut_and_every_piece_is_fenced() -> None:
         assert len(multi.operations) <= MULTI_OPERATIONS_MAX
         assert sum(len(o.value) for o in multi.operations if isinstance(o, Create | Set)) <= MULTI_BYTES_MAX
         assert multi.operations[0] == Check(znodes.MASTER_EPOCH, version)
+
+
+def test_an_internal_topic_grows_to_its_replication_factor() -> None:
+    tree, controller, version = cluster(1, Topic("id", {0: ReplicaAssignment((1,))}))
+    tree.create_topic(OFFSETS_TOPIC, Topic("offsets", {}, TopicRequest(4, 1)))
+    for broker, replicas in ((2, 2), (3, 3), (4, 3)):
+        tree.start(broker)
+        run_until_idle(tree, controller, version)
+        assert {len(one.replicas) for one in tree.topic(OFFSETS_TOPIC).partitions.values()} == {replicas}
+        assert {len(state.isr) for state in tree.states(OFFSETS_TOPIC).values()} == {replicas}
+    assert len(tree.topic("t").partitions[0].replicas) == 1, "a user's topic keeps what was asked for"
+
+
+def test_a_request_may_keep_the_replica_of_a_dead_broker() -> None:
+    tree, controller, version = cluster(4, HOME)
+    tree.stop(3)
+    tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (1, 4, 3)}).encode())
+    run_until_idle(tree, controller, version)
+    assert tree.topic("t").partitions[0] == ReplicaAssignment((1, 4, 3))
+
+
+def test_small_topics_and_leaders_do_not_wait_behind_a_large_topic(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("brokerdemo.controller.controller.STEPS_MAX", 4)
+    tree, controller, version = cluster(3, HOME)
+    large = {p: ReplicaAssignment((1, 2, 3) if p < 8 else (2, 3, 1)) for p in range(10)}
+    tree.create_topic("large", Topic("large", large))
+    run_until_idle(tree, controller, version)
+    tree.stop(2)
+    first, *later = facts(run_until_idle(tree, controller, version), "assignment_planned")
+    assert first["partitions"] == ["large/8", "large/9", "t/0", "t/1"]
+    assert len(later) == 2
+    assert all(2 not in state.isr for state in tree.states("large").values())

@@ -41,6 +41,7 @@ TABLE = [
     ("a move ends: who leaves leaves the ISR", MOVING, state(1, (1, 2, 3, 4)), live(1, 2, 3, 4), (1, (1, 3, 4))),
     ("a move ends: a leader that leaves hands over", MOVING, state(2, (1, 2, 3, 4)), live(1, 2, 3, 4), (1, (1, 3, 4))),
     ("a move, the newcomer dies: the old ones stay", MOVING, state(1, (1, 2, 3, 4)), live(1, 2, 3), (1, (1, 2, 3))),
+    ("a move ends although a replica that stays is dead", MOVING, state(1, (1, 2, 4)), live(1, 2, 4), (1, (1, 4))),
     ("only the leaving one is left: it leads", MOVING, state(1, (1, 2, 3)), live(2), (2, (2,))),
 ]  # fmt: skip
 
