@@ -1,6 +1,6 @@
 """What more connections, partitions and brokers cost a cluster.
 
-    python -m bench.cluster_scale                               # a minute and a half
+    python -m bench.cluster_scale                               # some minutes
     python -m bench.cluster_scale --svg docs/cluster-scale.svg  # also draws the curves
     python -m bench.cluster_scale --quick                       # one short round of each
 
@@ -10,6 +10,8 @@
 * The processor time of all brokers for the start of a cluster, and for the death of its controller.
 * The processor time of the whole cluster per record (brokers, coordination server and supervisor), while a stock client
   writes 200 records a second to all partitions in turn. What an idle cluster would use is part of it.
+* The time of the commands `topics create`, `status`, `kill controller` and `topics delete`, with up to 10,000
+  partitions (1,000 with `--quick`).
 
 Topics have three replicas, and all of them acknowledge each record.
 """
@@ -22,9 +24,10 @@ import socket
 import statistics
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +44,7 @@ from brokerdemo.kafka.client_connection import ClientConnection
 
 BROKERS = 3
 CONNECTIONS, PARTITIONS, MORE_BROKERS = (1, 10, 100), (1, 10, 100, 1000), (3, 5, 10, 20)
+COMMAND_PARTITIONS = (100, 1000, 10_000)
 PARTITIONS_OF_BROKERS = 20  # in the clusters that differ in their brokers
 RECORD = bytes(100)
 ANSWER_TIMEOUT_S = 10.0
@@ -181,6 +185,23 @@ def measure(rounds: int, seconds: float) -> Iterator[Line]:
             yield Line("... of the death of a controller, by brokers", size, "s", [used_s])
 
 
+def measure_commands(sizes: Sequence[int]) -> Iterator[Line]:
+    """Time each command once, including the start of its process. `kill` returns when every partition is led again."""
+    within = ("--within", "80s")
+    commands = {
+        "topics create": ("topics", "create", "large", *within, "-p"),
+        "status": ("status",),
+        "kill controller": ("kill", "controller", *within),
+        "topics delete": ("topics", "delete", "large", "-y", *within),
+    }
+    for size in sizes:
+        with running(BROKERS) as cluster:
+            for name, words in commands.items():
+                begin = time.perf_counter()
+                cluster.run(*words, *([str(size)] if words[-1] == "-p" else []))
+                yield Line(f"{name}, by partitions", size, "s", [time.perf_counter() - begin])
+
+
 def svg(lines: list[Line]) -> str:
     panels = {
         size_of: {"": [(line.size, statistics.median(line.values)) for line in lines if line.name == name]}
@@ -200,7 +221,7 @@ def main(argv: list[str] | None = None) -> int:
         print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers unless told otherwise")
         print(f"{'':<50}{'median':>10}{'':<5}{'min':>10}{'max':>10}{'n':>5}")
     lines = []
-    for line in measure(rounds, seconds):
+    for line in chain(measure(rounds, seconds), measure_commands(COMMAND_PARTITIONS[: 2 if options.quick else 3])):
         lines.append(line)
         if not options.json:
             print(line, flush=True)

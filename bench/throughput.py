@@ -4,14 +4,15 @@
     python -m bench.throughput --quick    # one short round
     python -m bench.throughput --json
 
-A client (confluent-kafka, default settings, acks=all) writes half a million records of 1 KiB, and another one reads
-them back. Both clusters have three brokers. They run all the time and are measured in turn, so that other load on the
+A client (confluent-kafka, default settings, acks=all) writes half a million records of 1 KiB or of 100 bytes, and
+another one reads them back.
+Both clusters have three brokers. They run all the time and are measured in turn, so that other load on the
 machine affects both. The table shows the medians of all rounds, and the ratio ours / theirs. The rounds that warm up
 the JVM do not count: they go on until its rates no longer rise.
 
-Two pauses of librdkafka are left out. It waits for half a second before it asks where "the beginning" is, so the reader
-begins at offset 0. And when a broker has filled its queue of 64 MB, it asks for more only after a second, in which the
-program empties the queue and waits: with the default, a broker that is faster than the program is measured as slower.
+librdkafka waits for half a second before it asks where "the beginning" is, so the reader begins at offset 0. When a
+broker has filled its queue, it asks for more only after `fetch.queue.backoff.ms`, a second by default: a broker that is
+faster than the program is then measured as slower. "read it" sets that to 1 ms, and "with defaults" does not.
 
 Client and brokers share the cores. The last columns are the processor time of all brokers per record.
 """
@@ -25,6 +26,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from itertools import product
 from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -38,6 +40,8 @@ from coordination.testing import apache
 
 BROKERS = 3
 RECORD = bytes(1024)
+SMALL_RECORD = bytes(100)
+DEFAULT_BACKOFF_MS = 1000
 READ_AT_ONCE = 10_000
 CALLS_PER_POLL = 1000
 # The JVM is warm when neither of two rounds in a row was faster than the best one by more than this.
@@ -62,6 +66,7 @@ class Line:
     """One line of the table: MB/s, and microseconds of processor time per record."""
 
     name: str
+    record_bytes: int = len(RECORD)
     rates: dict[str, list[float]] = field(default_factory=dict)
     cpu_us: dict[str, list[float]] = field(default_factory=dict)
 
@@ -71,7 +76,7 @@ class Line:
         cpu, begin = cluster.cpu_s(), time.perf_counter()
         yield
         took_s = time.perf_counter() - begin
-        self.rates.setdefault(cluster.name, []).append(records * len(RECORD) / took_s / 1e6)
+        self.rates.setdefault(cluster.name, []).append(records * self.record_bytes / took_s / 1e6)
         self.cpu_us.setdefault(cluster.name, []).append((cluster.cpu_s() - cpu) / records * 1e6)
 
     def forget(self) -> None:
@@ -81,6 +86,7 @@ class Line:
     def as_json(self) -> dict[str, Any]:
         return {
             "name": self.name,
+            "record_bytes": self.record_bytes,
             "n": len(self.rates["ours"]),
             "mb_per_s": {name: statistics.median(values) for name, values in self.rates.items()},
             "cpu_us": {name: statistics.median(values) for name, values in self.cpu_us.items()},
@@ -97,7 +103,7 @@ class Line:
         return f"{ours}{theirs:>8}{ratio:>8}{found['n']:>5}{cpu['ours']:>10.1f}{their_cpu:>8}"
 
 
-def produce(bootstrap: str, topic: str, records: int) -> None:
+def produce(bootstrap: str, topic: str, records: int, record: bytes = RECORD) -> None:
     """Write so many records, and wait for the last acknowledgement."""
     producer = Producer({"bootstrap.servers": bootstrap, "acks": "all", "log_level": 0})
     failed: list[str] = []
@@ -110,7 +116,7 @@ def produce(bootstrap: str, topic: str, records: int) -> None:
     while sent < records:
         try:
             for _ in range(min(CALLS_PER_POLL, records - sent)):
-                producer.produce(topic, RECORD, partition=0, on_delivery=delivered)
+                producer.produce(topic, record, partition=0, on_delivery=delivered)
                 sent += 1
         except BufferError:  # its queue is full
             producer.poll(0.01)
@@ -120,10 +126,10 @@ def produce(bootstrap: str, topic: str, records: int) -> None:
         raise FailedSend(f"{left} records without an answer, {len(failed)} failed: {failed[:3]}")
 
 
-def consume(bootstrap: str, topic: str, records: int) -> None:
+def consume(bootstrap: str, topic: str, records: int, backoff_ms: int = 1) -> None:
     """Read so many records from the first one on."""
     settings = {"bootstrap.servers": bootstrap, "group.id": "bench", "enable.auto.commit": False}
-    consumer = Consumer(settings | {"fetch.queue.backoff.ms": 1})
+    consumer = Consumer(settings | {"fetch.queue.backoff.ms": backoff_ms})
     try:
         consumer.assign([TopicPartition(topic, 0, 0)])
         read = 0
@@ -138,8 +144,10 @@ def consume(bootstrap: str, topic: str, records: int) -> None:
 
 def measure(clusters: list[Contender], rounds: int, records: int) -> Iterator[Line]:
     """All lines, each measured in turn."""
-    for factor in (1, BROKERS):
-        write, read = Line(f"write, {factor} replica{'s' * (factor > 1)}"), Line("   read it")
+    for record, factor in product((RECORD, SMALL_RECORD), (1, BROKERS)):
+        size = "" if record is RECORD else f", {len(record)} B"
+        names = f"write, {factor} replica{'s' * (factor > 1)}{size}", "   read it", "   with defaults"
+        write, read, read_with_defaults = (Line(name, len(record)) for name in names)
         best, warm_ups, steady, measured = 0.0, 0, 0, 0
         while measured < rounds:
             is_warm = steady == 2 or warm_ups == WARM_UPS_MAX
@@ -148,13 +156,16 @@ def measure(clusters: list[Contender], rounds: int, records: int) -> Iterator[Li
                 read.forget()
             number = warm_ups + measured
             for cluster in clusters:
-                topic = f"bench-{factor}-{number}"
+                topic = f"bench-{len(record)}-{factor}-{number}"
                 admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
                 admin.create_topics([NewTopic(topic, 1, factor)])[topic].result()
                 with write.measure(cluster, records):
-                    produce(cluster.bootstrap, topic, records)
+                    produce(cluster.bootstrap, topic, records, record)
                 with read.measure(cluster, records):
                     consume(cluster.bootstrap, topic, records)
+                if is_warm:
+                    with read_with_defaults.measure(cluster, records):
+                        consume(cluster.bootstrap, topic, records, DEFAULT_BACKOFF_MS)
                 admin.delete_topics([topic])[topic].result()
             if is_warm:
                 measured += 1
@@ -163,8 +174,7 @@ def measure(clusters: list[Contender], rounds: int, records: int) -> Iterator[Li
             rate = write.rates[clusters[-1].name][-1] + read.rates[clusters[-1].name][-1]
             steady = steady + 1 if rate < WARM_RISE * best else 0
             best = max(best, rate)
-        yield write
-        yield read
+        yield from (write, read, read_with_defaults)
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -186,7 +196,9 @@ def main(argv: list[str] | None = None) -> int:
             print(f"without Apache Kafka: {reason}")
         if not options.json:
             print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers")
-            print(f"{'MB/s, 1 KiB records':<28}{'ours':>8}{'Kafka':>8}{'ratio':>8}{'n':>5}{'cpu us':>10}{'Kafka':>8}")
+            print(
+                f"{'MB/s, 1 KiB unless named':<28}{'ours':>8}{'Kafka':>8}{'ratio':>8}{'n':>5}{'cpu us':>10}{'Kafka':>8}"
+            )
         for line in measure(clusters, rounds, records):
             lines.append(line)
             if not options.json:
