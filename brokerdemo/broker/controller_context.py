@@ -204,8 +204,6 @@ class ControllerContext:
             value, stat = await self._zk.get(path)
         except coordination.NoNodeError:
             return None, None
-        finally:
-            self.after_read()
         try:
             return decode(value, path), stat
         except ZnodeValueError as error:
@@ -213,6 +211,8 @@ class ControllerContext:
                 self._reported.add(str(error))
                 self._rejected(error)
             return None, stat
+        finally:
+            self.after_read()  # after decoding, which takes long for a large topic
 
     async def _children(self, path: str) -> list[str]:
         try:

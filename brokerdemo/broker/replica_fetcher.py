@@ -222,6 +222,10 @@ class ReplicaFetcher:
 
     def _ask(self) -> None:
         """Send one request that names what is due. It asks for everything else as before."""
+        broker_epoch = self._manager.metadata.epochs.get(self.leader, -1)
+        for key in [key for key in self._due if self._replicas[key].partition.has_outdated_leader(broker_epoch)]:
+            self._due.remove(key)  # the leader would reject it until the next election, which adds it again
+            self._session.forget(key)
         for key in [key for key in self._due if self._replicas[key].log.is_flush_due]:
             self._due.remove(key)
             self._flushing.add(key)

@@ -124,7 +124,7 @@ class CoordinationClient:
         patience = trio.move_on_at(trio.current_time() + READ_WITHIN_S)
 
         def extend() -> None:
-            patience.deadline += READ_EXTENSION_S
+            patience.deadline = max(patience.deadline + READ_EXTENSION_S, trio.current_time() + READ_WITHIN_S)
 
         with patience:
             try:

@@ -158,6 +158,10 @@ class Partition:
             return Role.LEADER if current else Role.NONE
         return Role.FOLLOWER if state.leader != UNKNOWN else Role.NONE
 
+    def has_outdated_leader(self, broker_epoch: int) -> bool:
+        """Return whether the state names an earlier start of the leader's broker, which has this broker epoch now."""
+        return self.state is not None and self.state.broker_epochs.get(self.leader, broker_epoch) < broker_epoch
+
     def apply_settings(self, settings: ReplicationSettings) -> None:
         """Settings have changed; fewer in-sync replicas may be enough now."""
         self.settings = settings

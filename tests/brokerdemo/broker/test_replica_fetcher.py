@@ -151,3 +151,25 @@ async def test_a_follower_names_only_what_changed(follow) -> None:
     with trio.fail_after(20):
         await enough.wait()
     assert named == [({0: 0, 1: 0, 2: 0}, []), ({0: 1}, [1]), ({1: 0}, [])]
+
+
+async def test_a_leader_that_has_restarted_is_not_asked_until_it_is_elected_again(follow) -> None:
+    """Thousands of rejected partitions would keep both brokers too busy to hold the elections."""
+    epochs, asked = [], trio.Event()
+
+    async def leader(request: FetchRequest) -> FetchResponse:
+        if request.topics:
+            epochs.extend(one.current_leader_epoch for one in request.topics[0].partitions)
+            asked.set()
+        return rejection(request)
+
+    replicas = await follow(leader, 1, [])
+    replicas.metadata.put_broker(2, LiveBroker(21, replicas.metadata.brokers[2].worker))
+    while not replicas.fetcher(2).connected:
+        await wait_all_tasks_blocked(0.01)
+    await wait_all_tasks_blocked(0.01)
+    replicas.become_leader_or_follower(
+        "t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), PartitionState(2, 4, (2,), 1, {2: 21}), 1
+    )
+    await asked.wait()
+    assert epochs[0] == 4
