@@ -139,6 +139,11 @@ class Connection:
     def client_host(self) -> str:
         return self._address.rpartition(":")[0]
 
+    @property
+    def client_software(self) -> str:
+        """The name and version of the client's library; empty if it has not sent them."""
+        return self._protocol.client_software
+
     async def run(self) -> None:
         """Serves the client until it leaves."""
         try:

@@ -86,8 +86,10 @@ def test_throughput(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypa
     assert throughput.main(["--tiny", "--json"]) == 0
     result = printed(capsys)
     assert [line["name"].strip() for line in result["lines"]] == [
-        "write, 1 replica", "read it", "write, 3 replicas", "read it",
-    ]  # fmt: skip
+        name
+        for write in ("1 replica", "3 replicas", "1 replica, 100 B", "3 replicas, 100 B")
+        for name in (f"write, {write}", "read it", "with defaults")
+    ]
     assert all(line["mb_per_s"]["ours"] > 0 for line in result["lines"])
 
 

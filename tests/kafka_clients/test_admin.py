@@ -152,7 +152,7 @@ MISTAKES: dict[str, tuple[str, Callable[[Admin, str], object]]] = {
     "a topic that does not exist": ("UNKNOWN_TOPIC_OR_PART", lambda a, t: a.alter(TOPIC, "none", retention_ms="1")),
     "an unknown setting": ("INVALID_CONFIG", lambda a, t: a.alter(TOPIC, t, retention="1")),
     "a value that is no number": ("INVALID_CONFIG", lambda a, t: a.alter(TOPIC, t, retention_ms="soon")),
-    "a setting that has one value": ("INVALID_CONFIG", lambda a, t: a.alter(TOPIC, t, flush_ms="1")),
+    "a setting that has one value": ("INVALID_CONFIG", lambda a, t: a.alter(TOPIC, t, remote_storage_enable="true")),
     "fewer partitions": ("INVALID_PARTITIONS", lambda a, t: a.grow(t, 1)),
     "a replica on an unknown broker": ("INVALID_REPLICA_ASSIGNMENT", lambda a, t: a.grow(t, 3, [[9, 1, 2]])),
     "ACLs without an authorizer": ("SECURITY_DISABLED", lambda a, t: a.client.create_acls([ACL])[ACL].result(WITHIN_S)),
