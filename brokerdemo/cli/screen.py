@@ -133,7 +133,8 @@ _READER_GONE = (errno.EPIPE, errno.EIO, errno.ECONNRESET)
 def _write(stream: TextIO, text: str) -> None:
     global _stops_with_output
     try:
-        stream.write(text)
+        encoding = stream.encoding or "utf-8"  # users' names need not fit into it
+        stream.write(text if text.isascii() else text.encode(encoding, "backslashreplace").decode(encoding))
         stream.flush()
     except OSError as error:
         output_failed(stream, error)
@@ -209,7 +210,7 @@ def paint_err(text: str, role: str) -> str:
 def emit(value: Mapping[str, Any], *, schema: str = "") -> None:
     """Print a JSON object on one line, with the name of its schema in front."""
     found = {"schema": schema, **value} if schema else value
-    out(json.dumps(found, separators=(",", ":"), ensure_ascii=False))
+    out(json.dumps(found, separators=(",", ":"), ensure_ascii=not look().unicode))
 
 
 def ids(found: Iterable[int]) -> str:

@@ -167,3 +167,10 @@ def test_no_python_that_we_start_imports_from_the_working_directory() -> None:
     ]
     unsafe = re.compile(r'sys\.executable,\s+"-[cm]"')
     assert [path for path in sources if unsafe.search(path.read_text())] == []
+
+
+def test_names_are_escaped_where_the_output_is_ascii(fake: Fake, sh: Sh) -> None:
+    brokers = [{**STATUS["brokers"][0], "rack": "Köln"}]
+    fake.answers["status"] = lambda request: STATUS | {"brokers": brokers}
+    assert "K\\xf6ln" in sh("brokerdemo status --wide", PYTHONIOENCODING="ascii").out
+    assert sh("brokerdemo status --json", PYTHONIOENCODING="ascii").json["brokers"] == brokers
