@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from brokerdemo.dashboard import page_state
 from brokerdemo.dashboard.page_state import PageState, Values
-from brokerdemo.dashboard.replay import steps
+from brokerdemo.dashboard.replay import opening, steps
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_chart import chart_of
 from brokerdemo.observe.recovery_stages import timeline_of
@@ -47,6 +47,11 @@ class _Replay:
         is_silenced = isinstance(injected["target"], int) and page_state.is_silenced(injected)
         return is_silenced and injected.get("signal") != "KILL" and self.fault.detected_by is not None
 
+    @property
+    def is_finished(self) -> bool:
+        """Whether only events that name this fault can still change it, once another fault has followed."""
+        return self._end_ns is not None and self.fault.over
+
     def feed(self, event: Event) -> bool:
         """Take in one event; whether the summary has changed."""
         changed = self.fault.feed(event)
@@ -79,6 +84,7 @@ class _Replay:
         chart = chart_of(report)
         return {
             "kind": report["kind"],
+            "happened": opening(self.fault, self.before),
             "target": report["target"],
             "t_ms": round(self.fault.t0_ns / 1e6, 3),
             "total_ms": chart.total_ms,
@@ -125,6 +131,7 @@ class Recording:
     def __init__(self, events: Iterable[Event] = ()) -> None:
         self._state = PageState({})
         self._replays: dict[str, _Replay] = {}
+        self._unfinished: dict[str, _Replay] = {}
         self._summaries: Values = {}
         self.last_seq = 0
         for event in events:
@@ -139,12 +146,19 @@ class Recording:
         self.last_seq = event.get("seq", self.last_seq)
         before = dict(self._state.values) if event["event"] == "fault_injected" else {}
         changes = dict(self._state.apply(event))
-        changed = [replay for replay in self._replays.values() if replay.feed(event)]
+        # A finished replay gets only its own events. Otherwise the time would grow with faults times events.
+        concerned = dict(self._unfinished)
+        if (own := self._replays.get(event.get("fault", ""))) is not None:
+            concerned[own.fault.fault] = own
+        changed = [replay for replay in concerned.values() if replay.feed(event)]
         if event["event"] == "fault_injected":
+            self._unfinished = {name: replay for name, replay in self._unfinished.items() if not replay.is_finished}
             changed.append(self._replays.setdefault(event["fault"], _Replay(event, before)))
+            self._unfinished[event["fault"]] = changed[-1]
             while len(self._replays) > FAULTS_MAX:
                 oldest = next(iter(self._replays))
                 del self._replays[oldest], self._summaries[f"fault {oldest}"]
+                self._unfinished.pop(oldest, None)
                 changes[f"fault {oldest}"] = None
         for replay in changed:
             changes[f"fault {replay.fault.fault}"] = self._summaries[f"fault {replay.fault.fault}"] = replay.summary()
@@ -157,6 +171,7 @@ class Recording:
     def keep_only(self, fault: str) -> None:
         """Forget all other faults."""
         self._replays = {name: replay for name, replay in self._replays.items() if name == fault}
+        self._unfinished = {name: replay for name, replay in self._unfinished.items() if name == fault}
         self._summaries = {key: value for key, value in self._summaries.items() if key == f"fault {fault}"}
 
     def replay(self, fault: str) -> dict[str, Any] | None:

@@ -97,6 +97,12 @@ def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Even
     return found
 
 
+def opening(fault: FaultTimeline, before: Mapping[str, Any]) -> str:
+    """Return the first sentence of a replay, such as `Broker 2 is killed.` It tells nothing of the outcome."""
+    caption = _Story(fault, before).caption_of(fault.injected)
+    return caption.title if caption else ""
+
+
 def _in_order(events: Iterable[Event], t0_ns: int) -> Iterator[tuple[int, Event]]:
     """The events with the times at which they had happened: (1)."""
     known = [event for event in events if event["t_ns"] >= t0_ns]

@@ -47,7 +47,8 @@ from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import KINDS
 
 DEFAULT_PORT: Final = 18080
-HOSTS: Final = ["127.0.0.1", "localhost"]
+OWN_ADDRESS: Final = "127.0.0.1"
+HOSTS: Final = [OWN_ADDRESS, "localhost"]
 BODY_MAX_BYTES: Final = 4096
 TARGET: Final = re.compile(r"\d{1,9}|coordination(:\d)?")
 COMMANDS: Final = {
@@ -250,8 +251,10 @@ class _Routes:
         return JSONResponse({})
 
     def _rejection(self, request: Request) -> str:
-        """Why this request may not change anything: (2), (3), (5)."""
-        if request.url.hostname not in HOSTS:
+        """Return why this request may not change anything, or an empty text if it may."""
+        # The sender chooses the Host header, but not the address of the socket that has accepted the connection.
+        address, _port = request.scope.get("server") or ("", 0)
+        if address != OWN_ADDRESS or request.url.hostname not in HOSTS:
             return "this address is for watching only"
         origin = request.headers.get("origin")
         if origin is not None and origin != f"http://{request.headers['host']}":
@@ -334,7 +337,7 @@ def _known_link(fd: int) -> dict[str, Any]:
 def _listen(port: int | None, usual: int) -> socket.socket:
     for one in [usual, DEFAULT_PORT, 0] if port is None else [port]:
         try:
-            return socket.create_server(("127.0.0.1", one))
+            return socket.create_server((OWN_ADDRESS, one))
         except OSError as error:
             reason = str(error.strerror)
         except OverflowError as error:  # there is no such port

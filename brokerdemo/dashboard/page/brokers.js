@@ -1,8 +1,10 @@
 // The picture of the cluster: a column for each broker, a row for each partition. Leadership is seen to move.
 //
 // The ring around a broker's number is its session. It is full while heartbeats come, and runs down when they stop.
+// Each mark has one meaning: a crown is the controller, a blue disc a leader, a green square a replica in sync.
 "use strict";
 
+const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
 const RING = 2 * Math.PI * 27;
 const ROWS_MAX = 12; // a longer table scrolls
 const ROLES = {
@@ -77,8 +79,7 @@ class Brokers {
     const isLong = all.length > Math.min(ROWS_MAX, this.rowsMax);
     this.table.parentNode.classList.toggle("long", isLong);
     if (isLong) all.sort((a, b) => first.has(b) - first.has(a));
-    // With little room, only those that matter are shown.
-    const partitions = all.slice(0, this.rowsMax === Infinity ? Infinity : Math.min(this.rowsMax, first.size || Infinity));
+    const partitions = all.slice(0, this.rowsMax);
     const shapeNow = JSON.stringify([brokers, partitions, all.length, replay?.fault]);
     if (shapeNow !== this.shape) {
       this.build(brokers, partitions, all.length);
@@ -86,7 +87,7 @@ class Brokers {
     }
     this.shape = shapeNow;
     for (const id of brokers) this.drawBroker(id, values);
-    for (const name of partitions) this.drawPartition(name, values);
+    for (const name of partitions) this.drawPartition(name, values, first.has(name));
     const shown = this.roles ?? new Set([...this.cells.values()].map((cell) => cell.dataset.role));
     Object.keys(ROLES).forEach((role, number) => (this.legend[number].hidden = !shown.has(role)));
     this.tick(nowMs);
@@ -96,6 +97,7 @@ class Brokers {
     this.heads = new Map(brokers.map((id) => [id, this.buildHead(id)]));
     this.cells = new Map();
     this.leaders = new Map();
+    this.epochs = new Map(partitions.map((name) => [name, element("span", { class: "epoch" })]));
     const heads = [...this.heads.values()];
     const corner = count > partitions.length ? `${partitions.length} of ${count} partitions` : "";
     const rows = partitions.map((name) => {
@@ -104,7 +106,7 @@ class Brokers {
         this.cells.set(`${name} ${id}`, cell);
         return cell;
       });
-      return element("tr", {}, element("th", { scope: "row" }, name), ...cells);
+      return element("tr", {}, element("th", { scope: "row" }, name, " ", this.epochs.get(name)), ...cells);
     });
     this.table.parentNode.classList.toggle("many", brokers.length > 5);
     this.table.parentNode.style.setProperty("--brokers", brokers.length);
@@ -118,11 +120,13 @@ class Brokers {
   buildHead(id) {
     const circle = (name) => shape("circle", { class: name, cx: 32, cy: 32, r: 27 });
     const left = circle("left");
-    const ring = shape("svg", { viewBox: "0 0 64 64", "aria-hidden": "true" }, circle("whole"), left);
+    const crown = shape("path", { class: "crown", d: CROWN });
+    const ring = shape("svg", { viewBox: "0 0 64 64", "aria-hidden": "true" }, circle("whole"), left, crown);
     const state = element("span", { class: "state" });
-    const number = element("b", {}, element("span", { class: "hidden" }, "broker "), `${id}`);
-    const head = element("th", { scope: "col" }, element("span", { class: "broker" }, ring, number), state);
-    return { left, state, head, buttons: element("div", { "data-broker": `Broker ${id}` }) };
+    const number = element("b", {}, element("small", {}, "broker "), `${id}`);
+    const epoch = element("span", { class: "epoch" });
+    const head = element("th", { scope: "col" }, element("span", { class: "broker" }, ring, number), state, epoch);
+    return { left, state, epoch, head, buttons: element("div", { "data-broker": `Broker ${id}` }) };
   }
 
   drawBroker(id, values) {
@@ -134,6 +138,7 @@ class Brokers {
     part.hasSession = `znode /workers/${id}` in values;
     part.head.className = broker.state;
     part.head.classList.toggle("controller", isController);
+    setText(part.epoch, isController ? `epoch ${values.controller.epoch}` : "");
     part.head.classList.toggle("away", broker.away);
     part.head.classList.toggle("faulty", fault !== undefined);
     const role = isController && broker.state === "live" ? "controller" : STATES[broker.state];
@@ -157,7 +162,7 @@ class Brokers {
     if (hadFocus) buttons.lastChild.focus(); // never "Kill": a second press must do no harm
   }
 
-  drawPartition(name, values) {
+  drawPartition(name, values, isMoving) {
     for (const id of this.heads.keys()) {
       const role = roleOf(id, name, values);
       const cell = this.cells.get(`${name} ${id}`);
@@ -166,7 +171,9 @@ class Brokers {
       cell.firstChild.className = `token ${role}`;
       setText(cell.lastChild, ROLES[role] ?? "");
     }
-    const { leader } = values[`partition ${name}`];
+    const { leader, epoch } = values[`partition ${name}`];
+    setText(this.epochs.get(name), epoch < 0 ? "" : `epoch ${epoch}`);
+    this.epochs.get(name).closest("tr").classList.toggle("moving", isMoving);
     const before = this.leaders.get(name);
     if (leader < 0) return;
     this.leaders.set(name, leader);

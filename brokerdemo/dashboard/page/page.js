@@ -137,9 +137,9 @@ function announce(text, forMs) {
 
 /** Show the replay of a fault, from its first act or from the second one on. */
 async function watch(id, act = 0) {
-  const { questions, complete } = faultOf(id);
+  const { happened, questions, complete } = faultOf(id);
   if (predict.isOn && !predict.answers.has(id)) {
-    predict.ask(id, questions, () => watch(id));
+    predict.ask(id, happened, questions, () => watch(id));
     return;
   }
   awaited = complete ? null : id;
@@ -210,7 +210,7 @@ at("predict-first").onclick = () => {
   predict.isOn = !predict.isOn;
   at("predict-first").setAttribute("aria-pressed", predict.isOn);
 };
-/** Only brokers, the partitions that matter, one sentence and the clock, as large as the screen allows. */
+/** Show only the brokers, the partitions that matter, the explanation and the clock, as large as the screen allows. */
 at("projector").onclick = () => {
   const isOn = document.body.classList.toggle("projector");
   at("projector").setAttribute("aria-pressed", isOn);

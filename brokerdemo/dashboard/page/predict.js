@@ -12,12 +12,12 @@ class Predict {
     document.body.append(this.dialog);
   }
 
-  /** Ask about a fault, and call `then` when the questions are closed. */
-  ask(id, questions, then) {
+  /** Say what has `happened`, ask about its consequences, and call `then` when the questions are closed. */
+  ask(id, happened, questions, then) {
     const chosen = [];
     this.answers.set(id, chosen);
     this.open(
-      "What will happen?",
+      `${happened} What will happen?`,
       "Show it",
       questions.map(({ ask, answers }, number) => {
         const buttons = answers.map((answer, index) => {

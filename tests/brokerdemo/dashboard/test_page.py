@@ -165,6 +165,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     page.keyboard.press("f")
     page.keyboard.press("q")
     page.evaluate("watch('f1')")
+    expect(page.locator("#predict-title")).to_have_text("Broker 1 is killed. What will happen?")
     page.get_by_role("button", name="the operating system").click()
     page.get_by_role("button", name="Show it").click()
     places, titles = set(), []
@@ -174,6 +175,11 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
         page.keyboard.press("ArrowRight")
     assert (titles[0], len(titles), len(places)) == ("Broker 1 is killed.", 7, 1)
     assert page.evaluate("document.documentElement.scrollHeight") == 720
+    expect(page.locator("#detail")).to_be_visible()
+    moved = page.evaluate("[...player.moved]")
+    assert moved
+    for name in moved:
+        expect(page.get_by_role("rowheader", name=f"{name} epoch")).to_be_in_viewport(ratio=1)
     expect(page.locator("#predict .passed")).to_contain_text("the operating system")
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from brokerdemo.dashboard.page_state import PageState, headline
 from brokerdemo.dashboard.recording import Recording, page_with
+from brokerdemo.observe.recovery_stages import faults_in
+from brokerdemo.observe.timeline import FaultTimeline
 
 GOLDEN = Path(__file__).parents[1] / "observe" / "golden"
 
@@ -284,3 +286,20 @@ def test_the_page_of_one_fault_holds_no_other() -> None:
     recorded.keep_only(injected["fault"])
     assert (list(recorded.replays()), len(page_with("", [recorded])) < len(whole)) == ([injected["fault"]], True)
     assert [key for key in recorded.values if key.startswith("fault ")] == [f"fault {injected['fault']}"]
+
+
+def test_a_finished_replay_is_not_fed_the_events_of_later_faults(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a report would take time in proportion to the square of the number of faults."""
+    log = Path(__file__).parents[1] / "observe" / "golden" / "kill_controller.ndjson"
+    one = [json.loads(line) for line in log.read_text().splitlines()]
+    one = [event for event in one if event["event"] != "replica_moves_scheduled"]
+    events = [
+        event | {"t_ns": event["t_ns"] + run * 10**11, "seq": 0} | ({"fault": f"f{run}"} if "fault" in event else {})
+        for run in range(30)
+        for event in one
+    ]
+    fed = []
+    feed = FaultTimeline.feed
+    monkeypatch.setattr(FaultTimeline, "feed", lambda self, event: fed.append(event) or feed(self, event))
+    assert len(Recording(events).replays()) == len(faults_in(events)) == 30
+    assert len(fed) < 4 * len(events)

@@ -57,7 +57,8 @@ def test_what_is_off_is_told_until_it_is_on_again() -> None:
 
 @pytest.mark.parametrize(("address", "may_watch_only"), [("192.0.2.1", True), ("127.0.0.1", False)])
 def test_whoever_watches_a_shared_page_changes_nothing(address: str, may_watch_only: bool) -> None:
-    headers = [(b"host", f"{address}:18080".encode()), (b"x-brokerdemo-token", b"secret")]
+    headers = [(b"host", b"localhost:18080"), (b"x-brokerdemo-token", b"secret")]
     scope = {"type": "http", "scheme": "http", "path": "/commands", "query_string": b"", "headers": headers}
+    scope["server"] = (address, 18080)
     rejection = _Routes(None, "secret")._rejection(Request(scope))  # type: ignore[arg-type]
     assert ("watching only" in rejection) == may_watch_only
