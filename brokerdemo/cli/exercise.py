@@ -4,6 +4,8 @@ import os
 import random
 import re
 import shutil
+import tempfile
+import textwrap
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -20,9 +22,11 @@ from brokerdemo.cluster.processes import launcher
 from brokerdemo.exercise import texts
 from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, Progress, class_report
 from brokerdemo.exercise.texts import Exercise
+from brokerdemo.observe import sequence_diagram
 
 WIDTH_MAX = 100
 OUTPUT_LINES_SHOWN = 10
+OUTPUT_BYTES_SHOWN = 1000
 
 
 class _Group(TyperGroup):
@@ -46,7 +50,7 @@ def add(app: typer.Typer) -> None:
         ),
     )
     exercise.callback()(list_)
-    for command in (begin, check, hint, solution, report, sheet):
+    for command in (begin, check, hint, solution, mark, report, sheet, two_leaders):
         exercise.command()(command)
     exercise.command("test")(prove)
     app.add_typer(exercise, name="exercise", help="Learn with exercises that check themselves.")
@@ -60,15 +64,25 @@ def list_(ctx: typer.Context) -> None:
     if ctx.invoked_subcommand is not None:
         return
     progress, every = Progress(), texts.exercises()
-    width = max(len(one.title) for one in every)
+    titles = {one: _title(one) for one in every}
+    width = max(map(len, titles.values()))
     for one in every:
         state = progress.of(one.name).state
         marked = screen.look().paint(state, "good" * (state == "passed"))
-        screen.out(f"{one.number:>3}  {one.title:<{width * bool(state)}}  {marked}".rstrip())
+        screen.out(f"{one.number:>3}  {titles[one]:<{width * bool(state)}}  {marked}".rstrip())
     following = next((one for one in every if not progress.of(one.name).passed), None)
     if following is not None:
         screen.say()
         screen.say(f"next: brokerdemo exercise {following.number}")
+
+
+def _title(exercise: Exercise) -> str:
+    """Return the title for the list, which one unreadable exercise must not stop."""
+    try:
+        return exercise.title
+    except ClusterError as error:
+        screen.warn(error.what)
+        return exercise.name
 
 
 def begin(
@@ -91,7 +105,7 @@ def begin(
 
 def _predict(one: Exercise, progress: Progress) -> None:
     """Ask for a prediction before anything breaks. Without anybody who answers there is none."""
-    letters = "abcdefgh"[: len(one.choices)]
+    letters = list(texts.LETTERS[: len(one.choices)])
     _show("\n".join(f"{letter}. {choice.text}" for letter, choice in zip(letters, one.choices, strict=True)))
     if (before := progress.of(one.name).prediction) is not None:
         screen.out(f"You predicted: {before['choice']}")
@@ -102,7 +116,7 @@ def _predict(one: Exercise, progress: Progress) -> None:
         except EOFError:
             screen.out()
             return
-        if answer and answer in letters:
+        if answer in letters:
             choice = one.choices[letters.index(answer)]
             progress.add(one.name, "predicted", choice=choice.text, right=choice.is_right)
             return
@@ -155,19 +169,28 @@ def check(
     if options is not None and options.name not in state_dir.running():
         raise ClusterError(Code.NOT_FOUND, f"the cluster of exercise {one.number} does not run", "", begin_it)
     output = file.with_suffix(".out") if one.file else file
+    page = file.with_suffix(".check.html")
     if one.file:
         output.unlink(missing_ok=True)
-    screen.say("Checking, which takes some seconds ...")
+        page.unlink(missing_ok=True)
+    screen.say("Checking ...")
     with cleaning_up_first("\nStopped; nothing was judged."):
-        verdict = judge.check(one, _seed(seed), file=file, output=output)
+        verdict = judge.check(one, _seed(seed), file=file, output=output, report=lambda text: screen.say(f"  {text}"))
     progress.add(one.name, "checked", verdict=verdict.name, seed=verdict.seed)
-    if output.exists() and (printed := output.read_text("utf-8", "replace").splitlines()):
-        screen.say(f"Your program printed this at the end ({output} has all of it):")
-        for line in printed[-OUTPUT_LINES_SHOWN:]:
-            screen.say(f"  {line}")
+    _show_end_of(output)
     look = screen.look()
     if not verdict.passed:
         _show(verdict.sentence, mark=look.paint("FAILED", "bad") + "  ")
+        if verdict.steps:
+            screen.out()
+            for line in sequence_diagram.render(
+                verdict.steps, width=look.width, paint=look.paint, unicode=look.unicode
+            ):
+                screen.out(line)
+            section = sequence_diagram.Section(f"Failed with seed {verdict.seed}", verdict.sentence, verdict.more_steps)
+            page.write_text(sequence_diagram.page(f"{one.number}. {one.title}", [section]), encoding="utf-8")
+            screen.say()
+            screen.say(f"        more of it as a page: {page}")
         if one.file:
             screen.say(f"        the same again: brokerdemo exercise check --seed {verdict.seed}")
         raise typer.Exit(Code.THRESHOLD)
@@ -177,8 +200,17 @@ def check(
     screen.say("next: brokerdemo exercise" + "     stop the cluster: brokerdemo down" * bool(options))
 
 
+def _show_end_of(output: Path) -> None:
+    """Print the end of what the student's program has printed."""
+    printed = output.read_bytes()[-OUTPUT_BYTES_SHOWN:].decode(errors="replace") if output.exists() else ""
+    if printed:
+        screen.say(f"Your program printed this at the end ({output} has all of it):")
+        for line in printed.splitlines()[-OUTPUT_LINES_SHOWN:]:
+            screen.say(f"  {line}")
+
+
 def _explain(one: Exercise, progress: Progress) -> None:
-    """The prediction beside the truth, and why it is so."""
+    """Print the student's prediction, the right answer and the explanation."""
     prediction = progress.of(one.name).prediction
     if prediction is not None:
         _show(f"You predicted: {prediction['choice']}. " + "That was right." * prediction["right"])
@@ -188,8 +220,10 @@ def _explain(one: Exercise, progress: Progress) -> None:
 
 
 def hint(number: Word = "") -> None:
-    """Give one hint more."""
+    """Give the next hint."""
     one, progress = _chosen(number)
+    if not one.hints:
+        screen.out("This exercise has no hints.")
     given = len(progress.of(one.name).all("hinted"))
     if given < len(one.hints):
         progress.add(one.name, "hinted")
@@ -204,30 +238,96 @@ def solution(number: Word = "") -> None:
         what = f"the solution is shown after a pass, or after {TRIES_BEFORE_SOLUTION} tries"
         raise ClusterError(Code.CONFLICT, what, "", "brokerdemo exercise hint")
     progress.add(one.name, "solution")
-    screen.document(one.solution.read_text("utf-8"))
+    screen.document(texts.read(one.solution))
     _explain(one, progress)
+
+
+def mark(
+    number: Annotated[str, typer.Argument(metavar="N", help="The exercise.", show_default=False)],
+    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Has a subfolder or a file for each student.")],
+    seeds: Annotated[str, typer.Option("--seeds", metavar="N", help="How many seeds.")] = "3",
+) -> None:
+    """Check a folder of submissions with several seeds, and print a table."""
+    from brokerdemo.exercise import judge  # imports trio
+
+    one, count = texts.find(number), opt.whole(seeds, "--seeds", 1)
+    if one.file is None:
+        what = f"exercise {one.number} is solved in the shell, so there is no file to mark"
+        raise ClusterError(Code.USAGE, what, "", "brokerdemo exercise report */progress.ndjson")
+    if not folder.is_dir() or not (answers := judge.submissions(folder, one.file)):
+        why = f"a submission is a subfolder with {one.file} in it, or a file NAME{one.file.suffix}"
+        raise ClusterError(Code.NOT_FOUND, f"there are no submissions in {folder}", why, "")
+    with cleaning_up_first("\nStopped."):
+        rows = [(student, *_marks(one, student, file, count)) for student, file in answers.items()]
+    screen.print_table(("SUBMISSION", "RESULT", "SEEDS PASSED", "FIRST FAILURE"), rows, right=(2,))
+
+
+def _marks(one: Exercise, student: str, file: Path | None, seeds: int) -> tuple[str, str, str]:
+    """Check one submission with the seeds from 1 on, and return its cells of the table."""
+    from brokerdemo.exercise import judge
+
+    if file is None:
+        return "missing", "-", f"there is no {one.file}"
+    screen.say(f"Checking {student} ...")
+    verdicts = []
+    for seed in range(1, seeds + 1):
+        with tempfile.TemporaryDirectory() as scratch:
+            try:
+                verdicts.append(judge.check(one, seed, file=file, output=Path(scratch, "output")))
+            except ClusterError as error:
+                return "not judged", "-", error.what
+    failures = [verdict for verdict in verdicts if not verdict.passed]
+    passed = f"{seeds - len(failures)} of {seeds}"
+    if not failures:
+        return "passed", passed, ""
+    return (
+        "FAILED",
+        passed,
+        textwrap.shorten(f"{failures[0].name} (seed {failures[0].seed}): {failures[0].sentence}", 90),
+    )
 
 
 def report(
     files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="progress.ndjson of each student.")],
 ) -> None:
     """Show where a class is stuck, and its most frequent wrong predictions."""
+    students = []
+    for file in files:
+        try:
+            students.append(Progress(file))
+        except ClusterError as error:
+            if not students and file is files[-1]:
+                raise
+            screen.warn(f"left out of the report: {error.why}")
     header = ("EXERCISE", "BEGAN", "PASSED", "FAILED CHECKS", "FAILED MOSTLY WITH", "WRONG PREDICTION")
-    screen.print_table(header, class_report(files), right=(1, 2, 3))
+    screen.print_table(header, class_report(students), right=(1, 2, 3))
 
 
-def sheet() -> None:
+def sheet(
+    names: Annotated[list[str] | None, typer.Argument(metavar="[N...]", help="Only these exercises.")] = None,
+) -> None:
     """Print the questions as an HTML page, for paper or the projector."""
-    screen.document(texts.page(texts.exercises()))
+    screen.document(texts.page([texts.find(name) for name in names] if names else texts.exercises()))
+
+
+def two_leaders(
+    acks: Annotated[str, typer.Option("--acks", metavar="1|all", help="Who must have a record first.")] = "1",
+) -> None:
+    """Cut off the leader of demo/0 while a client writes, and count the lost records."""
+    from brokerdemo.exercise import two_leaders as experiment  # imports trio
+
+    if acks not in ("1", "all"):
+        raise opt.usage(f"--acks {acks!r} is neither 1 nor all", opt.corrected("--acks", acks, "all"))
+    with cleaning_up_first("\nStopped."):
+        count = experiment.run(state_dir.select(), acks, screen.say)
+    screen.out(f"acks={acks}: {count.lost} of {count.acknowledged} acknowledged records are lost.")
 
 
 def prove(
     names: Annotated[list[str], typer.Argument(metavar="N...", help="Their numbers or names.", show_default=False)],
     seeds: Annotated[str, typer.Option("--seeds", metavar="N", help="How many seeds.")] = "3",
 ) -> None:
-    """Prove exercises: the start file and wrong answers must fail, the solution must pass."""
-    import tempfile
-
+    """Prove exercises: the start file and wrong answers must fail, right ones must pass."""
     from brokerdemo.exercise import judge  # imports trio
 
     failed = False
@@ -235,8 +335,8 @@ def prove(
         for one in [texts.find(name) for name in names]:
             for proof in judge.prove(one, range(1, opt.whole(seeds, "--seeds", 1) + 1), Path(folder, "output")):
                 failed = failed or not proof.holds
-                mark = screen.look().paint("ok  ", "good") if proof.holds else screen.look().paint("BAD ", "bad")
-                screen.out(f"{mark} {one.name}  {proof.answer}  seed {proof.verdict.seed}: {proof.verdict.sentence}")
+                result = screen.look().paint("ok  ", "good") if proof.holds else screen.look().paint("BAD ", "bad")
+                screen.out(f"{result} {one.name}  {proof.answer}  seed {proof.verdict.seed}: {proof.verdict.sentence}")
     raise typer.Exit(Code.THRESHOLD if failed else Code.OK)
 
 

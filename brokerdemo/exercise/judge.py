@@ -9,10 +9,11 @@ import os
 import random
 import re
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import ModuleType
 
 import trio
 
@@ -20,13 +21,17 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.exercise.history import History
 from brokerdemo.exercise.program import load
-from brokerdemo.exercise.texts import Exercise, Failed
+from brokerdemo.exercise.texts import Exercise, Failed, read
+from brokerdemo.observe.sequence_diagram import Message
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.runner import fresh_cluster
 from brokerdemo.scenario.waiting import NotInTime
 
 PASSED = "passed"
+STEPS_SHOWN = 17
+STEPS_ON_PAGE = 201
 
 
 @dataclass(frozen=True)
@@ -42,6 +47,11 @@ class Trial:
     cluster: Cluster = field(repr=False)
     """The cluster that the student works on; without one, none of its methods works."""
     rng: random.Random = field(repr=False)
+    report: Callable[[str], None] = field(repr=False, default=lambda _text: None)
+    """Shows the progress of a long check."""
+    history: History = field(repr=False, default_factory=History)
+    advice: dict[str, str] = field(default_factory=dict)
+    """Sentences about likely mistakes, by kind. They follow the verdict if the check fails."""
 
 
 @dataclass(frozen=True)
@@ -51,10 +61,20 @@ class Verdict:
     name: str
     sentence: str
     seed: int
+    steps: Sequence[Message] = ()
+    """The few steps that led to a failure."""
+    more_steps: Sequence[Message] = ()
+    """A longer excerpt of the history, for a page."""
 
     @property
     def passed(self) -> bool:
         return self.name == PASSED
+
+
+def _check_module(exercise: Exercise) -> ModuleType:
+    if not (exercise.directory / "check.py").is_file():
+        raise exercise.error("this file is missing, so the exercise has only its question", "check.py")
+    return load(exercise.directory / "check.py")
 
 
 def cluster_name(exercise: Exercise) -> str:
@@ -62,24 +82,35 @@ def cluster_name(exercise: Exercise) -> str:
 
 
 def cluster_of(exercise: Exercise) -> UpOptions | None:
-    """The cluster that a student of this exercise works on."""
-    options = getattr(load(exercise.directory / "check.py"), "CLUSTER", None)
+    """Return the options of the cluster that a student of this exercise works on, if there is one."""
+    if not (exercise.directory / "check.py").is_file():
+        return None
+    options = getattr(_check_module(exercise), "CLUSTER", None)
     return options and replace(options, name=cluster_name(exercise), base_port=0)
 
 
 def set_up(exercise: Exercise, seed: int, cluster: str) -> None:
     """Bring a cluster that has just started into the state that the exercise begins with."""
-    module = load(exercise.directory / "check.py")
+    module = _check_module(exercise)
     if hasattr(module, "set_up"):
         trio.run(module.set_up, _connected(cluster, random.Random(seed)))
 
 
-def check(exercise: Exercise, seed: int, *, file: Path, output: Path, cluster: str = "") -> Verdict:
+def check(
+    exercise: Exercise,
+    seed: int,
+    *,
+    file: Path,
+    output: Path,
+    cluster: str = "",
+    report: Callable[[str], None] = lambda _text: None,
+) -> Verdict:
     """Judge an answer: the program in `file`, or what the student did with the cluster."""
     rng = random.Random(seed)
-    trial = Trial(exercise, seed, file.absolute(), output, _connected(cluster or cluster_name(exercise), rng), rng)
+    connected = _connected(cluster or cluster_name(exercise), rng)
+    trial = Trial(exercise, seed, file.absolute(), output, connected, rng, report)
     try:
-        values = trio.run(load(exercise.directory / "check.py").check, trial) or {}
+        values = trio.run(_check_module(exercise).check, trial) or {}
     except BaseException as error:
         match _first(error):
             case Failed() as failed:
@@ -90,8 +121,18 @@ def check(exercise: Exercise, seed: int, *, file: Path, output: Path, cluster: s
                 raise reason from None
             case _:
                 raise
-        return Verdict(failed.verdict, exercise.verdict(failed.verdict, **failed.values) + failed.also, seed)
+        sentence = exercise.verdict(failed.verdict, **failed.values) + failed.also
+        sentence = "\n\n".join([sentence, *trial.advice.values()])
+        excerpts = (trial.history.excerpt(size, failed.involved) for size in (STEPS_SHOWN, STEPS_ON_PAGE))
+        return Verdict(failed.verdict, sentence, seed, *excerpts)
     return Verdict(PASSED, exercise.verdict(PASSED, **values), seed)
+
+
+@contextmanager
+def own_cluster(options: UpOptions, rng: random.Random) -> Iterator[Cluster]:
+    """Start a cluster for a check, and remove it after the block."""
+    with fresh_cluster(options) as name:
+        yield _connected(name, rng)
 
 
 def _connected(cluster: str, rng: random.Random) -> Cluster:
@@ -104,6 +145,25 @@ def _first(error: BaseException) -> BaseException:
         return error
     found = [_first(inner) for inner in error.exceptions]
     return next((one for one in found if isinstance(one, Failed)), found[0])
+
+
+# --- marking submissions
+
+
+def submissions(folder: Path, file: Path) -> dict[str, Path | None]:
+    """Return the answer of each student in a folder, by name; None for a student who has not submitted `file`.
+
+    A student is a subfolder with `file` somewhere in it, or a single file with the same suffix.
+    """
+    answers: dict[str, Path | None] = {}
+    for entry in sorted(folder.iterdir()):
+        if entry.name.startswith((".", "__")):
+            continue
+        if entry.is_dir():
+            answers[entry.name] = min(entry.rglob(file.name), key=lambda path: (len(path.parts), path), default=None)
+        elif entry.suffix == file.suffix:
+            answers[entry.name] = entry
+    return answers
 
 
 # --- proving an exercise
@@ -124,16 +184,17 @@ class Proof:
 
 
 def prove(exercise: Exercise, seeds: range, output: Path) -> Iterator[Proof]:
-    """Judge the start file, each wrong answer and the solution with each seed.
+    """Judge the start file, each wrong answer, each other right answer and the solution with each seed.
 
     The first line of a wrong answer names its verdict, or several if the seed decides: `# sold_twice: why it is wrong`.
     """
     answers: list[tuple[Path, tuple[str, ...]]] = [(exercise.start or Path(os.devnull), ())]
     for path in exercise.wrong:
-        found = re.match(r"# (\w+(?:, \w+)*): ", path.read_text("utf-8"))
-        assert found, f"{path} must begin with a line like `# verdict: why it is wrong`"
+        found = re.match(r"# (\w+(?:, \w+)*): ", read(path))
+        if not found:
+            raise exercise.error("the first line must look like `# verdict: why it is wrong`", f"wrong/{path.name}")
         answers.append((path, tuple(found[1].split(", "))))
-    for path, expected in [*answers, (exercise.solution, (PASSED,))]:
+    for path, expected in [*answers, *((path, (PASSED,)) for path in (*exercise.right, exercise.solution))]:
         for seed in seeds:
             with _prepared(exercise, seed, path, output) as cluster:
                 verdict = check(exercise, seed, file=path, output=output, cluster=cluster)

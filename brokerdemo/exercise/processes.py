@@ -1,7 +1,10 @@
-"""The processes that run a student's program. A check answers their questions, and stops or kills them meanwhile.
+"""The referee: runs a student's program in processes, answers their questions, and pauses or kills them.
 
-A test that breaks something at random can be passed by luck. A check knows instead what each process is doing, because
-every step that counts is a question to it, and so it can choose the worst moment.
+A program can survive random faults by luck. The referee knows what each process is doing, because every step that
+counts is a question to the check or a request through the proxy, so it can choose the worst moment.
+
+No verdict depends on the load of the machine. Sessions are long, and the referee expires a victim's session itself. Its
+time limits count only the time in which the processes get to run.
 """
 
 import json
@@ -10,52 +13,80 @@ import socket
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from typing import Any, Literal, NamedTuple
 
 import trio
 
 from brokerdemo.exercise.judge import Trial
+from brokerdemo.exercise.proxy import Proxy
 from brokerdemo.exercise.texts import Failed
+from coordination.client.close_session import close_session
 from coordination.testing.process import Process
 from coordination.testing.server import serve
 
 WITHIN_S = 10
-"""A wait that takes longer never ends: no right program needs a tenth of it, also on a busy machine."""
-TELL_LINE_WITHIN_S = 2
+"""After this time a program counts as stuck."""
+EXPIRING_TIMEOUT_MAX_MS = 10_000
+"""A session with a longer timeout outlives a fault, as it would outlive the patience of users."""
+TICK_S = 0.25
+SILENT_S = 2
+"""A process that has sent nothing for this long is not merely in the middle of a loop."""
+POSITION_WITHIN_S = 1
 CLOCKS_DIFFER_S = 600
 
 
+class Position(NamedTuple):
+    """Where a process is in the student's file. `line` is 0 if there is no such line, or if there are several."""
+
+    line: int
+    code: str
+    is_running: bool
+    """True if the line is executing, False if it waits at an `await`."""
+
+
 class Programs:
-    """Processes by name. `world` has a method for each question: `async def buy(self, name, *args)`."""
+    """The processes of a check, by name.
+
+    `world` has a method for each question of a process: `async def buy(self, name, *args)`. Its optional `SHOWN` maps
+    the questions that belong in the diagram to their texts, such as `{"buy": "buy {0} items"}`.
+    """
 
     def __init__(self, trial: Trial, world: object, hosts: str, folder: Path, nursery: trio.Nursery) -> None:
         self.hosts = hosts
-        """Connects to the coordination server."""
-        self._trial = trial
+        """The connect string of the coordination server, for the check's own client."""
         self.world = world
+        self.history = trial.history
+        self.proxy = Proxy(hosts, trial.history, nursery, self._wake)
+        self._trial = trial
         self._folder = folder
         self._nursery = nursery
         self._processes: dict[str, Process] = {}
         self._paused: set[str] = set()
         self._starting: set[str] = set()
-        self._asked = trio.Event()
-        self._service_error = ""
-        """The last error of the coordination service that the program did not handle."""
-        self._reached: list[tuple[int, str]] = []
+        self._changed = trio.Event()
+        self._clock_ahead_s = trial.rng.uniform(-CLOCKS_DIFFER_S, 0)
+        self._questions = Counter[str]()
+        self._positions: dict[str, Position] = {}
+        self._active_at_s: dict[str, tuple[int, float]] = {}
+        """How many requests and questions each process had made, and when that number last changed."""
+
+    # --- starting, and faults
 
     def start(self, name: str, hosts: str = "") -> None:
-        """Start a process, or start it again after its death. `hosts` may be a proxy's address."""
+        """Start a process, or restart it after a kill. Its clock is ahead of the clocks of all earlier processes."""
         here, there = socket.socketpair()
         folder = self._folder / name
         folder.mkdir(exist_ok=True)
-        ahead_s = self._trial.rng.uniform(-CLOCKS_DIFFER_S, CLOCKS_DIFFER_S)
+        self._clock_ahead_s += CLOCKS_DIFFER_S
         process = Process(
             [
-                *(sys.executable, "-P", "-m", "brokerdemo.exercise.program"),
-                *(str(self._trial.file), str(self._trial.exercise.directory / "check.py"), hosts or self.hosts),
-                *("--folder", str(folder), "--check-fd", str(there.fileno()), "--clock-ahead-s", str(ahead_s)),
+                *(sys.executable, "-u", "-P", "-m", "brokerdemo.exercise.program"),
+                *(str(self._trial.file), str(self._trial.exercise.directory / "check.py")),
+                hosts or self.proxy.address_for(name),
+                *("--folder", str(folder), "--check-fd", str(there.fileno()), f"--clock-ahead-s={self._clock_ahead_s}"),
             ],
             self._trial.output,
         )
@@ -65,96 +96,178 @@ class Programs:
         self._starting.add(name)
         self._nursery.start_soon(self._serve, name, process, trio.SocketStream(trio.socket.from_stdlib_socket(here)))
 
+    async def start_with_newest_ahead(self, names: Sequence[str], has_begun: Callable[[], object]) -> None:
+        """Start processes, and hold back all but the last one until `has_begun()`.
+
+        The last one has the highest session id, the highest process id and the latest clock. None of these orders the
+        owners of a lock, and the next owner proves it.
+        """
+        *others, newest = names
+        for name in others:
+            self.proxy.hold(name)
+            self.start(name)
+        await self.wait(lambda: all(map(self.history.sessions_of, others)), WITHIN_S)
+        self.start(newest)
+        await self.wait(has_begun, 2)
+        self.proxy.release(*others)
+
     def pause(self, name: str) -> None:
         self._paused.add(name)
         self._processes[name].pause()
+        self._record_fault(name, "is paused")
 
     def resume(self, name: str) -> None:
         self._paused.discard(name)
         self._processes[name].resume()
+        self.history.note(name, "resumes")
 
     def kill(self, name: str) -> None:
         self._starting.discard(name)
         self._processes.pop(name).kill()
+        self._record_fault(name, "is killed")
+
+    async def strike(self, name: str, fault: Literal["paused", "killed"]) -> None:
+        """Pause or kill a process, and expire its sessions as the server would after the session timeout."""
+        (self.pause if fault == "paused" else self.kill)(name)
+        await self.expire(name)
+
+    async def expire(self, name: str, timeout_max_ms: int = EXPIRING_TIMEOUT_MAX_MS) -> None:
+        for session_id in self.history.sessions_of(name):
+            session = self.history.sessions.get(session_id)
+            if session and session.timeout_ms <= timeout_max_ms:
+                del self.history.sessions[session_id]
+                self.history.note(name, "its session expires")
+                await close_session(self.hosts, session_id, session.password, timeout_s=60)
+
+    def _record_fault(self, name: str, text: str) -> None:
+        self.history.begin_excerpt(name)
+        self.history.note(name, text)
+        self._trial.report(f"{name} {text}")
 
     def stop(self) -> None:
         for process in self._processes.values():
             process.kill()
 
-    async def until(self, holds: Callable[[], object], verdict: str, **values: object) -> None:
-        """Wait for what the processes do next; Failed with the verdict if it does not come.
+    # --- waiting
 
-        The time that Python takes to start does not count, because it says nothing about the program.
+    async def until(self, holds: Callable[[], object], verdict: str, **values: Any) -> None:
+        """Wait until `holds()` is true. Raise `Failed` with the verdict if that takes longer than WITHIN_S."""
+        if not await self.wait(holds, WITHIN_S):
+            raise Failed(verdict, **values, also=self.where_stuck())
+
+    async def wait(self, holds: Callable[[], object], seconds: float) -> bool:
+        """Wait until `holds()` is true, for at most `seconds`, and return whether it is.
+
+        The time that Python takes to start does not count. After each tick every process has to report its position,
+        so the limit stretches on a machine that is too busy to run them.
         """
-        while self._starting - self._paused and not holds():
-            await self._asked.wait()
-        with trio.move_on_after(WITHIN_S):
-            while not holds():
-                await self._asked.wait()
-            return
-        raise Failed(verdict, **values, also=await self._why_stuck())
+        await self._wait_for(lambda: not self._starting - self._paused or holds())
+        for tick in range(round(seconds / TICK_S)):
+            with trio.move_on_after(TICK_S):
+                await self._wait_for(holds)
+                return True
+            await self._ask_for_positions()
+            if tick * TICK_S == 4:
+                self._trial.report(f"still waiting, for up to {seconds:g} s")
+        return bool(holds())
+
+    async def polling(self, seconds: float) -> Counter[str]:
+        """Leave the processes alone, and return how many requests each program sends although nothing happens.
+
+        A program may still be finishing its work in the first period, so the result is that of a second one.
+        """
+        for _ in range(2):
+            before = self._requests()
+            await self.wait(lambda: False, seconds)
+            if self._requests() == before:
+                break
+        return self._requests() - before
+
+    def _requests(self) -> Counter[str]:
+        return Counter({name: len(calls) for name, calls in self.history.calls.items()})
 
     async def metric(self, name: str) -> int:
-        """A metric of the coordination server, by its name in the four letter word `mntr`."""
+        """Return a metric of the coordination server, by its name in the four letter word `mntr`."""
         host, _, port = self.hosts.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
             await stream.send_all(b"mntr")
             answer = b"".join([data async for data in stream]).decode()
         return int(next(line.split("\t")[1] for line in answer.splitlines() if line.startswith(f"zk_{name}\t")))
 
-    async def _why_stuck(self) -> str:
-        """The line at which most processes are, and the last error that the program left to the check."""
-        running = self._processes.keys() - self._paused
+    def _wake(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def _wait_for(self, holds: Callable[[], object]) -> None:
+        while not holds():
+            await self._changed.wait()
+
+    async def _ask_for_positions(self) -> None:
+        running = self._processes.keys() - self._paused - self._starting
+        self._positions.clear()
         for name in running:
             self._processes[name].signal(signal.SIGUSR1)
-        with trio.move_on_after(TELL_LINE_WITHIN_S):
-            while len(self._reached) < len(running):
-                await self._asked.wait()
-        also = f" The last error was {self._service_error}." * bool(self._service_error)
-        for (line, code), _ in Counter(at for at in self._reached if at[0]).most_common(1):
-            also += f" Your program has reached line {line} and does not go on: {code}"
-        return also
+            activity = self._questions[name] + len(self.history.calls[name])
+            if self._active_at_s.get(name, (-1, 0))[0] != activity:
+                self._active_at_s[name] = activity, trio.current_time()
+        with trio.move_on_after(POSITION_WITHIN_S):
+            await self._wait_for(lambda: (running & self._processes.keys()) - self._paused <= self._positions.keys())
+
+    def where_stuck(self) -> str:
+        """Return a sentence with the line at which the program is stuck, or nothing if no line is certainly to blame.
+
+        A line is blamed if a process executes it without ever getting to a request, or if all processes wait at it.
+        """
+        since_s = trio.current_time() - min(SILENT_S, WITHIN_S / 2)
+        silent = [position for name, position in self._positions.items() if self._active_at_s[name][1] <= since_s]
+        stuck = [position for position in silent if position.is_running]
+        if not stuck and len(silent) == len(self._positions) and len(set(silent)) == 1:
+            stuck = silent
+        return f" Your program is stuck at line {stuck[0].line}: {stuck[0].code}" if stuck and stuck[0].line else ""
+
+    # --- the questions of a process
 
     async def _serve(self, name: str, process: Process, stream: trio.SocketStream) -> None:
         buffer = b""
-        with suppress(trio.BrokenResourceError):
+        with suppress(trio.BrokenResourceError):  # it was killed
             async with stream:
                 while data := await stream.receive_some():
                     *lines, buffer = (buffer + data).split(b"\n")
                     for line in lines:
-                        verb, *args = json.loads(line)
-                        answer = None
-                        if verb == "started":
-                            self._starting.discard(name)
-                        elif verb == "reached":
-                            self._reached.append((args[0], args[1]))
-                        else:
-                            answer = await self._answer(name, verb, args)
-                        self._asked.set()
-                        self._asked = trio.Event()
+                        answer = await self._answer(name, *json.loads(line))
+                        self._wake()
                         if answer is not None:
-                            await stream.send_all(
-                                json.dumps(answer).encode() + b"\n"
-                            )  # fails if it was killed just now
+                            await stream.send_all(json.dumps(answer).encode() + b"\n")
         if self._processes.get(name) is process:  # the check has not killed it
             raise Failed("ended")
 
-    async def _answer(self, name: str, verb: str, args: list[object]) -> tuple[object, str]:
-        """The answer to a question, and an error."""
-        if verb == "crashed":
+    async def _answer(self, name: str, verb: str, *args: Any) -> tuple[object, str] | None:
+        """Return the answer to a question and an error text, or None if the process expects no answer."""
+        if verb == "started":
+            self._starting.discard(name)
+        elif verb == "position":
+            self._positions[name] = Position(*args)
+        elif verb == "advice":
+            self._trial.advice[args[0]] = args[1]
+        elif verb == "crashed":
             raise Failed("crashed", error=args[0])
-        if verb == "service_error":
-            self._service_error = str(args[0])
-            return None, ""
-        try:
-            return await getattr(self.world, verb)(name, *args), ""
-        except ValueError as error:
-            return None, str(error)
+        else:
+            self._questions[name] += 1
+            text = getattr(self.world, "SHOWN", {}).get(verb)
+            step = text and self.history.add(name, type(self.world).__name__.lower(), text.format(*args))
+            try:
+                answer = await getattr(self.world, verb)(name, *args)
+            except ValueError as error:
+                return None, str(error)
+            if step and answer is not None:
+                step.result = "" if answer is True else "rejected" if answer is False else str(answer)
+            return answer, ""
+        return None
 
 
 @asynccontextmanager
 async def running(trial: Trial, names: Iterable[str], world: object) -> AsyncIterator[Programs]:
-    """Run the program in a process for each name until the end of the block, with a coordination server."""
+    """Start a coordination server and a process for each name, and end all of them after the block."""
     with serve(options=["--4lw", "mntr"]) as server, tempfile.TemporaryDirectory(prefix="exercise-") as folder:
         async with trio.open_nursery() as nursery:
             programs = Programs(trial, world, server.connect, Path(folder), nursery)

@@ -1,12 +1,12 @@
-"""One process that runs a student's program, as a host of its own would: its clock and its folder are its own.
+"""One process that runs a student's program, as if on a host of its own: it has its own clock and its own folder.
 
-In: the student's file, the `check.py` of the exercise, and a socket to the check. `call(function, zk, ask)` of
-`check.py` is called again and again with the student's function; the check answers `ask("verb", ...)`. That blocks the
-process, as a request of most libraries does, so a process that is stopped in it goes on exactly there.
+It gets the student's file, the `check.py` of the exercise, and a socket to the check. It calls `call(function, zk,
+ask)` of `check.py` in a loop with the student's function, and the check answers each `ask("verb", ...)`. That call
+blocks the process, so a process that is paused during it resumes at exactly this point.
 
-(1) An error of the coordination service ends the session, and the next call gets a new one, as after a reconnect.
-(2) Any other error is the program's own: the check is told, and the process ends.
-(3) At SIGUSR1 the process tells which line of the student's file it has reached, also in an endless loop.
+* An uncaught error of the coordination service ends the session, and the next call gets a new one.
+* Any other error is reported to the check, and ends the process.
+* On SIGUSR1 the process reports its position in the student's file, even from an endless loop.
 """
 
 import argparse
@@ -17,12 +17,14 @@ import inspect
 import json
 import linecache
 import os
+import re
 import resource
 import signal
 import socket
 import sys
 import time
 import traceback
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -37,17 +39,18 @@ import coordination.discovery
 import coordination.recipes
 
 OUTPUT_BYTES_MAX = 4 << 20
+ERROR_CHARACTERS_MAX = 300
 
 
 class Ask:
-    """The way to the check, as a function."""
+    """The connection to the check. Call it to ask a question."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
         self._answers = socket.socket(fileno=fd).makefile("rb")
 
     def __call__(self, verb: str, *args: object) -> Any:
-        """The check's answer; ValueError if it does not accept the arguments."""
+        """Return the check's answer. Raise ValueError if the check rejects the arguments."""
         self.notify(verb, *args)
         try:
             line = self._answers.readline()
@@ -62,7 +65,7 @@ class Ask:
 
     def notify(self, verb: str, *args: object) -> None:
         with suppress(OSError):
-            os.write(self._fd, json.dumps([verb, *args]).encode() + b"\n")
+            os.write(self._fd, json.dumps([verb, *args], default=repr).encode() + b"\n")
 
 
 def load(path: Path) -> ModuleType:
@@ -70,7 +73,7 @@ def load(path: Path) -> ModuleType:
     spec = importlib.util.spec_from_file_location(f"exercise_{path.stem}", path)
     assert spec is not None
     assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
+    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)  # dataclasses and pickle look it up there
     spec.loader.exec_module(module)
     return module
 
@@ -106,7 +109,7 @@ def load_with(clocks: ModuleType, file: Path) -> ModuleType:
 
 
 def function_of(program: ModuleType, name: str, *, is_async: bool = True) -> Callable[..., Any]:
-    """The student's function."""
+    """Return the student's function. Raise `Unfinished` if the file has none of this name."""
     found = getattr(program, name, None)
     if found is None:
         raise Unfinished(f"{os.path.basename(str(program.__file__))} has no function `{name}`")
@@ -126,7 +129,7 @@ class Unfinished(Exception):
     """A file lacks what the task asks for."""
 
 
-async def run(function: Callable[..., Any], check: ModuleType, hosts: str, ask: Ask) -> None:
+async def run(function: Callable[..., Any], check: ModuleType, hosts: str, ask: Ask, file: str) -> None:
     while True:
         try:
             async with coordination.connect(hosts, session_timeout_ms=check.SESSION_TIMEOUT_MS) as zk:
@@ -134,39 +137,78 @@ async def run(function: Callable[..., Any], check: ModuleType, hosts: str, ask: 
                     await check.call(function, zk, ask)
                     await trio.lowlevel.checkpoint()
         except* coordination.CoordinationError as errors:
-            ask("service_error", describe(errors))
+            if errors.subgroup(coordination.SessionExpiredError) is None:  # the referee causes that one
+                advice = f"Your program did not catch {describe(errors, file)}, and was restarted with a new session."
+                ask.notify("advice", "uncaught", advice)
 
 
 def describe(error: BaseException, file: str = "") -> str:
-    """`NameError: name 'x' is not defined (lock.py, line 7)`."""
+    """Return a text such as `NameError: name 'x' is not defined (lock.py, line 7)`, with advice on common mistakes."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     if isinstance(error, Unfinished):
         return str(error)
+    if isinstance(error, OSError) and error.errno == errno.EFBIG:
+        return f"it has printed more than {OUTPUT_BYTES_MAX >> 20} MB"
     lines = [at.lineno for at in traceback.extract_tb(error.__traceback__) if at.filename == file]
     where = f" ({os.path.basename(file)}, line {lines[-1]})" if lines and not isinstance(error, SyntaxError) else ""
-    return f"{type(error).__name__}: {error}{where}"
+    advice = next((f". {text}" for pattern, text in _ADVICE.items() if re.search(pattern, str(error))), "")
+    return f"{type(error).__name__}: {str(error)[:ERROR_CHARACTERS_MAX]}{where}{advice}"
 
 
-def _lines_reached(frame: FrameType | None) -> Iterator[tuple[str, int]]:
-    """File and line of everything that runs or waits in this process, outermost first."""
-    running = list(traceback.walk_stack(frame))[::-1]
-    yield from ((at.f_code.co_filename, line) for at, line in running)
-    with suppress(RuntimeError):
+_MISSING_AWAIT = "Without `await`, a call of an async function does nothing and returns a coroutine, not the result."
+_ADVICE = {
+    r"event loop|unrecognized yield message|asyncio": (
+        "This program runs under trio, and the functions of asyncio do not work there. "
+        "Use `import trio` and, for example, `await trio.sleep(0.1)`."
+    ),
+    r"coroutine": f"An `await` is missing in this line or before it. {_MISSING_AWAIT}",
+    r"can't be used in 'await'|can't be awaited": "This is an ordinary call: remove the `await` before it.",
+    r"'await' outside|'async (with|for)' outside": "A function that uses `await` has to begin with `async def`.",
+}
+"""Advice for beginners, by a pattern in the message of an error."""
+
+
+def report_missing_awaits(ask: Ask, file: str) -> None:
+    """Turn Python's warning about a coroutine that was never awaited into advice for the verdict."""
+    show = warnings.showwarning
+
+    def notify(message: Warning | str, category: type[Warning], filename: str, line: int, *more: Any) -> None:
+        if filename == file and (match := re.match(r"coroutine '(?:.*\.)?(\w+)' was never awaited", str(message))):
+            ask.notify("advice", "await", f"Line {line} calls `{match[1]}` without `await`. {_MISSING_AWAIT}")
+        else:
+            show(message, category, filename, line, *more)
+
+    warnings.showwarning = notify  # type: ignore[assignment]
+
+
+def _waiting_lines(file: str) -> Iterator[int]:
+    """Yield, for each task that waits in `file`, the innermost line."""
+    with suppress(RuntimeError):  # trio is not running yet
         tasks = [trio.lowlevel.current_root_task()]
         while tasks and (task := tasks.pop()):
-            yield from ((at.f_code.co_filename, line) for at, line in task.iter_await_frames())
+            yield from [line for at, line in task.iter_await_frames() if at.f_code.co_filename == file][-1:]
             tasks += [child for nursery in task.child_nurseries for child in nursery.child_tasks]
 
 
-def report_line(ask: Ask, file: str) -> None:
-    """At SIGUSR1, tell the check which line of `file` this process has reached."""
+def report_position(ask: Ask, file: str) -> None:
+    """On SIGUSR1, tell the check at which line of `file` this process is, or 0 if it is at none or at several."""
 
     def notify(signum: int, frame: FrameType | None) -> None:
-        line = next((line for name, line in reversed(list(_lines_reached(frame))) if name == file), 0)
-        ask.notify("reached", line, linecache.getline(file, line).strip())
+        running = [line for at, line in traceback.walk_stack(frame) if at.f_code.co_filename == file][:1]
+        lines = running or list(_waiting_lines(file))
+        line = (lines[0] or 0) if len(lines) == 1 else 0
+        ask.notify("position", line, linecache.getline(file, line).strip(), bool(running))
 
     signal.signal(signal.SIGUSR1, notify)
+
+
+def _print_traceback(error: BaseException, file: str) -> None:
+    """Print a traceback with only the student's own lines."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    if frames := [at for at in traceback.extract_tb(error.__traceback__) if at.filename == file]:
+        sys.stderr.writelines([*traceback.format_list(frames), *traceback.format_exception_only(error)])
 
 
 def main() -> None:
@@ -182,21 +224,20 @@ def main() -> None:
     os.chdir(args.folder)
     os.environ["TMPDIR"] = args.folder
     sys.path.append(str(args.file.parent))  # for modules of the student's own; a `queue.py` there hides no other one
-    report_line(ask, str(args.file))
+    file = str(args.file)
+    report_position(ask, file)
+    report_missing_awaits(ask, file)
     resource.setrlimit(resource.RLIMIT_FSIZE, (OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX))
     try:
         check = load(args.check)
         ask.notify("started")
         program = load_with(other_clocks(args.clock_ahead_s), args.file)
-        trio.run(
-            run, function_of(program, check.FUNCTION, is_async=getattr(check, "IS_ASYNC", True)), check, args.hosts, ask
-        )
+        function = function_of(program, check.FUNCTION, is_async=getattr(check, "IS_ASYNC", True))
+        trio.run(run, function, check, args.hosts, ask, file)
     except BaseException as error:
         with suppress(OSError):
-            traceback.print_exc()
-        if isinstance(error, OSError) and error.errno == errno.EFBIG:
-            ask("crashed", f"it has printed more than {OUTPUT_BYTES_MAX >> 20} MB")
-        ask("crashed", describe(error, str(args.file)))
+            _print_traceback(error, file)
+        ask("crashed", describe(error, file))
 
 
 if __name__ == "__main__":

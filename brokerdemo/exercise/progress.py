@@ -5,18 +5,21 @@ A line has `at`, `exercise` and `did`: `began` (`seed`), `predicted` (`choice`, 
 """
 
 import json
+import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 from brokerdemo.cluster.errors import ClusterError, Code
+from coordination.text_files import TextFileError, append_line, parse_json, read_text
 
 FILE = Path("progress.ndjson")
 PASSED = "passed"
 TRIES_BEFORE_SOLUTION = 3
+_FIELDS: dict[str, dict[str, type]] = {"predicted": {"choice": str, "right": int}, "checked": {"verdict": str}}
 
 
 @dataclass(frozen=True)
@@ -58,38 +61,55 @@ class Done:
 
 
 class Progress:
-    """A progress file. ClusterError 2 if it is not one."""
+    """A progress file. Raises `ClusterError` if it cannot be read, or if a line is not an entry."""
 
     def __init__(self, file: Path = FILE) -> None:
         self._file = file
+        self._lines: list[Mapping[str, Any]] = []
         try:
-            text = file.read_text("utf-8") if file.exists() or file != FILE else ""
-            self._lines: list[Mapping[str, Any]] = [json.loads(line) for line in text.splitlines()]
-            self._by = {name: [each for each in self._lines if each["exercise"] == name] for name in self.names()}
-            _ = [each["did"] for each in self._lines]
-        except (OSError, ValueError, KeyError, TypeError) as error:
-            what, do = f"{file} is not a progress file", "move it away: brokerdemo exercise makes it"
-            raise ClusterError(Code.USAGE, what, str(error), do) from None
+            text = read_text(file) if file.exists() or file != FILE else ""
+            for number, line in enumerate(text.split("\n"), 1):
+                # Earlier releases appended to a last line that had no line end.
+                entries = re.split(r'(?<=\})(?=\{"at")', line) if line.strip() else []
+                self._lines += [_entry(entry, file, number) for entry in entries]
+        except TextFileError as error:
+            do = "correct the file, or move it away: brokerdemo exercise creates a new one"
+            raise ClusterError(Code.USAGE, f"{file} is not a progress file", str(error), do) from None
 
     def names(self) -> list[str]:
         """The exercises that were begun, the last one at the end."""
         return list(dict.fromkeys(line["exercise"] for line in reversed(self._lines)))[::-1]
 
     def of(self, exercise: str) -> Done:
-        return Done(self._by.get(exercise, []))
+        return Done([line for line in self._lines if line["exercise"] == exercise])
 
     def add(self, exercise: str, did: str, **more: object) -> None:
         line = {"at": datetime.now().isoformat(timespec="seconds"), "exercise": exercise, "did": did, **more}
-        with self._file.open("a", encoding="utf-8") as file:
-            file.write(json.dumps(line, ensure_ascii=False) + "\n")
+        try:
+            append_line(self._file, json.dumps(line, ensure_ascii=False))
+        except OSError as error:
+            do = "work in a folder of your own"
+            raise ClusterError(Code.ENVIRONMENT, f"{self._file} cannot be written", str(error.strerror), do) from None
         self._lines.append(line)
-        self._by.setdefault(exercise, []).append(line)
 
 
-def class_report(files: Iterable[Path]) -> Iterator[tuple[str, int, int, str, str, str]]:
-    """A row for each exercise that somebody has begun: how many have begun and passed it, how often each has failed,
-    the most frequent reason for that, and the most frequent wrong prediction."""
-    students = [Progress(file) for file in files]
+def _entry(text: str, file: Path, number: int) -> Mapping[str, Any]:
+    """Parse one line, and check the fields that the commands read."""
+    entry = parse_json(text, file, line=number)
+    if not isinstance(entry, dict):
+        raise TextFileError(file, "not a JSON object", number)
+    for name, kind in {"exercise": str, "did": str, **_FIELDS.get(str(entry.get("did")), {})}.items():
+        if not isinstance(entry.get(name), kind):
+            raise TextFileError(file, f"the field '{name}' is missing or has the wrong type", number)
+    return entry
+
+
+def class_report(students: Sequence[Progress]) -> Iterator[tuple[str, int, int, str, str, str]]:
+    """Yield a row for each exercise that somebody has begun.
+
+    Its columns are the name, how many have begun and passed, the failed checks per student, the most frequent reason
+    for them, and the most frequent wrong prediction.
+    """
     for name in sorted({name for student in students for name in student.names()}):
         done = [student.of(name) for student in students if name in student.names()]
         wrong = Counter(one.prediction["choice"] for one in done if one.prediction and not one.prediction["right"])

@@ -1,19 +1,33 @@
-"""Finds the exercises, reads their texts from Markdown, and sets them for the terminal and for paper.
+"""Finds the exercises, reads their texts, and makes the sheet with their questions.
 
 `exercise.md` has a title and the sections Question, Task, Hints, Verdicts and Explanation. A question ends with a list
-of answers, `- [x]` before the right one. A verdict is `- name: sentence`; the check fills in each `{value}` in it.
+of answers, with `- [x]` before the right one. A verdict is `- name: sentence`; the check fills in each `{value}` in it.
 """
 
-import html
 import re
-import textwrap
-from collections.abc import Iterable, Iterator
+import string
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
 from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.exercise.markdown import Block, blocks, inline_html, lines_of, to_html
+from brokerdemo.exercise.markdown import wrapped as wrapped
+from coordination.text_files import TextFileError, read_text
+
+LETTERS = string.ascii_lowercase
+_CHOICE = re.compile(r"\[\s*([xX]?)\s*\]\s*(.*)")
+_TEXT_BYTES_MAX = 1 << 20
+
+
+def read(path: Path) -> str:
+    """Return the text of a student's or teacher's file. Raise `ClusterError` if it is not a text file."""
+    try:
+        return read_text(path, bytes_max=_TEXT_BYTES_MAX)
+    except TextFileError as error:
+        raise ClusterError(Code.USAGE, str(error), "", "") from None
 
 
 class Choice(NamedTuple):
@@ -35,7 +49,7 @@ class Exercise:
 
     @property
     def number(self) -> int:
-        return int(self.name.partition("_")[0])
+        return int(re.split(r"\D", self.name)[0])
 
     @property
     def start(self) -> Path | None:
@@ -50,69 +64,113 @@ class Exercise:
     @property
     def solution(self) -> Path:
         """A program, or the commands to type."""
-        return next(self.directory.glob("solution.*"))
+        for path in self.directory.glob("solution.*"):
+            return path
+        raise self.error("there is no solution.py, solution.sh or solution.txt", "")
 
     @property
     def wrong(self) -> list[Path]:
-        return sorted(self.directory.glob("wrong/*"))
+        return sorted(self.directory.glob("wrong/*.*"))
+
+    @property
+    def right(self) -> list[Path]:
+        """Right answers that differ from the solution."""
+        return sorted(self.directory.glob("right/*.*"))
+
+    def error(self, reason: str, file: str = "exercise.md") -> ClusterError:
+        """Return the error for a mistake in a file of this exercise."""
+        why = "The section 'Write an exercise' of docs/teaching.md describes the format."
+        return ClusterError(Code.USAGE, f"{self.directory / file}: {reason}", why, "")
 
     @cached_property
     def _sections(self) -> dict[str, str]:
-        """Heading -> text; the title has the heading ''."""
-        title, *sections = re.split(r"^## ", (self.directory / "exercise.md").read_text("utf-8"), flags=re.MULTILINE)
-        return {"": title} | {
-            heading.strip(): text.strip("\n") for heading, _, text in (s.partition("\n") for s in sections)
-        }
+        """The text below each heading, by the heading in lower case. The title has the heading ''."""
+        sections, heading = {"": ""}, ""
+        for line, is_fenced in lines_of(read(self.directory / "exercise.md")):
+            if not is_fenced and (match := re.fullmatch(r"##(?!#)\s*(.*?)[\s:#]*", line)):
+                heading = match[1].lower()
+                sections.setdefault(heading, "")
+            else:
+                sections[heading] += f"{'    ' * is_fenced}{line}\n"
+        return sections
 
     def text(self, section: str) -> str:
-        return self._sections[section]
+        """Return the Markdown of a section, which is empty if the section is missing."""
+        return self._sections.get(section.lower(), "").strip("\n")
 
     @property
     def title(self) -> str:
-        return self._sections[""].removeprefix("#").strip()
+        return self.text("").partition("\n")[0].strip("# ") or self.name
 
     @property
     def question(self) -> str:
         """The question without its answers."""
-        return re.split(r"^- \[", self.text("Question"), maxsplit=1, flags=re.MULTILINE)[0].strip()
+        first_choice = r"^ {0,3}(?:[-*+]|\w+[.)])\s+\[\s*[xX]?\s*\]"
+        return re.split(first_choice, self.text("Question"), maxsplit=1, flags=re.MULTILINE)[0].strip("\n")
 
     @property
     def choices(self) -> list[Choice]:
-        found = re.findall(r"^- \[([ x])\] (.*(?:\n  .*)*)", self.text("Question"), re.MULTILINE)
-        return [Choice(" ".join(text.split()), mark == "x") for mark, text in found]
+        """The answers to the question. Raises `ClusterError` unless one of them is marked as right."""
+        matches = (_CHOICE.fullmatch(item.text) for item in self._items("Question"))
+        choices = [Choice(" ".join(match[2].split()), bool(match[1])) for match in matches if match]
+        if not any(choice.is_right for choice in choices):
+            raise self.error("the section '## Question' needs a list of answers, with '- [x]' before the right one")
+        if len(choices) > len(LETTERS):
+            raise self.error(f"a question has at most {len(LETTERS)} answers")
+        return choices
 
     @property
     def hints(self) -> list[str]:
-        return [hint.strip("\n") for hint in re.split(r"^\d+\. ", self.text("Hints"), flags=re.MULTILINE)[1:]]
+        hints: list[str] = []
+        for block in blocks(self.text("Hints")):
+            text = "\n".join(f"    {line}" for line in block.text.split("\n")) if block.kind == "code" else block.text
+            if block.kind == "item" or not hints:
+                hints.append(text)
+            else:
+                hints[-1] += f"\n\n{text}"
+        return hints
 
-    def verdict(self, name: str, **values: object) -> str:
-        """The sentence of a verdict; KeyError if the exercise has none of this name."""
-        found = re.findall(r"^- (\w+): (.*(?:\n  .*)*)", self.text("Verdicts"), re.MULTILINE)
-        sentences: dict[str, str] = COMMON | {key: " ".join(text.split()) for key, text in found}
-        return sentences[name].format(**values)
+    def verdict(self, name: str, /, **values: object) -> str:
+        """Return the sentence of a verdict with its values. Raise `ClusterError` if the exercise lacks it."""
+        items = (item.text.partition(":") for item in self._items("Verdicts"))
+        sentences = COMMON | {key.strip("`* "): " ".join(text.split()) for key, _, text in items}
+        if name not in sentences:
+            raise self.error(f"the section '## Verdicts' has no line '- {name}: ...'")
+        try:
+            return sentences[name].format(**values)
+        except (LookupError, ValueError):
+            names = ", ".join(f"{{{value}}}" for value in values) or "no values"
+            raise self.error(f"the verdict '{name}' can use {names}; write {{{{ and }}}} for other braces") from None
+
+    def _items(self, section: str) -> list[Block]:
+        return [block for block in blocks(self.text(section)) if block.kind == "item"]
 
 
 COMMON = {
-    "crashed": "Your program ended: {error}",
+    "crashed": "Your program crashed: {error}",
     "stuck": "Your program has not done anything for 10 s.",
-    "ended": "Your program ended by itself. Its function is called again and again, and has only to return.",
-    "too_late": "The check has waited in vain for {waited_for}.",
+    "ended": "Your program exited. Its function only has to return: the check calls it again.",
+    "too_late": "The check timed out while it waited for {waited_for}.",
 }
-"""Verdicts of any check."""
+"""The verdicts that any check can give."""
 
 
 class Failed(Exception):
-    """An answer is wrong. `verdict` names the sentence that says what was seen; `values` fill it in, `also` follows."""
+    """An answer is wrong. `verdict` names the sentence that says what was seen, and `values` fill it in.
 
-    def __init__(self, verdict: str, *, also: str = "", **values: object) -> None:
+    `also` follows the sentence. If `involved` names programs, the diagram shows only these.
+    """
+
+    def __init__(self, verdict: str, *, also: str = "", involved: Collection[str] = (), **values: object) -> None:
         super().__init__(verdict, values)
         self.verdict = verdict
         self.values = values
         self.also = also
+        self.involved = involved
 
 
 def exercises() -> list[Exercise]:
-    """All of them: those in ./exercises first, then those of this checkout or of the installed package."""
+    """Return all exercises by number. A folder in ./exercises replaces the built-in one of the same name."""
     room = Path(__file__).resolve().parent
     found: dict[str, Exercise] = {}
     for place in (Path.cwd() / "exercises", room.parent.parent / "exercises", room / "exercises"):
@@ -122,24 +180,11 @@ def exercises() -> list[Exercise]:
 
 
 def find(word: str) -> Exercise:
-    """The exercise with this number or name; ClusterError 3 if there is none."""
+    """Return the exercise with this number or name. Raise `ClusterError` if there is none."""
     for one in exercises():
         if word in (one.name, str(one.number), one.name.partition("_")[2]):
             return one
     raise ClusterError(Code.NOT_FOUND, f"there is no exercise {word!r}", "", "brokerdemo exercise")
-
-
-def wrapped(markdown: str, width: int) -> Iterator[str]:
-    """The lines of a text for the terminal. Code keeps its lines, and paragraphs and lists are filled."""
-    for number, block in enumerate(re.split(r"\n\s*\n", markdown.strip("\n"))):
-        if number:
-            yield ""
-        if block.startswith("    "):
-            yield from block.splitlines()
-            continue
-        for item in re.split(r"\n(?=[-*] |\w+\. )", block):
-            hang = " " * len(match[0]) if (match := re.match(r"[-*] |\w+\. ", item)) else ""
-            yield from textwrap.wrap(" ".join(item.split()), width, subsequent_indent=hang, break_on_hyphens=False)
 
 
 # --- the questions of all exercises as one HTML page: slides on a screen, and a sheet to fill in on paper
@@ -151,7 +196,8 @@ _PAGE = """<!doctype html>
 <title>Predict first</title>
 <style>
 body {{ font: 12pt/1.4 system-ui, sans-serif; margin: 0 auto; max-width: 45em; }}
-li {{ list-style: "\\2610  "; margin: .3em 0; }}
+li {{ list-style: lower-alpha; margin: .3em 0; padding-left: .3em; }}
+li::marker {{ font-weight: bold; }}
 code {{ font-size: .95em; }}
 @media screen {{
   html {{ scroll-snap-type: y mandatory; font-size: 3.2vmin; }}
@@ -173,26 +219,23 @@ code {{ font-size: .95em; }}
 _SECTION = """<section>
 <h2>{number}. {title}</h2>
 {question}
-<ul>{choices}</ul>
+<ol>{choices}</ol>
 <p class="why">Because</p>
 <details><summary>Answer</summary><p>{answer}</p></details>
 </section>"""
 
 
 def page(exercises: Iterable[Exercise]) -> str:
-    return _PAGE.format(sections="\n".join(_section(one) for one in exercises))
+    return _PAGE.format(sections="\n".join(_section(exercise) for exercise in exercises))
 
 
-def _section(one: Exercise) -> str:
+def _section(exercise: Exercise) -> str:
+    choices = exercise.choices
+    right = (f"{LETTERS[index]}. {choice.text}" for index, choice in enumerate(choices) if choice.is_right)
     return _SECTION.format(
-        number=one.number,
-        title=_inline(one.title),
-        question="\n".join(f"<p>{_inline(text)}</p>" for text in one.question.split("\n\n")),
-        choices="".join(f"<li>{_inline(choice.text)}</li>" for choice in one.choices),
-        answer=_inline(next(choice.text for choice in one.choices if choice.is_right)),
+        number=exercise.number,
+        title=inline_html(exercise.title),
+        question=to_html(blocks(exercise.question)),
+        choices="".join(f"<li>{inline_html(choice.text)}</li>" for choice in choices),
+        answer=inline_html("; ".join(right)),
     )
-
-
-def _inline(markdown: str) -> str:
-    text = re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(markdown, quote=False))
-    return re.sub(r"\*([^*]+)\*", r"<em>\1</em>", text)

@@ -1,12 +1,15 @@
-"""The student kills a leader. The events tell how long clients waited."""
+"""The student kills a leader in a cluster that needs the session timeout. The check repeats it with proof of death."""
 
+import os
+from dataclasses import replace
 from typing import Any
 
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.exercise.judge import Trial
+from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.texts import Failed
+from brokerdemo.scenario import Cluster
 
-CLUSTER = UpOptions(brokers=5, load_per_s=100)
+CLUSTER = UpOptions(brokers=5, load_per_s=100, certificates=False)
 
 
 async def check(trial: Trial) -> dict[str, Any]:
@@ -17,8 +20,18 @@ async def check(trial: Trial) -> dict[str, Any]:
     ]
     if not kills:
         raise Failed("not_killed")
-    await trial.cluster.event("records_checked", fault=kills[-1]["fault"], since=0)
-    fault = await trial.cluster.timeline(kills[-1]["fault"])
+    fault = await measured(trial.cluster, kills[-1]["fault"])
     if fault["acked_lost"]:
         raise Failed("lost", lost=fault["acked_lost"])
-    return {"broker": fault["target"], "waited_ms": f"{fault['unavailable_ms']:.0f}", "acked": fault["acked"]}
+    trial.report("for comparison, a leader is killed in a cluster whose supervisor reports deaths")
+    options = replace(CLUSTER, name=f"supervised-{os.getpid()}", certificates=True, base_port=0)
+    with own_cluster(options, trial.rng) as supervised:
+        await supervised.event("first_ack", since=0, within="60s")
+        reported = await measured(supervised, (await supervised.kill("leader:demo/0")).id)
+    waits = {"waited_ms": f"{fault['unavailable_ms']:.0f}", "supervised_ms": f"{reported['unavailable_ms']:.0f}"}
+    return {"broker": fault["target"], "acked": fault["acked"], **waits}
+
+
+async def measured(cluster: Cluster, fault: str) -> Any:
+    await cluster.event("records_checked", fault=fault, since=0, within="60s")
+    return await cluster.timeline(fault)

@@ -1,2 +1,2 @@
-# The leader of the first part of the topic `demo`. Any other leader will do.
+# The leader of the first partition of the topic `demo`. Any other leader will do.
 brokerdemo kill leader:demo/0

@@ -1,4 +1,4 @@
-"""A shell types the student's commands and is killed. The tree before and after tells what they were."""
+"""A shell runs the student's commands and is killed. Its requests, and the tree before and after, are judged."""
 
 import re
 import subprocess
@@ -11,49 +11,55 @@ import trio
 
 import coordination
 from brokerdemo.exercise.judge import Trial
-from brokerdemo.exercise.texts import Failed
-from coordination.testing.server import serve
+from brokerdemo.exercise.processes import running
+from brokerdemo.exercise.texts import Failed, read
 
+SHELL = "shell"
 LAST = "/the-commands-are-done"
-WITHIN_S = 10
-STAYS = {"lion": True, "visitor": False, "ticket-": True, "place-": False}
+WITHIN_S = 30
+STAYS = {"/zoo/lion": True, "/zoo/visitor": False, "/zoo/ticket-": True, "/zoo/place-": False}
 
 
 async def check(trial: Trial) -> dict[str, Any]:
-    typed = "".join(f"{line}\n" for line in trial.file.read_text().splitlines() if not line.startswith("#"))
-    with serve() as server, trial.output.open("wb") as output:
-        shell = [sys.executable, "-P", "-m", "coordination", "cli", "-c", server.connect, "--session-timeout", "1s"]
-        run = partial(trio.run_process, shell, stdin=subprocess.PIPE, stdout=output, stderr=output, check=False)
-        async with trio.open_nursery() as nursery, coordination.connect(server.connect) as zk:
-            process = await nursery.start(run)
-            await process.stdin.send_all(f"{typed}\ncreate -e {LAST}\n".encode())
-            with trio.move_on_after(WITHIN_S):
-                while not await zk.exists(LAST):
-                    if process.poll() is not None:
-                        raise Failed("left")
-                    await trio.sleep(0.05)
-            before = await below(zk, "/")
-            process.kill()
-            await zk.wait_until_deleted(LAST)
-            after = await below(zk, "/")
-    for name, stays in STAYS.items():
-        judge(name, stays, before, after)
+    typed = "".join(f"{line}\n" for line in read(trial.file).split("\n") if not line.lstrip().startswith("#"))
+    async with running(trial, (), None) as programs, coordination.connect(programs.hosts) as zk:
+        shell = [sys.executable, "-P", "-m", "coordination", "cli", "-c", programs.proxy.address_for(SHELL)]
+        with trial.output.open("wb") as output:
+            run = partial(trio.run_process, shell, stdin=subprocess.PIPE, stdout=output, stderr=output, check=False)
+            async with trio.open_nursery() as nursery:
+                process = await nursery.start(run)
+                await process.stdin.send_all(f"{typed}\ncreate {LAST}\n".encode())
+                with trio.move_on_after(WITHIN_S):
+                    while not await zk.exists(LAST):
+                        if process.poll() is not None:
+                            raise Failed("left")
+                        await trio.sleep(0.05)
+                before = await below(zk, "/")
+                process.kill()
+        trial.history.steps[:] = [step for step in trial.history.steps if LAST not in step.text]
+        trial.history.note(SHELL, "is killed")
+        await programs.expire(SHELL, timeout_max_ms=60_000)
+        after = await below(zk, "/")
+    numbered = [each.path for call in trial.history.calls[SHELL] for each in call.operations if each.sequence]
+    for znode, stays in STAYS.items():
+        judge(znode, stays, before, after, numbered)
     return {"before": ", ".join(before), "after": ", ".join(after)}
 
 
-def judge(name: str, stays: bool, before: Collection[str], after: Collection[str]) -> None:
-    znode = f"/zoo/{name}"
-    found = [path for path in before if path.startswith(znode)]
-    if not found:
+def judge(znode: str, stays: bool, before: Collection[str], after: Collection[str], numbered: Collection[str]) -> None:
+    is_sequential = znode.endswith("-")
+    paths = [path for path in before if re.fullmatch(znode + "[^/]*" * is_sequential, path)]
+    if not paths:
         raise Failed("missing", znode=znode, before=", ".join(before) or "nothing")
-    if name.endswith("-") and not re.fullmatch(r"\d{10}", found[0].removeprefix(znode)):
-        raise Failed("no_number", znode=found[0])
-    if stays != (found[0] in after):
-        raise Failed("went" if stays else "stayed", znode=found[0])
+    for path in paths:
+        if is_sequential and not (path in numbered and re.fullmatch(znode + r"\d{10}", path)):
+            raise Failed("no_number", znode=path)
+        if stays != (path in after):
+            raise Failed("went" if stays else "stayed", znode=path)
 
 
 async def below(zk: coordination.Client, path: str) -> list[str]:
-    """The paths of all znodes below this one but the service's own."""
+    """Return the paths of all znodes below this one, except those of the service itself."""
     found = []
     for name in sorted(await zk.children(path)):
         child = f"{path.rstrip('/')}/{name}"

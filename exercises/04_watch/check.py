@@ -1,6 +1,6 @@
-"""The price changes while the program is busy with the last one, and in bursts."""
+"""The price changes at the worst moments: just before the program sets its watch, and while it shows the last price."""
 
-from typing import Any
+from typing import Any, ClassVar
 
 import trio
 
@@ -9,8 +9,11 @@ from brokerdemo.exercise.texts import Failed
 
 FUNCTION = "follow"
 SESSION_TIMEOUT_MS = 10_000
-BURSTS = 10
-ASKED_MAX = 5
+PROGRAM = "program"
+ROUNDS = 6
+SHOWN_WITHIN_S = 3
+QUIET_S = 3.5
+"""Longer than SHOWN_WITHIN_S, so a program that polls is either seen polling or too slow."""
 
 
 async def call(follow: Any, zk: Any, ask: Any) -> None:
@@ -22,29 +25,57 @@ async def call(follow: Any, zk: Any, ask: Any) -> None:
 
 
 class Screen:
-    def __init__(self, zk: Any) -> None:
+    SHOWN: ClassVar = {"show": "show {0}"}
+
+    def __init__(self, zk: Any, history: Any) -> None:
         self.price = 0
         self.shown: list[str] = []
-        self.busy = False
-        """Whether the price changes while the program shows the last one."""
+        self.changes_during_show = False
+        self.changes_before_watch = True
         self._zk = zk
+        self._history = history
+        self._changing = trio.StrictFIFOLock()
 
     async def change(self) -> None:
         self.price += 1
-        await self._zk.set("/price", b"%d" % self.price)
+        price = self.price
+        async with self._changing:
+            self._history.add("seller", "server", f"set /price {price}")
+            await self._zk.set("/price", b"%d" % price)
 
     async def show(self, _program: str, value: str) -> None:
         self.shown.append(value)
-        if self.busy:
-            self.busy = False
+        if self.changes_during_show:
+            self.changes_during_show = False
+            await self.change()
+
+    async def before_request(self, call: Any) -> None:
+        if self.changes_before_watch and any(each.watch or each.verb == "watch" for each in call.operations):
+            self.changes_before_watch = False
             await self.change()
 
     async def returned(self, _program: str) -> None:
         raise Failed("ended")
 
     @property
-    def is_right(self) -> bool:
-        return self.shown[-1:] == [str(self.price)]
+    def last(self) -> str:
+        return self.shown[-1] if self.shown else ""
+
+    def is_current(self) -> bool:
+        """Return whether the screen has the newest price, and the program would hear of the next one."""
+        return self.last == str(self.price) and bool(self._history.watched_by(PROGRAM) & {"/price", "/"})
+
+
+async def until_current(programs: Any, screen: Screen) -> None:
+    seen = {screen.last}
+    while not screen.is_current():
+        if await programs.wait(lambda: screen.is_current() or screen.last not in seen, SHOWN_WITHIN_S):
+            seen.add(screen.last)
+        elif screen.last == str(screen.price):
+            raise Failed("no_watch")
+        else:
+            verdict = "missed" if screen.last else "nothing"
+            raise Failed(verdict, shown=screen.last, newest=screen.price, also=programs.where_stuck())
 
 
 async def check(trial: Any) -> dict[str, Any]:
@@ -52,26 +83,18 @@ async def check(trial: Any) -> dict[str, Any]:
 
     async with running(trial, (), None) as programs, coordination.connect(programs.hosts) as zk:
         await zk.create("/price", b"0")
-        programs.world = screen = Screen(zk)
-        programs.start("screen")
-
-        async def until_right() -> None:
-            last = screen.shown[-1] if screen.shown else ""
-            await programs.until(
-                lambda: screen.is_right, "missed" if last else "nothing", shown=last, newest=screen.price
-            )
-
-        await until_right()
-        for _ in range(BURSTS):
-            screen.busy = trial.rng.random() < 0.5
-            for _change in range(trial.rng.randrange(1, 10)):
+        programs.world = screen = Screen(zk, trial.history)
+        programs.proxy.before_request = screen.before_request
+        programs.start(PROGRAM)
+        await until_current(programs, screen)
+        for number in range(ROUNDS):
+            trial.history.begin_excerpt(PROGRAM)
+            screen.changes_before_watch, screen.changes_during_show = number % 3 == 0, number % 3 == 1
+            for _ in range(1 if number < ROUNDS // 2 else trial.rng.randrange(2, 10)):
                 await screen.change()
-            await until_right()
-        screen.busy = True
-        await screen.change()
-        await until_right()
-        asked = await programs.metric("packets_received")
-        await trio.sleep(1)
-        if (times := await programs.metric("packets_received") - asked) > ASKED_MAX:
-            raise Failed("polls", times=times)
+            await until_current(programs, screen)
+        screen.changes_before_watch = False
+        trial.report("the price stays the same for a while")
+        if polling := await programs.polling(QUIET_S):
+            raise Failed("polls", times=polling.total())
     return {"changes": screen.price, "shown": len(screen.shown)}

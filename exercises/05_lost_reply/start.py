@@ -9,6 +9,6 @@ async def add_one(zk):
             await zk.set("/visitors", b"%d" % (int(value) + 1), stat.version)
             return
         except coordination.BadVersionError:
-            pass  # the other door was faster: look again
+            pass  # the other door was faster: read again
         except coordination.ConnectionLossError:
             pass  # try again

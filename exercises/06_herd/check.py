@@ -1,5 +1,7 @@
-"""Ten clients and one lock. Each owner keeps it until all others wait, and one of those goes away."""
+"""Ten clients and one lock. Each owner keeps it until all others wait with a watch, and two leave the queue early."""
 
+import random
+from collections import defaultdict
 from typing import Any
 
 import trio
@@ -9,92 +11,114 @@ from brokerdemo.exercise.texts import Failed
 
 FUNCTION = "one_by_one"
 SESSION_TIMEOUT_MS = 10_000
-CLIENTS = 10
+CLIENTS = [f"Program {number}" for number in range(1, 11)]
 WAKES_MAX = 20
-ALL_WAIT_WITHIN_S = 5
-LEFT_IS_KNOWN_WITHIN_S = 1
+WAITS_WITHIN_S = 3
+QUIET_S = 0.5
 
 
-async def call(one_by_one: Any, zk: Any, ask: Any) -> None:
-    scopes = [trio.CancelScope() for _ in range(CLIENTS)]
+async def call(one_by_one: Any, _zk: Any, ask: Any) -> None:
+    """Run all clients in this process, each with a session of its own, as the check commands."""
+    scopes = defaultdict[str, trio.CancelScope](trio.CancelScope)
+    may_finish = defaultdict[str, trio.Event](trio.Event)
 
-    async def client(number: int) -> None:
+    async def client(name: str, hosts: str) -> None:
         async def work() -> None:
-            ask("begin", number)
-            while (leaves := ask("goes_on", number)) is not None:
-                if leaves >= 0:
-                    scopes[leaves].cancel()
-                await trio.sleep(0.01)
-            ask("end", number)
+            ask("begin", name)
+            await may_finish[name].wait()
+            ask("end", name)
 
-        async with coordination.connect(zk.hosts, session_timeout_ms=SESSION_TIMEOUT_MS) as own:
-            with scopes[number]:
-                await one_by_one(own, work)
+        try:
+            async with coordination.connect(hosts, session_timeout_ms=SESSION_TIMEOUT_MS) as zk:
+                shuffle_children(zk)
+                with scopes[name]:
+                    await one_by_one(zk, work)
+        except* coordination.CoordinationError as errors:
+            ask("gave_up", name, type(errors.exceptions[0]).__name__)
+        ask("gone", name)
 
     async with trio.open_nursery() as nursery:
-        for number in range(CLIENTS):
-            while not ask("next_may_come"):  # noqa: ASYNC110 (the check is another process)
-                await trio.sleep(0.01)
-            nursery.start_soon(client, number)
-    ask("all_done")
+        while True:
+            match ask("next_command"):
+                case ["arrive", name, hosts]:
+                    nursery.start_soon(client, name, hosts)
+                case ["leave", name]:
+                    scopes[name].cancel()
+                case ["finish", name]:
+                    may_finish[name].set()
+            await trio.sleep(0.01)
+
+
+def shuffle_children(zk: Any) -> None:
+    """Let `zk.children` return names in no order, as ZooKeeper's server does, and never with the lowest first."""
+    sorted_children = zk.children
+
+    async def children(path: str) -> list[str]:
+        names = await sorted_children(path)
+        random.Random(len(names)).shuffle(rest := names[1:])
+        return [*rest[:1], *names[:1], *rest[1:]]
+
+    zk.children = children
 
 
 class Room:
-    """Where one client at a time works."""
+    """The place where one client at a time may work."""
 
-    def __init__(self, programs: Any, rng: Any) -> None:
-        self.programs = programs
-        self.came = 0
-        self.inside = -1
-        self.had_it = 0
-        self.left = -1
-        self.is_over = False
-        self._rng = rng
-        self._deadline = 0.0
+    def __init__(self, programs: Any) -> None:
+        self.commands: list[tuple[str, ...]] = []
+        self.waiting: list[str] = []
+        self.owners: list[str] = []
+        self.inside = ""
+        self.left = ""
+        """The last client that left the queue without having had the lock."""
+        self.ended: set[str] = set()
+        self._programs = programs
+        self._history = programs.history
 
-    async def begin(self, _program: str, client: int) -> None:
-        if self.inside >= 0:
-            verdict = "together_after_leaving" if self.left >= 0 else "together"
-            raise Failed(verdict, first=self.inside + 1, second=client + 1, left=self.left + 1)
+    async def next_command(self, _process: str) -> tuple[str, ...] | None:
+        return self.commands.pop(0) if self.commands else None
+
+    async def begin(self, _process: str, client: str) -> None:
+        self._history.add(client, None, "begins to work")
+        if self.inside:
+            verdict = "together_after_leaving" if self.left else "together"
+            involved = (self.inside, client, self.left)
+            raise Failed(verdict, first=self.inside, second=client, left=self.left, involved=involved)
         self.inside = client
-        self.had_it += 1
-        self._deadline = trio.current_time() + ALL_WAIT_WITHIN_S
+        self.owners.append(client)
+        self.waiting = [other for other in self.waiting if other != client]
 
-    async def next_may_come(self, _program: str) -> bool:
-        """Whether all who came before have the lock or wait for it, so that they are in the queue in this order."""
-        if self.came and not (self.had_it and await self.all_wait()):
-            return False
-        self.came += 1
-        self._deadline = trio.current_time() + ALL_WAIT_WITHIN_S
-        return True
+    async def end(self, _process: str, _client: str) -> None:
+        self.inside = ""
 
-    async def all_wait(self) -> bool:
-        """Whether everybody but the owner has set a watch; true after a while, so that nobody is stuck."""
+    async def gave_up(self, _process: str, client: str, error: str) -> None:
+        raise Failed("gave_up", program=client, error=error, involved=[client])
 
-        waiting = self.came - self.had_it - (self.left >= 0)
-        if await self.programs.metric("watch_count") >= waiting:
-            return True
-        if trio.current_time() > self._deadline and self.had_it == 1:
-            raise Failed("polls")
-        return trio.current_time() > self._deadline
+    async def gone(self, _process: str, client: str) -> None:
+        if client in self.waiting:
+            raise Failed("skipped", program=client, involved=[client])
+        self.ended.add(client)
 
-    async def goes_on(self, _program: str, _client: int) -> int | None:
-        """None if the owner may end its work, otherwise who leaves the queue now, or -1."""
-        if self.left >= 0 and self.had_it == 1:
-            return None if trio.current_time() > self._deadline else -1
-        if self.came < CLIENTS or not await self.all_wait():
-            return -1
-        if self.had_it > 1:
-            return None
-        self.left = self._rng.randrange(1, CLIENTS - 1)  # somebody waits behind it
-        self._deadline = trio.current_time() + LEFT_IS_KNOWN_WITHIN_S
-        return self.left
+    async def until_all_wait(self, deleted: Any = frozenset()) -> None:
+        """Wait until every client in the queue has a watch on a znode that is not among the `deleted` ones."""
 
-    async def end(self, _program: str, _client: int) -> None:
-        self.inside = -1
+        def restless() -> list[str]:
+            return [client for client in self.waiting if not self._history.watched_by(client) - deleted]
 
-    async def all_done(self, _program: str) -> None:
-        self.is_over = True
+        if not await self._programs.wait(lambda: not restless(), WAITS_WITHIN_S):
+            client, also = restless()[0], self._programs.where_stuck()
+            verdict = "busy_loop" if deleted else "polls"
+            raise Failed(verdict, program=client, left=self.left, involved=(client, self.left), also=also)
+
+    async def leave(self, client: str) -> None:
+        znodes = {create.path for create in self._history.ephemerals_of(client)}
+        self._history.begin_excerpt()
+        self._history.note(client, "leaves the queue")
+        self.left = client
+        self.waiting.remove(client)
+        self.commands.append(("leave", client))
+        await self._programs.until(lambda: client in self.ended, "stuck")
+        await self.until_all_wait(znodes)
 
 
 async def check(trial: Any) -> dict[str, Any]:
@@ -103,14 +127,29 @@ async def check(trial: Any) -> dict[str, Any]:
     async with running(trial, (), None) as programs:
         async with coordination.connect(programs.hosts) as zk:
             await zk.create("/queue")
-        programs.world = room = Room(programs, trial.rng)
+        programs.world = room = Room(programs)
         programs.start("clients")
-        while not room.is_over:
-            had_it = room.had_it
-            await programs.until(lambda before=had_it: room.is_over or room.had_it > before, "stuck")
-        kinds = ("created", "deleted", "changed", "children")
-        wakes = sum([await programs.metric(f"sum_node_{kind}_watch_count") for kind in kinds])
-    found = {"clients": room.had_it, "wakes": wakes}
-    if wakes >= WAKES_MAX:
-        raise Failed("herd", **found)
-    return found
+        for client in CLIENTS:
+            room.waiting.append(client)
+            room.commands.append(("arrive", client, programs.proxy.address_for(client)))
+            await programs.until(lambda client=client: room.owners and trial.history.sessions_of(client), "stuck")
+            await room.until_all_wait()
+        # One client loses its predecessor twice, and is still not the first.
+        place = trial.rng.randrange(2, len(CLIENTS) - 1)
+        for client in (CLIENTS[place], CLIENTS[place - 1]):
+            await room.leave(client)
+        if polling := await programs.polling(QUIET_S):
+            client = polling.most_common(1)[0][0]
+            raise Failed("polls", program=client, involved=[client])
+        room.left = ""
+        trial.history.begin_excerpt()
+        first_in_line = room.waiting[:3]
+        while room.waiting:
+            await room.until_all_wait()
+            room.commands.append(("finish", room.inside))
+            owners = len(room.owners)
+            await programs.until(lambda owners=owners: len(room.owners) > owners, "stuck", involved=room.owners[-1:])
+    counts = {"clients": len(room.owners), "wakes": trial.history.watch_events.total()}
+    if counts["wakes"] >= WAKES_MAX:
+        raise Failed("herd", **counts, involved=first_in_line)
+    return counts

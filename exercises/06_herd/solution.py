@@ -6,7 +6,7 @@ async def one_by_one(zk, work):
         names = sorted(await zk.children("/queue"))
         if names[0] == mine:
             break
-        before = names[names.index(mine) - 1]  # it can have gone away: then look again
+        before = names[names.index(mine) - 1]  # it may leave the queue, so list it again afterwards
         await zk.wait_for_change("/queue/" + before)
     await work()
     await zk.delete(path)

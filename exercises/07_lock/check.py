@@ -1,88 +1,114 @@
-"""A shop outside of the coordination service. It sees whose customer has paid, and strikes exactly there."""
+"""A shop outside of the coordination service. It sees whose customer has paid, and strikes at exactly that point."""
 
-from collections import Counter
-from typing import Any
+from typing import Any, ClassVar
 
 import trio
 
 from brokerdemo.exercise.texts import Failed
 
 FUNCTION = "exclusively"
-SESSION_TIMEOUT_MS = 1_000
-BUYERS = ("1", "2", "3")
+SESSION_TIMEOUT_MS = 10_000
+BUYERS = ("Buyer 1", "Buyer 2", "Buyer 3")
+SALES_BEFORE_FAULTS = 20
+SHORT_PAUSE_S = 0.25
 
 
 async def call(exclusively: Any, zk: Any, shop: Any) -> None:
-    """What each buyer does, again and again."""
+    """Make one purchase with the student's lock."""
 
     async def buy(token: int | None = None) -> bool:
         seen = shop("look")
-        await trio.sleep(0.002)  # the customer looks for the money
-        shop("pay")  # a buyer may stand still here, or die
+        try:
+            await trio.sleep(0.002)  # the customer looks for the money
+        except trio.Cancelled:
+            shop("cancel")
+            raise
+        shop("pay")  # the buyer may be paused or killed here
         return shop("write", seen - 1, token)
 
     await exclusively(zk, buy)
 
 
 class Shop:
-    def __init__(self) -> None:
+    SHOWN: ClassVar = {"look": "read stock", "write": "write stock {0} (token {1})"}
+
+    def __init__(self, programs: Any) -> None:
         self.stock = 1_000
-        self.sold = Counter[str]()
-        self.newest_token = 0
-        self.strike: Any = None
-        """Called with the next buyer whose customer pays."""
+        self.sold = 0
+        self.fault = ""
+        """What happens to the next buyer whose customer pays: `slow`, `paused` or `killed`."""
         self.victim = ""
-        self.is_back = False
-        self._seen: dict[str, int] = {}
+        self.selling: dict[str, int] = {}
+        """The buyers that are inside `buy`, and the stock that each has read."""
+        self._newest_token = 0
+        self._last_seller = ""
+        self._programs = programs
+
+    def _has_session(self, buyer: str) -> bool:
+        """Return False for a victim of a fault, which cannot know yet that it has lost the lock."""
+        return bool(self._programs.history.sessions_of(buyer))
 
     async def look(self, buyer: str) -> int:
-        self._seen[buyer] = self.stock
+        for other in self.selling:
+            if self._has_session(buyer) and self._has_session(other):
+                self._programs.history.begin_excerpt(other)
+                raise Failed("together", first=other, second=buyer, involved=(other, buyer))
+        self.selling[buyer] = self.stock
         return self.stock
 
+    async def cancel(self, buyer: str) -> None:
+        del self.selling[buyer]
+
     async def pay(self, buyer: str) -> None:
-        if self.strike:
-            strike, self.strike, self.victim = self.strike, None, buyer
-            strike(buyer)
+        fault, self.fault = self.fault, ""
+        if fault == "slow":
+            self._programs.pause(buyer)
+        elif fault:
+            await self._programs.strike(buyer, fault)
+        self.victim = buyer if fault else self.victim
 
     async def write(self, buyer: str, stock: int, token: int | None) -> bool:
-        """Take the new stock; with a token, only if no newer one was seen."""
-
+        """Store the new stock, unless the token is lower than one that the shop has seen."""
         if token is not None and type(token) is not int:
-            raise ValueError(f"a token is a whole number, and not {token!r}")
-        woke_up = buyer == self.victim and not self.is_back
-        self.is_back = self.is_back or woke_up
-        seen = self._seen[buyer]
-        if token is not None and token < self.newest_token:
-            if seen == self.stock:
-                raise Failed("rejected", buyer=buyer, token=token, newest=self.newest_token)
+            raise ValueError(f"a token must be a whole number, not {token!r}")
+        seen = self.selling.pop(buyer)
+        if token is not None and token < self._newest_token:
+            if self._has_session(buyer):
+                self._programs.history.begin_excerpt(buyer)
+                raise Failed("rejected", buyer=buyer, token=token, newest=self._newest_token)
             return False
         if seen != self.stock:
-            verdict = "sold_twice_after_hang" if woke_up else "sold_twice"
-            raise Failed(verdict, buyer=buyer, seen=seen, left=self.stock)
-        self.newest_token = max(self.newest_token, token or 0)
-        self.stock = stock
-        self.sold[buyer] += 1
+            verdict = "sold_twice" if self._has_session(buyer) else "sold_twice_after_hang"
+            raise Failed(verdict, buyer=buyer, seen=seen, left=self.stock, involved=(buyer, self._last_seller))
+        self._newest_token = max(self._newest_token, token or 0)
+        self.stock, self._last_seller = stock, buyer
+        self.sold += 1
         return True
 
 
 async def check(trial: Any) -> dict[str, object]:
     from brokerdemo.exercise.processes import running
 
-    shop = Shop()
-    faults = ["hang", "death", "hang", "hang"]
+    faults = ["paused", "killed", "paused", "paused"]
     trial.rng.shuffle(faults)
-    async with running(trial, BUYERS, shop) as buyers:
-        await buyers.until(lambda: shop.sold.total() > 20, "stuck")
-        for fault in faults:
-            shop.victim, shop.is_back = "", False
-            shop.strike = buyers.pause if fault == "hang" else buyers.kill
+    async with running(trial, (), None) as buyers:
+        buyers.world = shop = Shop(buyers)
+        await buyers.start_with_newest_ahead(BUYERS, lambda: shop.sold)
+        while (sold := shop.sold) < SALES_BEFORE_FAULTS:
+            await buyers.until(lambda: shop.sold > sold, "stuck")
+        for fault in ["slow", *faults]:
+            shop.victim, shop.fault = "", fault
             await buyers.until(lambda: shop.victim, "stuck")
-            # The next sale is the worst moment to wake up: that buyer may have got its token before this one.
-            sold = shop.sold.total()
-            await buyers.until(lambda n=sold: shop.sold.total() > n, f"stuck_after_{fault}", buyer=shop.victim)
-            if fault == "hang":
-                buyers.resume(shop.victim)
-                await buyers.until(lambda: shop.is_back, "stuck")
+            victim, sold = shop.victim, shop.sold
+            if fault == "slow":  # its session survives, so nobody else may begin to sell
+                await buyers.wait(lambda: False, SHORT_PAUSE_S)
+            else:  # just after the next sale is the worst moment to resume
+                verdict = "stuck_after_hang" if fault == "paused" else "stuck_after_death"
+                await buyers.until(lambda sold=sold: shop.sold > sold, verdict, buyer=victim)
+            if fault == "killed":
+                del shop.selling[victim]
+                buyers.start(victim)
             else:
-                buyers.start(shop.victim)
-    return {"sold": shop.sold.total()}
+                buyers.resume(victim)
+                await buyers.until(lambda victim=victim: victim not in shop.selling, "stuck")
+    return {"sold": shop.sold}

@@ -1,4 +1,4 @@
-"""The lock of most courses: the znode /lock is the lock, and it goes when its owner dies."""
+"""The lock of most courses: the znode /lock is the lock, and it is deleted when its owner dies."""
 
 import coordination
 

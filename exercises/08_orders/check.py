@@ -1,6 +1,7 @@
-"""The shop that owns the orders. It sees who works on which, and kills or stops a program in the middle."""
+"""The shop sees who works on which order. It delays a program at each of its requests, then kills and pauses some."""
 
-from typing import Any
+from collections import Counter
+from typing import Any, ClassVar
 
 import trio
 
@@ -8,9 +9,13 @@ import coordination
 from brokerdemo.exercise.texts import Failed
 
 FUNCTION = "take_one"
-SESSION_TIMEOUT_MS = 2_000
-PROGRAMS = ("1", "2", "3")
+SESSION_TIMEOUT_MS = 10_000
+PROGRAMS = SLOW, FAST, THIRD = ("Program 1", "Program 2", "Program 3")
 ORDERS_AT_ONCE = 12
+REQUESTS_PER_ORDER_MAX = 20
+TURN_S = 1
+"""How long a program gets for its turn. It may rightly do nothing, and wait for a program that is held back."""
+DELETED_WITHIN_S = 3
 
 
 async def call(take_one: Any, zk: Any, shop: Any) -> None:
@@ -19,75 +24,128 @@ async def call(take_one: Any, zk: Any, shop: Any) -> None:
         await trio.sleep(0.01)
         shop("finish", order.decode())
 
-    shop("wait")
+    shop("called")
     await take_one(zk, work)
     await trio.sleep(0.002)
 
 
 class Shop:
-    def __init__(self) -> None:
-        self.workers: dict[str, str] = {}
-        """Order -> who began with it last."""
-        self.finished: dict[str, str] = {}
-        self.twice = 0
-        self.victims: dict[str, str] = {}
-        """Order -> what happened to a program that was working on it."""
-        self.strike: Any = None
-        self.waiting: set[str] = set()
-        """Programs that have asked for work since they were started."""
+    SHOWN: ClassVar = {"begin": "begin {0}", "finish": "finish {0}"}
 
-    async def wait(self, program: str) -> None:
-        self.waiting.add(program)
+    def __init__(self, programs: Any, zk: Any) -> None:
+        self.paths: dict[str, str] = {}
+        """The znode of each order."""
+        self.finished: set[str] = set()
+        self.twice = 0
+        self.fault = ""
+        """What happens to the next program that begins an order: `paused` or `killed`."""
+        self.victim = ""
+        self.calls = Counter[str]()
+        self._workers: dict[str, str] = {}
+        """The program that began each order last."""
+        self._victims: dict[str, tuple[str, str]] = {}
+        """For each order that was in the queue during a fault, the victim and the fault."""
+        self._deleted: set[str] = set()
+        self._programs = programs
+        self._zk = zk
+
+    async def called(self, program: str) -> None:
+        self.calls[program] += 1
 
     async def begin(self, program: str, order: str) -> None:
-        if order in self.workers and order not in self.victims:
+        if order not in self.paths:
+            raise ValueError(f"`work` takes the value of an order's znode, not {order!r}")
+        first, (victim, _fault) = self._workers.get(order), self._victims.get(order, ("", ""))
+        if first and victim not in (first, program):
             verdict = "again" if order in self.finished else "together"
-            raise Failed(verdict, first=self.workers[order], second=program, order=order)
-        self.workers[order] = program
-        if self.strike and order not in self.victims:
-            strike, self.strike = self.strike, None
-            self.victims[order] = strike(program)
+            raise Failed(verdict, first=first, second=program, order=order, involved=(first, program))
+        self._workers[order] = program
+        if fault := self.fault:
+            self.fault, self.victim = "", program
+            self._victims |= {order: (program, fault) for order in self.paths if not self.is_done(order)}
+            await self._programs.strike(program, fault)
 
-    async def finish(self, program: str, order: str) -> None:
+    async def finish(self, _program: str, order: str) -> None:
         self.twice += order in self.finished
-        self.finished[order] = program
+        self.finished.add(order)
+
+    async def before_reply(self, call: Any) -> None:
+        if not call.error:
+            self._deleted.update(call.paths("delete"))
+
+    async def add_order(self) -> str:
+        order = f"order {len(self.paths) + 1}"
+        self.paths[order] = ""  # a program may begin before the reply arrives here
+        self.paths[order] = await self._zk.create("/orders/order-", order.encode(), sequence=True)
+        return order
+
+    def is_done(self, order: str) -> bool:
+        return order in self.finished and self.paths[order] in self._deleted
+
+    async def until_done(self) -> None:
+        """Wait until every order is finished and deleted."""
+        while left := [order for order in self.paths if order not in self.finished]:
+            order, finished = next((order for order in left if order in self._workers), left[0]), len(self.finished)
+            victim, fault = self._victims.get(order, ("", ""))
+            verdict = "lost" if victim else "stuck"
+            about = {"order": order, "program": victim, "fault": fault}
+            await self._programs.until(lambda finished=finished: len(self.finished) > finished, verdict, **about)
+        for order, path in self.paths.items():
+            is_done = await self._programs.wait(lambda order=order: self.is_done(order), DELETED_WITHIN_S)
+            if not is_done and await self._zk.exists(path):
+                raise Failed("not_deleted", order=order, program=self._workers[order], path=path)
+            self._deleted.add(path)
+
+
+async def overtake(programs: Any, shop: Shop, requests: int) -> bool:
+    """Let one program send so many requests for a new order, then give another one a turn before the first continues.
+
+    Return whether the first one was done with the order before it was held back.
+    """
+    proxy, history = programs.proxy, programs.history
+    for program in PROGRAMS:
+        proxy.hold(program)
+    order, sent = await shop.add_order(), len(history.calls[SLOW])
+    history.begin_excerpt()
+    proxy.hold(SLOW, lambda _call: len(history.calls[SLOW]) >= sent + requests)
+    await programs.wait(lambda: SLOW in proxy.held or shop.is_done(order), TURN_S)
+    if not (was_done := shop.is_done(order)):
+        history.note(SLOW, "is slow: its next request is delayed")
+        calls = shop.calls[FAST]
+        proxy.release(FAST)
+        await programs.wait(lambda: shop.calls[FAST] >= calls + 2, TURN_S)  # at least one whole call
+        history.note(SLOW, "continues")
+    calls = shop.calls[SLOW]
+    proxy.release(SLOW)
+    await programs.wait(lambda: shop.calls[SLOW] > calls, 0 if was_done else TURN_S)
+    proxy.release(*PROGRAMS)
+    await shop.until_done()
+    return was_done
 
 
 async def check(trial: Any) -> dict[str, Any]:
     from brokerdemo.exercise.processes import running
 
-    shop = Shop()
-    faults = ["died", "died", "stood still"]
+    faults = ["killed", "killed", "paused"]
     trial.rng.shuffle(faults)
-    orders: list[str] = []
-    async with running(trial, PROGRAMS, shop) as programs, coordination.connect(programs.hosts) as zk:
+    async with running(trial, (), None) as programs, coordination.connect(programs.hosts) as zk:
         for path in ("/orders", "/taken"):
             await zk.create(path)
-
-        async def until_finished(some: list[str]) -> None:
-            while left := [order for order in some if order not in shop.finished]:
-                fate = shop.victims.get(left[0])
-                about = {"order": left[0], "program": shop.workers.get(left[0], ""), "fate": fate}
-                done = len(shop.finished)
-                await programs.until(lambda n=done: len(shop.finished) > n, "lost" if fate else "stuck", **about)
-
+        programs.world = shop = Shop(programs, zk)
+        programs.proxy.before_reply = shop.before_reply
+        for program in PROGRAMS:
+            programs.start(program)
+        await programs.until(lambda: len(shop.calls) == len(PROGRAMS), "stuck", order="any order")
+        trial.report(f"{FAST} overtakes {SLOW} at each of its requests")
+        for requests in range(1, REQUESTS_PER_ORDER_MAX):
+            if await overtake(programs, shop, requests):
+                break
         for fault in [*faults, ""]:
-            await programs.until(lambda: len(shop.waiting) == len(PROGRAMS), "stuck", order="anything")
-            victim = ""
-
-            def strike(program: str, fault: str = fault) -> str:
-                nonlocal victim
-                victim = program
-                (programs.kill if fault == "died" else programs.pause)(program)
-                return fault
-
-            shop.strike = strike if fault else None
-            new = [f"order {len(orders) + number}" for number in range(1, ORDERS_AT_ONCE + 1)]
-            orders += new
-            for order in new:
-                await zk.create("/orders/order-", order.encode(), sequence=True)
-            await until_finished(new)
-            shop.waiting.discard(victim)
+            shop.fault = fault
+            for _ in range(ORDERS_AT_ONCE):
+                await shop.add_order()
+            await shop.until_done()
             if fault:
-                (programs.start if fault == "died" else programs.resume)(victim)
-    return {"orders": len(orders), "twice": shop.twice}
+                (programs.start if fault == "killed" else programs.resume)(shop.victim)
+                await programs.until(lambda: trial.history.sessions_of(shop.victim), "stuck", order="any order")
+    return {"orders": len(shop.paths), "twice": shop.twice}

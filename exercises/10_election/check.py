@@ -1,97 +1,110 @@
-"""A diary outside of the coordination service. It stops or kills the leader while that is writing a line."""
+"""A diary outside of the coordination service. It pauses or kills the leader while that is writing a line."""
 
 from collections import Counter
-from typing import Any
+from typing import Any, ClassVar
 
 import trio
 
+import coordination
 from brokerdemo.exercise.texts import Failed
 
 FUNCTION = "lead"
-SESSION_TIMEOUT_MS = 1_000
-PROGRAMS = ("1", "2", "3")
+SESSION_TIMEOUT_MS = 10_000
+PROGRAMS = ("Program 1", "Program 2", "Program 3")
 REJECTED_MAX = 5
-LINES = 10
+LINES = 5
+STEPS_DOWN_WITHIN_S = 3
 
 
 async def call(lead: Any, zk: Any, diary: Any) -> None:
+    session = zk.session_id
+
     async def write(epoch: int | None = None) -> bool:
         await trio.sleep(0.005)
-        diary("begin_line")  # a leader may stand still here, or die
-        return diary("write", epoch)
+        diary("begin_line")  # the leader may be paused or killed here
+        return diary("write", epoch, zk.state is coordination.ConnectionState.LOST or zk.session_id != session)
 
     await lead(zk, write)
 
 
 class Diary:
-    def __init__(self) -> None:
-        self.lines: list[str] = []
-        """Who wrote each line."""
-        self.leaders = 1
+    SHOWN: ClassVar = {"write": "write (epoch {0})"}
+
+    def __init__(self, programs: Any) -> None:
+        self.lines = 0
+        self.leaders = 0
         self.rejected = 0
-        self._in_a_row = Counter[str]()
-        self.strike: Any = None
+        self.fault = ""
+        """What happens to the next program that begins a line: `paused` or `killed`."""
         self.victim = ""
         self.is_back = False
-        self._epoch = 0
+        """Whether the victim has finished the line that it had begun."""
+        self._ignored = Counter[str]()
+        """For each program, the rejections in a row after its client knew that the session had expired."""
+        self._leader = ""
+        self._epoch: int | None = None
         self._deposed: dict[str, int | None] = {}
-        """Leaders of the past, with their epochs."""
-        self._last: tuple[str, int | None] = ("", None)
+        """The programs that were replaced as leader since the last fault, and their epochs."""
+        self._programs = programs
 
     async def begin_line(self, program: str) -> None:
-        if self.strike:
-            strike, self.strike, self.victim = self.strike, None, program
+        if self.fault and self._programs.history.sessions_of(program):
+            fault, self.fault, self.victim = self.fault, "", program
             self._deposed.clear()
-            strike(program)
+            await self._programs.strike(program, fault)
 
-    async def write(self, program: str, epoch: int | None) -> bool:
+    async def write(self, program: str, epoch: int | None, knows_of_expiry: bool) -> bool:
         if epoch is not None and type(epoch) is not int:
-            raise ValueError(f"an epoch is a whole number, and not {epoch!r}")
-        woke_up = program == self.victim and not self.is_back
-        self.is_back = self.is_back or woke_up
-        if epoch is not None and epoch < self._epoch:
+            raise ValueError(f"an epoch must be a whole number, not {epoch!r}")
+        is_stale = not self._programs.history.sessions_of(program)
+        self.is_back |= program == self.victim
+        involved = (program, self._leader)
+        if epoch is not None and self._epoch is not None and epoch < self._epoch:
+            if not is_stale and not self._ignored[program]:
+                about = {"program": program, "epoch": epoch, "old": self._leader, "newest": self._epoch}
+                raise Failed("low_epoch", **about, involved=involved)
             self.rejected += 1
-            self._in_a_row[program] += 1
-            if self._in_a_row[program] == REJECTED_MAX:
-                raise Failed("deaf", times=REJECTED_MAX, program=program)
+            self._ignored[program] += knows_of_expiry
+            if self._ignored[program] == REJECTED_MAX:
+                raise Failed("deaf", times=REJECTED_MAX, program=program, involved=involved)
             return False
-        leader, its_epoch = self._last
-        if leader not in ("", program):
-            self._deposed[leader] = its_epoch
+        if program != self._leader:
+            if is_stale:
+                raise Failed("old_leader", old=program, new=self._leader, involved=involved)
+            if program != self.victim and self._deposed.get(program, "none") == epoch:
+                raise Failed("two_leaders", old=self._leader, new=program, involved=involved)
+            self._deposed[self._leader] = self._epoch
             self.leaders += 1
-            if woke_up:
-                raise Failed("old_leader", old=program, new=leader)
-            if program in self._deposed and self._deposed[program] == epoch and program != self.victim:
-                raise Failed("two_leaders", old=leader, new=program)
-        self._epoch = max(self._epoch, epoch or 0)
-        self._last = (program, epoch)
-        self._in_a_row[program] = 0
-        self.lines.append(program)
+        self._leader, self._epoch = program, self._epoch if epoch is None else epoch
+        self._ignored[program] = 0
+        self.lines += 1
         return True
 
 
 async def check(trial: Any) -> dict[str, Any]:
     from brokerdemo.exercise.processes import running
 
-    diary = Diary()
-    faults = ["stood still", "died", "stood still"]
-    trial.rng.shuffle(faults)
-    async with running(trial, PROGRAMS, diary) as programs:
-        why = "No program has become the leader."
+    faults = ["paused", *trial.rng.sample(["killed", "killed", "killed", "paused"], 4)]
+    async with running(trial, (), None) as programs:
+        programs.world = diary = Diary(programs)
+
+        async def until_more_lines(why: str) -> None:
+            for _ in range(LINES):
+                await programs.until(lambda lines=diary.lines: diary.lines > lines, "nobody", why=why)
+
+        await programs.start_with_newest_ahead(PROGRAMS, lambda: diary.lines)
+        why = "No program has been killed or paused."
         for fault in faults:
-            enough = len(diary.lines) + LINES
-            await programs.until(lambda enough=enough: len(diary.lines) > enough, "nobody", why=why)
-            diary.victim, diary.is_back = "", False
-            diary.strike = programs.kill if fault == "died" else programs.pause
+            await until_more_lines(why)
+            diary.victim, diary.is_back, diary.fault = "", False, fault
             await programs.until(lambda: diary.victim, "nobody", why=why)
-            why = f"Program {diary.victim} led, and {fault}."
-            enough = len(diary.lines) + LINES
-            await programs.until(lambda enough=enough: len(diary.lines) > enough, "nobody", why=why)
-            if fault == "died":
+            why = f"{diary.victim} was the leader, and was {fault}."
+            await until_more_lines(why)
+            if fault == "killed":
                 programs.start(diary.victim)
             else:
                 programs.resume(diary.victim)
                 await programs.until(lambda: diary.is_back, "nobody", why=why)
-        enough = len(diary.lines) + LINES
-        await programs.until(lambda: len(diary.lines) > enough, "nobody", why=why)
-    return {"leaders": diary.leaders, "lines": len(diary.lines), "rejected": diary.rejected}
+                await programs.wait(lambda: trial.history.sessions_of(diary.victim), STEPS_DOWN_WITHIN_S)
+        await until_more_lines(why)
+    return {"leaders": diary.leaders, "lines": diary.lines, "rejected": diary.rejected}

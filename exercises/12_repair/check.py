@@ -1,4 +1,4 @@
-"""One of four faults, by the seed. The cluster has to be whole again, and healthy brokers have to go on."""
+"""One of four faults, by the seed. The cluster must be healthy again, and no healthy broker may be interrupted."""
 
 from typing import Any
 
@@ -7,7 +7,7 @@ from brokerdemo.exercise.judge import Trial
 from brokerdemo.exercise.texts import Failed
 from brokerdemo.scenario import Cluster, NotInTime
 
-CLUSTER = UpOptions(brokers=4, load_per_s=100)
+CLUSTER = UpOptions(brokers=4, load_per_s=100, hides_faults=True)
 FAULTS = ("dead", "hangs", "cut", "disk")
 
 
@@ -30,7 +30,8 @@ async def set_up(cluster: Cluster) -> None:
 async def check(trial: Trial) -> dict[str, Any]:
     cluster = trial.cluster
     events = await cluster.events(since=0)
-    broken = next(event["broker"] for event in events if event["event"] == "fault_injected")
+    fault = next(event for event in events if event["event"] == "fault_injected")
+    broken = fault["broker"]
     for event in events:
         if event["event"] == "process_exited" and event.get("broker", broken) != broken:
             raise Failed("interrupted", broker=event["broker"])
@@ -38,6 +39,7 @@ async def check(trial: Trial) -> dict[str, Any]:
         await cluster.steady()
     except NotInTime as late:
         raise Failed("not_whole", missing=late.waited_for) from None
-    if cluster.view.status["faults"]:
+    healed = {event["fault"] for event in await cluster.events(since=0) if event["event"] == "fault_healed"}
+    if "signal" not in fault and fault["fault"] not in healed:
         raise Failed("cause_left")
     return {"acked": (await cluster.check()).acked}

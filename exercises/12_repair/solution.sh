@@ -1,4 +1,4 @@
-# `brokerdemo status` names the cause. These commands repair all four, and healthy brokers go on.
+# Only one of these is needed. Together they repair any of the four causes, and leave healthy brokers alone.
 brokerdemo heal          # links and disks
 brokerdemo resume all    # a broker that hangs
 for broker in $(brokerdemo status | awk '$2 == "dead" { print $1 }'); do

@@ -1,60 +1,146 @@
-"""Kills a copier as soon as it has written something, again and again, and compares the two topics."""
+"""Kills a copier at each request with which it writes or commits, restarts it, and compares the two topics."""
 
 import os
 import sys
-import threading
-from functools import partial
+import tempfile
+from collections.abc import Callable
+from contextlib import closing, suppress
 from typing import Any
 
 import trio
 
-from brokerdemo.certify.certification import Program
-from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.client import admin
 from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.exercise.judge import Trial
+from brokerdemo.exercise.judge import Trial, own_cluster
+from brokerdemo.exercise.program import OUTPUT_BYTES_MAX
 from brokerdemo.exercise.texts import Failed
-from brokerdemo.scenario.runner import fresh_cluster
+from brokerdemo.scenario import Cluster
+from brokerdemo.scenario.request_faults import NotStruck
+from coordination.testing.process import Process
 
-DEATHS = 40
-AHEAD = 1_000
-STUCK_S = 20
 TOPICS = (TopicSpec(name="in", partitions=1, rf=1), TopicSpec(name="out", partitions=1, rf=1))
+KILLS = [
+    ("Produce", True),
+    ("Produce", False),
+    ("OffsetCommit", False),
+    ("TxnOffsetCommit", True),
+    ("EndTxn", False),
+    ("EndTxn", True),
+]
+"""A request, and whether it takes effect before the kill. A request that the program never sends is skipped."""
+MEANINGS = {
+    "Produce": "write the copies",
+    "OffsetCommit": "commit the offset",
+    "TxnOffsetCommit": "add the offset to the transaction",
+    "EndTxn": "commit the transaction",
+}
+BATCH = 10
+STUCK_S = 20
+COMMITS_WITHIN_S = 0.3
+POLL_S = 0.05
 
 
-class Topic:
-    """One topic with one partition, as a reader of valid records sees it."""
+class Copier:
+    """The student's program between the two topics. The check writes numbers to `in`, and reads `out`."""
 
-    def __init__(self, name: str, brokers: str) -> None:
-        from confluent_kafka import Consumer, TopicPartition
+    def __init__(self, trial: Trial, brokers: str, folder: str) -> None:
+        from confluent_kafka import Consumer, Producer, TopicPartition
 
-        about = {"group.id": "check", "isolation.level": "read_committed", "fetch.wait.max.ms": 5, "log_level": 0}
-        self.found: list[int] = []
-        self._consumer = Consumer({"bootstrap.servers": brokers, "enable.auto.commit": False, **about})
-        self._consumer.assign([TopicPartition(name, 0, 0)])
+        self.written = 0
+        self.copies: list[int] = []
+        self.deaths = 0
+        self._trial = trial
+        self._brokers = brokers
+        settings = {"bootstrap.servers": brokers, "log_level": 0}
+        self._producer = Producer({**settings, "enable.idempotence": True})
+        reading = {"group.id": "check", "isolation.level": "read_committed", "fetch.wait.max.ms": 20}
+        self._consumer = Consumer({**settings, **reading, "enable.auto.commit": False})
+        self._consumer.assign([TopicPartition("out", 0, 0)])
+        script = f'cd "$1" && ulimit -f {OUTPUT_BYTES_MAX // 512} && KAFKA_BOOTSTRAP_SERVERS="$2" exec "$3" -u "$4"'
+        self.process = Process(
+            ["sh", "-c", script, "sh", folder, brokers, sys.executable, str(trial.file)], trial.output
+        )
 
-    def read(self, seconds: float) -> int:
-        """How many records are new; waits for the first one."""
-        records = self._consumer.consume(1, timeout=seconds) + self._consumer.consume(10_000, timeout=0)
-        new = [int(record.value()) for record in records if not record.error()]
-        self.found += new
-        return len(new)
+    def close(self) -> None:
+        self.process.kill()
+        self._consumer.close()
+
+    async def restart(self) -> None:
+        """Start the program again. If it was in a group, do not wait for the timeout of its dead member."""
+        self.process.kill()
+        host, _, port = self._brokers.rpartition(":")
+        async with admin.connected([(host, int(port))]) as client:
+            for group in await client.groups():
+                await client.remove_members(group.group_id)
+        self.process.start()
+
+    async def write_batch(self) -> None:
+        numbers = range(self.written, self.written + BATCH)
+        self._trial.history.add("check", "broker", f"write {runs(numbers)} to `in`")
+        for number in numbers:
+            self._producer.produce("in", b"%d" % number, partition=0)
+        self.written += BATCH
+        await trio.to_thread.run_sync(self._producer.flush, STUCK_S)
+
+    async def read(self) -> None:
+        for record in await trio.to_thread.run_sync(self._consumer.consume, 10_000, POLL_S):
+            if not record.error():
+                value = record.value() or b""
+                if value not in (b"%d" % number for number in range(self.written)):
+                    raise Failed("changed", value=repr(value.decode(errors="replace")[:40]))
+                self.copies.append(int(value))
+
+    async def until_copied(self, is_struck: Callable[[], object] = lambda: False) -> None:
+        """Read `out` until it has the last number, or until the fault has struck."""
+        for _ in range(round(STUCK_S / POLL_S)):
+            await self.read()
+            is_running = self.process.is_running
+            if is_struck() or self.written - 1 in self.copies:
+                return
+            if not is_running:
+                raise Failed("ended", code=self.process.stop())
+        raise Failed("stuck", seconds=STUCK_S, missing=self.written - len(set(self.copies)))
+
+    async def kill_at(self, cluster: Cluster, request: str, *, after: bool) -> bool:
+        """Let the program copy a batch, and kill it at this request. Return False if it does not send one."""
+        selected = cluster.on(request, topic="out" * (request == "Produce"))
+        with suppress(NotStruck):
+            async with selected.kill_client(self.process.pid, after=after) as fault:
+                await self.write_batch()
+                await self.until_copied(lambda: fault.struck)
+                for _ in range(round(COMMITS_WITHIN_S / POLL_S)):
+                    if not fault.struck:
+                        await trio.sleep(POLL_S)
+            return True
+        return False
+
+    async def compare(self) -> None:
+        """Let the program copy one more batch, and raise `Failed` unless `out` equals `in`."""
+        await self.write_batch()
+        await self.until_copied()
+        copies, last = self.copies, self.copies[-4 * BATCH :]
+        self._trial.history.add("broker", "check", f"`out` ends with {runs(last)}")
+        if missing := sorted(set(range(self.written)) - set(copies)):
+            raise Failed("missing", missing=len(missing), first=missing[0])
+        if len(copies) > self.written:
+            raise Failed(
+                "twice", twice=len(copies) - self.written, first=next(n for n in copies if copies.count(n) > 1)
+            )
+        for expected, number in enumerate(copies):
+            if number != expected:
+                raise Failed("order", first=expected, second=number)
 
 
-def feed(brokers: str, out: Topic, stop: threading.Event) -> int:
-    """Write numbers until `stop`, and return how many. The program always has some to copy, so it never rests."""
-    from confluent_kafka import Producer
-
-    producer = Producer({"bootstrap.servers": brokers, "enable.idempotence": True, "linger.ms": 0, "log_level": 0})
-    number = 0
-    while not stop.wait(0.001):
-        while number < len(out.found) + AHEAD:
-            producer.produce("in", b"%d" % number, partition=0)
-            number += 1
-        producer.poll(0)
-    producer.flush(10)
-    return number
+def runs(numbers: Any) -> str:
+    """Return a text such as `0-19, 10-29`."""
+    spans: list[list[int]] = []
+    for number in numbers:
+        if spans and number == spans[-1][1] + 1:
+            spans[-1][1] = number
+        else:
+            spans.append([number, number])
+    return ", ".join(f"{first}-{last}" if first < last else f"{first}" for first, last in spans)
 
 
 async def check(trial: Trial) -> dict[str, Any]:
@@ -64,53 +150,20 @@ async def check(trial: Trial) -> dict[str, Any]:
         do = "pip install confluent-kafka"
         raise ClusterError(Code.ENVIRONMENT, "this exercise needs a Kafka client", "", do) from None
     options = UpOptions(name=f"copier-{os.getpid()}", brokers=1, topics=TOPICS, base_port=0)
-    with fresh_cluster(options) as name:
-        status = ControlClient(state_dir.layout(name).socket_path).call("status")
-        brokers = ",".join(f"{broker['host']}:{broker['port']}" for broker in status["brokers"])
-        program = Program(f"{sys.executable} {trial.file}", brokers, trial.output)
-        out, stop = Topic("out", brokers), threading.Event()
-        numbers = 0
-
-        async def count() -> None:
-            nonlocal numbers
-            numbers = await trio.to_thread.run_sync(feed, brokers, out, stop)
-
-        async def copied_some(missing: Any = "some") -> None:
-            for _ in range(STUCK_S * 10):
-                if await trio.to_thread.run_sync(out.read, 0.1):
-                    return
-                if not program.runs():
-                    raise Failed("ended", code=program.exit_code)
-            raise Failed("stuck", seconds=STUCK_S, missing=missing)
-
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(count)
-                try:
-                    for _ in range(DEATHS):
-                        await program.start()
-                        await copied_some()
-                        await trio.sleep(trial.rng.choice((0, 0.001, 0.003, 0.01)))  # it may be anywhere in its loop
-                        await program.kill()
-                        await trio.to_thread.run_sync(partial(out.read, 0.05))
-                finally:
-                    stop.set()
-            await program.start()
-            while not out.found or max(out.found) < numbers - 1:
-                await copied_some(numbers - len(set(out.found)))
-        finally:
-            await program.kill()
-    compare(out.found, numbers)
-    return {"copied": numbers, "deaths": DEATHS}
-
-
-def compare(found: list[int], numbers: int) -> None:
-    about = {"deaths": DEATHS, "copied": numbers}
-    if missing := sorted(set(range(numbers)) - set(found)):
-        raise Failed("missing", missing=len(missing), first=missing[0], **about)
-    if len(found) > numbers:
-        first = next(number for number in found if found.count(number) > 1)
-        raise Failed("twice", twice=len(found) - numbers, first=first, **about)
-    for first, second in enumerate(found):
-        if first != second:
-            raise Failed("order", first=first, second=second)
+    with own_cluster(options, trial.rng) as cluster, tempfile.TemporaryDirectory(prefix="exercise-") as folder:
+        await cluster.refresh()
+        with closing(Copier(trial, cluster.bootstrap, folder)) as copier:
+            copier.process.start()
+            await copier.compare()
+            for request, after in KILLS:
+                trial.history.begin_excerpt()
+                if await copier.kill_at(cluster, request, after=after):
+                    copier.deaths += 1
+                    moment = f"{'after' if after else 'before'} its {request} request takes effect"
+                    trial.report(f"the program is killed {moment}")
+                    trial.history.add("copier", "broker", f"{request}: {MEANINGS[request]}")
+                    trial.history.note("copier", f"is killed {moment}")
+                    trial.history.note("copier", "is restarted")
+                    await copier.restart()
+                await copier.compare()
+    return {"copied": copier.written, "deaths": copier.deaths}

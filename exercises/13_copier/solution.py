@@ -24,4 +24,4 @@ while True:
     for message in messages:
         producer.produce("out", message.value(), partition=0)
     producer.send_offsets_to_transaction(consumer.position(consumer.assignment()), consumer.consumer_group_metadata())
-    producer.commit_transaction()  # the copies, and how far we have come
+    producer.commit_transaction()  # the copies and the offset

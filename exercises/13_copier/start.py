@@ -22,4 +22,4 @@ while True:
     for message in messages:
         producer.produce("out", message.value(), partition=0)
     producer.flush()  # the copies are written
-    consumer.commit(asynchronous=False)  # now note how far we have come
+    consumer.commit(asynchronous=False)  # now commit the offset

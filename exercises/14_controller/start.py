@@ -1,5 +1,5 @@
 def choose(replicas, isr, live):
-    """The broker that leads from now on, or None."""
+    """Return the broker that becomes the leader, or None."""
     for broker in replicas:
         if broker in live:
             return broker

@@ -1,7 +1,7 @@
 """Three small services: one hangs, one closes, and a new one opens."""
 
 from collections import Counter
-from typing import Any
+from typing import Any, ClassVar
 
 import trio
 
@@ -12,6 +12,7 @@ FUNCTION = "customer"
 SESSION_TIMEOUT_MS = 10_000
 CALLS = 60
 FAILED_MAX = 5
+NOTICED_WITHIN_S = 1
 
 
 async def call(customer: Any, zk: Any, ask: Any) -> None:
@@ -23,8 +24,10 @@ async def call(customer: Any, zk: Any, ask: Any) -> None:
     await customer(zk, call)
 
 
-class Street:
+class Shops:
     """The shops, and who was called since the last change."""
+
+    SHOWN: ClassVar = {"call": "call shop {0}"}
 
     def __init__(self) -> None:
         self.open = {"1", "2", "3"}
@@ -42,7 +45,7 @@ async def check(trial: Any) -> dict[str, Any]:
     from brokerdemo.exercise.processes import running
     from coordination.discovery import ServiceDiscovery, ServiceInstance
 
-    street = Street()
+    street = Shops()
     async with (
         running(trial, (), street) as programs,
         coordination.connect(programs.hosts) as zk,
@@ -60,16 +63,23 @@ async def check(trial: Any) -> dict[str, Any]:
         await calls()
         hangs, closes = trial.rng.sample(sorted(street.open), 2)
         street.open.remove(hangs)
+        trial.history.begin_excerpt()
+        trial.history.note("shops", f"shop {hangs} hangs")
         await calls()
         if street.calls[hangs] > FAILED_MAX:
             raise Failed("hangs", shop=hangs, times=street.calls[hangs])
         street.open.remove(closes)
+        trial.history.begin_excerpt()
+        trial.history.add("shops", "server", f"shop {closes} unregisters")
         await discovery.unregister(shops[closes])
         await calls()
         if street.calls[closes] > FAILED_MAX:
             raise Failed("closed", shop=closes, times=street.calls[closes])
         street.open.add("4")
+        trial.history.begin_excerpt()
         await discovery.register(shops["4"])
+        trial.history.add("shops", "server", "shop 4 registers")
+        await programs.wait(lambda: street.calls["4"], NOTICED_WITHIN_S)
         await calls()
         if not street.calls["4"]:
             raise Failed("new", shop="4", calls=CALLS)

@@ -1,2 +1,2 @@
-# not_killed: The process stands still and goes on. That is exercise 2.
+# not_killed: The process is only paused. That is exercise 2.
 brokerdemo pause leader:demo/0 --for 100ms

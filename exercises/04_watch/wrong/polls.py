@@ -1,4 +1,4 @@
-# polls: The screen is right, and the service has no rest.
+# no_watch: The screen is right, but only because the program keeps asking.
 import trio
 
 

@@ -1,4 +1,4 @@
-# missed: A message says "look again", and this program looks only once.
+# no_watch: The program reads the price only once.
 import trio
 
 

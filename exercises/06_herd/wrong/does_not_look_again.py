@@ -1,4 +1,4 @@
-# together_after_leaving: The one before may have gone away, and another one has the lock.
+# together_after_leaving: The predecessor may have left the queue while another program has the lock.
 async def one_by_one(zk, work):
     path = await zk.create("/queue/number-", ephemeral=True, sequence=True)
     names = sorted(await zk.children("/queue"))

@@ -1,4 +1,4 @@
-# polls: No wake-ups, and a question every ten milliseconds from each of them.
+# polls: There are no wake-ups, but each program sends a request every ten milliseconds.
 import trio
 
 

@@ -1,4 +1,4 @@
-# sold_twice, sold_twice_after_hang: Nothing keeps two buyers apart.
+# together: Nothing keeps two buyers apart.
 
 
 async def exclusively(zk, buy):

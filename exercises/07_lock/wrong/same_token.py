@@ -1,4 +1,4 @@
-# sold_twice_after_hang: A number that all buyers share tells nobody apart.
+# sold_twice_after_hang: A number that all buyers share does not tell them apart.
 from coordination.recipes import Lock
 
 

@@ -1,4 +1,4 @@
-# again: Who does not delete what is done, does it again.
+# again, not_deleted: An order that stays in the queue is worked on again.
 import coordination
 
 

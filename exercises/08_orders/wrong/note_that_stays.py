@@ -1,4 +1,4 @@
-# lost: The note outlives its owner, and keeps everybody else away.
+# lost: A persistent claim outlives its owner, and keeps everybody else away.
 import coordination
 
 

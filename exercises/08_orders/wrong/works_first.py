@@ -1,4 +1,4 @@
-# together, again: Nobody sees that somebody works on it.
+# together, again: Nothing shows that a program is working on the order.
 import coordination
 
 

@@ -1,4 +1,4 @@
-# twice: Without a master each program takes everything.
+# twice: Without a master each program takes every task.
 import trio
 
 

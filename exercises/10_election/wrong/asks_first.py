@@ -1,4 +1,4 @@
-# old_leader: Between the question and the line there is time to fall asleep.
+# old_leader: The program can be paused between the check and the write.
 import coordination
 
 

@@ -53,6 +53,8 @@ def written(tmp_path_factory):
     (folder / "too_strict.py").write_text(FAILING_SCENARIO)
     run("brokerdemo", "scenario", "run", "too_strict.py", "--repeat=1", "--out=scenario", exit_code=10)
     (folder / "sheet.html").write_bytes(run("brokerdemo", "exercise", "sheet", exit_code=0))
+    (folder / "lock.py").write_text("async def exclusively(zk, buy):\n    await buy()\n")
+    run("brokerdemo", "exercise", "check", "7", exit_code=10)
     (folder / "curves.svg").write_text(plot.svg("CPU time", {"znodes": {"get": [(10, 2.0), (100, 3.0)]}}))
     return folder
 
@@ -66,6 +68,7 @@ def written(tmp_path_factory):
         ("timeline.html", ["Broker 2 is killed."]),
         ("timeline.svg", ["DETECT", "fault f1"]),
         ("sheet.html", ["Answer"]),
+        ("lock.check.html", ["The lock does not keep buyers apart."]),
         ("curves.svg", ["CPU time", "znodes"]),
     ],
 )
@@ -86,5 +89,6 @@ def assert_shows(page, path, texts):
 
     page.goto(path.as_uri())
     assert page.locator("parsererror").count() == 0  # Chromium shows malformed SVG up to the error
+    assert page.evaluate("[...document.querySelectorAll('img')].every((image) => image.naturalWidth > 0)")
     for text in texts:
         expect(page.get_by_text(text).locator("visible=true").first).to_be_visible()

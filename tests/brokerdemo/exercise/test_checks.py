@@ -1,6 +1,7 @@
 """A student's way through the commands. `brokerdemo exercise test` proves every answer of every exercise."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -40,10 +41,56 @@ def test_a_student_predicts_fails_and_passes(tmp_path: Path) -> None:
     assert "Somebody has to" in reported
 
 
-def test_the_lock_of_most_courses_sells_an_item_twice(tmp_path: Path) -> None:
-    assert LOCK.start is not None
-    verdict = judge.check(LOCK, 4, file=LOCK.start, output=tmp_path / "output")
-    assert verdict.name == "sold_twice_after_hang"
+def test_a_failed_check_draws_what_happened(tmp_path: Path) -> None:
+    shutil.copyfile(LOCK.start, tmp_path / "lock.py")
+    failed = run(tmp_path, "check", "7", "--seed", "4")
+    assert failed.returncode == 10, failed
+    assert "is paused" in failed.stderr  # the progress
+    story = r"already sold.*server.*read stock.*! is paused.*! its session expires.*write stock.*! resumes.*write stock"
+    assert re.search(story, " ".join(failed.stdout.split()))
+    assert "its session expires" in (tmp_path / "lock.check.html").read_text()
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        "03_tree/wrong/number_by_hand.txt",
+        "04_watch/wrong/reads_twice.py",
+        "06_herd/wrong/unsorted.py",
+        "08_orders/wrong/reads_before_claiming.py",
+        "09_master/wrong/no_second_create.py",
+        "10_election/wrong/session_id.py",
+        "13_copier/wrong/notes_first.py",
+    ],
+)
+def test_the_referee_forces_the_race_that_an_answer_has(answer: str, tmp_path: Path) -> None:
+    exercise = find(answer.partition("/")[0])
+    (folder := tmp_path / "Distributed Systems").mkdir()
+    file = Path(shutil.copy(exercise.directory.parent / answer, folder))
+    verdict = judge.check(exercise, 1, file=file, output=folder / "output")
+    assert file.read_text().startswith(f"# {verdict.name}: "), verdict.sentence
+
+
+def test_a_folder_of_submissions_is_marked(tmp_path: Path) -> None:
+    for folder in ("ann/week 11", "bob"):
+        (tmp_path / folder).mkdir(parents=True)
+    postponed = "from __future__ import annotations\nimport dataclasses\n@dataclasses.dataclass\nclass A:\n    a: int\n"
+    (tmp_path / "ann/week 11/controller.py").write_text(postponed + find("14").solution.read_text())
+    shutil.copyfile(find("14").start, tmp_path / "cy.py")
+    rows = [line.split()[:6] for line in run(tmp_path, "mark", "14", ".", "--seeds", "2").stdout.splitlines()[1:]]
+    assert rows == [
+        ["ann", "passed", "2", "of", "2"],
+        ["bob", "missing", "-", "there", "is", "no"],
+        ["cy.py", "FAILED", "0", "of", "2", "lost"],
+    ]
+
+
+def test_a_long_line_of_output_is_cut_and_a_missing_await_is_explained(tmp_path: Path) -> None:
+    program = "import trio\ndef choose(replicas, isr, live):\n    trio.sleep(1)\n    print('x' * 100_000, end='')\n"
+    (tmp_path / "controller.py").write_text(program)
+    failed = run(tmp_path, "check", "14")
+    assert len(failed.stderr) < 2000
+    assert "Line 3 calls `sleep` without `await`" in " ".join(failed.stdout.split())
 
 
 @pytest.mark.parametrize(
@@ -52,6 +99,8 @@ def test_the_lock_of_most_courses_sells_an_item_twice(tmp_path: Path) -> None:
         ("def exclusively(zk, buy):\n    pass\n", "has to begin with `async def`"),
         ("async def exclusive(zk, buy):\n    pass\n", "lock.py has no function `exclusively`"),
         ("async def exclusively(zk, buy):\n    by()\n", "name 'by' is not defined (lock.py, line 2)"),
+        ("import asyncio\nasync def exclusively(zk, buy):\n    await asyncio.sleep(1)\n", "`await trio.sleep(0.1)`"),
+        ("async def exclusively(zk, buy):\n    await print()\n", "remove the `await`"),
         ("async def exclusively(zk, buy)\n", "expected ':' (lock.py, line 1)"),
     ],
 )
@@ -66,14 +115,15 @@ async def test_an_error_of_the_program_is_named(program: str, sentence: str, tmp
 @pytest.mark.parametrize(
     ("body", "verdict", "sentence"),
     [
-        ("while True: pass", "stuck", "line 2 and does not go on: while True: pass"),
+        ("while True: pass", "stuck", "stuck at line 2: while True: pass"),
+        ("await zk.exists('/lock')", "stuck", "sold anything for 10 s."),  # it is not stuck at that line
         ("while True: print('x' * 999)", "crashed", "printed more than 4 MB"),
     ],
 )
 def test_a_program_without_an_end_is_stopped(
     body: str, verdict: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("brokerdemo.exercise.processes.WITHIN_S", 2)
+    monkeypatch.setattr("brokerdemo.exercise.processes.WITHIN_S", 1)
     file = tmp_path / "lock.py"
     file.write_text(f"async def exclusively(zk, buy):\n    {body}\n")
     found = judge.check(LOCK, 1, file=file, output=tmp_path / "output")

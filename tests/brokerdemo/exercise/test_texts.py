@@ -1,9 +1,12 @@
 """What the texts of all exercises have, so that no check ends without a sentence."""
 
 import re
+from collections import Counter
 
 import pytest
 
+from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.exercise.markdown import inline_html
 from brokerdemo.exercise.texts import COMMON, Exercise, exercises, page, wrapped
 
 EXERCISES = exercises()
@@ -14,6 +17,7 @@ def test_an_exercise_is_complete(one: Exercise) -> None:
     assert sum(choice.is_right for choice in one.choices) == 1
     assert len(one.choices) >= 3
     assert len(one.hints) >= 2
+    assert all(len(line) <= 100 for line in (one.directory / "exercise.md").read_text().splitlines())
     for section in ("Task", "Explanation"):
         assert one.text(section)
     assert one.solution.exists()
@@ -44,3 +48,80 @@ def test_the_sheet_has_every_question_and_no_markup_of_its_texts() -> None:
     sheet = page(EXERCISES)
     assert sheet.count("<section>") == len(EXERCISES)
     assert "`" not in sheet
+
+
+def test_no_letter_is_the_right_answer_much_more_often_than_another() -> None:
+    letters = Counter([choice.is_right for choice in one.choices].index(True) for one in EXERCISES)
+    assert max(letters.values()) <= len(EXERCISES) / 3
+
+
+@pytest.mark.parametrize("line", ["8. And so", "one. And so", "a. And so"])
+def test_the_end_of_a_sentence_is_not_a_list(line: str) -> None:
+    assert list(wrapped(f"See exercise\n{line}\n\n- see\n  {line}", 80)) == [
+        f"See exercise {line}",
+        "",
+        f"- see {line}",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "html"),
+    [
+        *((text, text) for text in ("2 * 3 * 4", "2*3*4", "(n-1)*(f+1)*(2)", "2**3 or 3**2", "*.py and *.md")),
+        ("`n*f*2` < *this*", "<code>n*f*2</code> &lt; <em>this</em>"),
+        ("**all `x`**.", "<strong>all <code>x</code></strong>."),
+    ],
+)
+def test_only_emphasis_becomes_emphasis(text: str, html: str) -> None:
+    assert inline_html(text) == html
+
+
+MINE = """# Café
+## Question
+Who?
+```
+if a:
+    ## Task
+```
+- [ ] Nobody
+- [x] The first
+## Hints
+1. Look.
+2. Look again.
+## Verdicts
+- passed: Good, {name}.
+"""
+
+
+def mine(folder, content: bytes) -> Exercise:
+    (folder / "20_mine").mkdir()
+    (folder / "20_mine/exercise.md").write_bytes(content)
+    return Exercise(folder / "20_mine")
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        MINE.replace("[x]", "[X]").replace("[ ]", "[]").encode("cp1252"),
+        MINE.replace("\n- ", "\n* ").replace("\n", "\r\n").encode("utf-16"),
+        MINE.replace("\n- ", "\n  + ").replace("1. ", "1) ").replace("2. ", "2) ").rstrip().encode("utf-8-sig"),
+        MINE.replace("## Question", "##QUESTION:").replace("- [ ]", "1. [ ]").replace("- [x]", "2. [x]").encode(),
+    ],
+    ids=["windows-1252", "utf-16", "indented", "numbered"],
+)
+def test_an_exercise_is_read_as_teachers_write_it(content: bytes, tmp_path) -> None:
+    one = mine(tmp_path, content)
+    assert (one.title, one.choices) == ("Café", [("Nobody", False), ("The first", True)])
+    assert (one.hints, one.verdict("passed", name="you")) == (["Look.", "Look again."], "Good, you.")
+    assert "<pre>if a:\n    ## Task</pre>" in page([one])
+    assert "b. The first" in page([one])
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [(MINE.replace("[x]", "[ ]"), "before the right one"), (MINE, "can use no values"), ("\0\0\1", "binary")],
+)
+def test_a_mistake_in_an_exercise_names_its_file(content: str, reason: str, tmp_path) -> None:
+    one = mine(tmp_path, content.encode())
+    with pytest.raises(ClusterError, match=f"20_mine/exercise.md.*{reason}"):
+        page([one]) + one.verdict("passed")

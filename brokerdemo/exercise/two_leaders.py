@@ -1,0 +1,99 @@
+"""An experiment for a lecture: a client writes while the leader of its partition is cut off and replaced.
+
+Without the fence (`up --unsafe no-fence`) the old leader keeps acknowledging records that the new one never gets.
+"""
+
+import itertools
+import random
+import uuid
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import trio
+
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.state_dir import StateDir
+from brokerdemo.scenario.cluster import Cluster
+from brokerdemo.scenario.waiting import NotInTime
+
+WRITE_EVERY_S = 0.005
+TWO_LEADERS_S = 1
+WITHIN_S = 60
+
+
+class Count(NamedTuple):
+    acknowledged: int
+    lost: int
+
+
+def run(place: StateDir, acks: str, report: Callable[[str], None]) -> Count:
+    """Write to demo/0 during the fault, then read it back and count the lost records. Raises `ClusterError`."""
+    cluster = Cluster(AsyncControlClient(place.socket_path), rng=random.Random())
+    try:
+        return trio.run(_run, cluster, "demo", acks, report)
+    except (NotInTime, BaseExceptionGroup, LookupError) as error:
+        reason = error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error
+        if not isinstance(reason, NotInTime | LookupError):
+            raise reason from None
+        what = "the experiment needs a healthy cluster in which demo/0 has three replicas"
+        do = "brokerdemo down, then brokerdemo up -n 3 -d --unsafe no-fence"
+        raise ClusterError(Code.CONFLICT, what, str(reason).partition("\n")[0], do) from None
+
+
+async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], None]) -> Count:
+    try:
+        from confluent_kafka import Producer
+    except ImportError:
+        do = "pip install confluent-kafka"
+        raise ClusterError(Code.ENVIRONMENT, "this experiment needs a Kafka client", "", do) from None
+    await cluster.steady(within=f"{WITHIN_S}s")
+    settings: dict[str, Any] = {"bootstrap.servers": cluster.bootstrap, "log_level": 0}
+    producer, prefix = Producer({**settings, "acks": acks, "linger.ms": 0}), uuid.uuid4().hex
+    acknowledged: set[bytes] = set()
+    is_writing = trio.Event()
+
+    def delivered(error: object, record: Any) -> None:
+        if error is None:
+            acknowledged.add(record.value())
+            is_writing.set()
+
+    async def write() -> None:
+        for number in itertools.count():
+            producer.produce(topic, f"{prefix} {number}".encode(), partition=0, on_delivery=delivered)
+            producer.poll(0)
+            await trio.sleep(WRITE_EVERY_S)
+
+    old = cluster.view.leader(topic, 0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(write)
+        with trio.move_on_after(WITHIN_S):
+            await is_writing.wait()
+        async with cluster.cut(f"leader:{topic}/0", "coordination"):
+            report(f"Broker {old} leads {topic}/0, and is cut off from the coordination service.")
+            await cluster.until(lambda view: view.leader(topic, 0) not in (old, None), within=f"{WITHIN_S}s")
+            report(f"Broker {cluster.view.leader(topic, 0)} is the new leader. Broker {old} has not been told.")
+            await trio.sleep(TWO_LEADERS_S)
+        nursery.cancel_scope.cancel()
+    report(f"The link is healed. Broker {old} becomes a follower, and drops what the new leader lacks.")
+    await cluster.steady(within=f"{WITHIN_S}s")
+    producer.flush(WITHIN_S)
+    return Count(len(acknowledged), len(acknowledged - _read(settings, topic)))
+
+
+def _read(settings: dict[str, Any], topic: str) -> set[bytes | None]:
+    """Return the values of all records in partition 0."""
+    from confluent_kafka import Consumer, KafkaError, TopicPartition
+
+    consumer = Consumer({**settings, "group.id": "two-leaders", "enable.partition.eof": True})
+    consumer.assign([TopicPartition(topic, 0, 0)])
+    values: set[bytes | None] = set()
+    try:
+        while (record := consumer.poll(WITHIN_S)) is not None:
+            if (error := record.error()) is None:
+                values.add(record.value())
+            elif error.code() == KafkaError._PARTITION_EOF:
+                return values
+    finally:
+        consumer.close()
+    raise ClusterError(Code.TIMED_OUT, f"{topic}/0 could not be read to its end", "", "brokerdemo status")

@@ -1,0 +1,34 @@
+"""progress.ndjson survives editors, and one odd file does not stop the report about a class."""
+
+import pytest
+
+from brokerdemo.cli.exercise import report
+from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.exercise.progress import Progress
+
+PASSED = '{"at": "2026-01-01T10:00:00", "exercise": "07_lock", "did": "checked", "verdict": "passed", "seed": 3}'
+
+
+@pytest.mark.parametrize(
+    "content",
+    [PASSED.encode(), f"\r\n{PASSED}\r\n\r\n".encode("utf-16"), f"{PASSED}{PASSED}\n".encode("utf-8-sig")],
+    ids=["no final newline", "utf-16", "joined by an earlier release"],
+)
+def test_an_entry_is_appended_to_a_file_that_an_editor_has_saved(content, tmp_path):
+    (file := tmp_path / "progress.ndjson").write_bytes(content)
+    Progress(file).add("07_lock", "predicted", choice="a\u2028b", right=False)
+    done = Progress(file).of("07_lock")
+    assert (done.passed, done.prediction["choice"]) == (True, "a\u2028b")
+
+
+@pytest.mark.parametrize("line", ["[]", "{", '{"exercise": 7, "did": "began"}', '{"exercise": "a", "did": "checked"}'])
+def test_the_report_names_an_odd_file_and_leaves_it_out(line, tmp_path, capsys):
+    (good := tmp_path / "good").write_text(PASSED)
+    (odd := tmp_path / "odd").write_text(f"{PASSED}\n{line}\n")
+    report([odd, good, tmp_path / "missing"])
+    printed = capsys.readouterr()
+    assert printed.out.splitlines()[1].split()[:3] == ["07_lock", "1", "1"]
+    assert "odd:2: " in printed.err
+    assert "missing" in printed.err
+    with pytest.raises(ClusterError, match="not a progress file"):
+        report([odd])
