@@ -211,7 +211,7 @@ class History:
         self._excerpt_start = own[0] if own else len(self.steps)
 
     def excerpt(self, steps_max: int, programs: Collection[str] = ()) -> list[Message]:
-        """Return the steps that led to the verdict, at most `steps_max`, of these programs or of all.
+        """Return the steps that led to the verdict, about `steps_max` at most, of these programs or of all.
 
         A program that loops would fill the diagram, so a step is left out once it has been shown twice since the last
         fault. If there are still too many, other programs' steps before the fault are left out, and then the middle.
@@ -230,5 +230,7 @@ class History:
             shown[:start] = [message for message in shown[:start] if message.sender == fault.sender]
         if len(shown) > steps_max:
             half = (steps_max - 1) // 2
-            shown[half:-half] = [Message(shown[half].sender, "", f"... {len(shown) - 2 * half} more steps", Kind.NOTE)]
+            faults = [message for message in shown[half:-half] if message.marked][:half]
+            gap = Message(shown[half].sender, "", f"... {len(shown) - 2 * half - len(faults)} more steps", Kind.NOTE)
+            shown[half:-half] = [gap, *faults]
         return shown

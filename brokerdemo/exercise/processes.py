@@ -129,6 +129,7 @@ class Programs:
     async def strike(self, name: str, fault: Literal["paused", "killed"]) -> None:
         """Pause or kill a process, and expire its sessions as the server would after the session timeout."""
         (self.pause if fault == "paused" else self.kill)(name)
+        self._trial.report(f"the session timeout of {name} runs out")
         await self.expire(name)
 
     async def expire(self, name: str, timeout_max_ms: int = EXPIRING_TIMEOUT_MAX_MS) -> None:

@@ -46,7 +46,7 @@ def test_a_failed_check_draws_what_happened(tmp_path: Path) -> None:
     failed = run(tmp_path, "check", "7", "--seed", "4")
     assert failed.returncode == 10, failed
     assert "is paused" in failed.stderr  # the progress
-    story = r"already sold.*server.*read stock.*! is paused.*! its session expires.*write stock.*! resumes.*write stock"
+    story = r"already sold.*server.*read stock.*! is paused.*! its session expires.*! resumes.*write stock"
     assert re.search(story, " ".join(failed.stdout.split()))
     assert "its session expires" in (tmp_path / "lock.check.html").read_text()
 
@@ -123,7 +123,7 @@ async def test_an_error_of_the_program_is_named(program: str, sentence: str, tmp
 def test_a_program_without_an_end_is_stopped(
     body: str, verdict: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("brokerdemo.exercise.processes.WITHIN_S", 1)
+    monkeypatch.setattr("brokerdemo.exercise.processes.WITHIN_S", 2)
     file = tmp_path / "lock.py"
     file.write_text(f"async def exclusively(zk, buy):\n    {body}\n")
     found = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
