@@ -243,6 +243,10 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination.discovery",  # programs of students may use both, and must not load them with clocks of their own
         "coordination.recipes",
         "coordination.testing",  # programs of students use a server of their own
+        "coordination.client",  # the referee expires the session of its victim
+        "coordination.wire",  # a proxy records their requests
+        "coordination.errors",
+        "brokerdemo.observe",  # a failed check is drawn as a sequence diagram
     },
     "brokerdemo.cli": {
         "brokerdemo",

@@ -194,6 +194,8 @@ class UpOptions:
     coordination_port: int | None = None
     controller: int | None = None
     """The broker that starts before the others and so becomes the controller; None starts all of them at once."""
+    hides_faults: bool = False
+    """Whether `status` shows only the symptoms of faults, as it would for a real cluster (for an exercise)."""
     ends_with_owner: bool = False
     """Whether the cluster ends, and its files go, when nobody holds the lock of `state_dir.own` any more."""
 

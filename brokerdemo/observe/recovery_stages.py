@@ -28,11 +28,16 @@ def timeline_of(injected: Event) -> FaultTimeline:
 def faults_in(events: Iterable[Event]) -> dict[str, FaultTimeline]:
     """The timelines of all faults in a recorded event log, by id."""
     found: dict[str, FaultTimeline] = {}
+    unfinished: dict[str, FaultTimeline] = {}
     for event in sorted(events, key=lambda event: event.get("seq", 0)):
-        for timeline in found.values():
+        for timeline in unfinished.values():
             timeline.feed(event)
+        # A fault that is over and was followed by another one gets only its own events, which keeps this linear.
+        if (own := event.get("fault", "")) in found and own not in unfinished:
+            found[own].feed(event)
         if event["event"] == "fault_injected":
-            found[event["fault"]] = timeline_of(event)
+            unfinished = {name: timeline for name, timeline in unfinished.items() if not timeline.over}
+            found[event["fault"]] = unfinished[event["fault"]] = timeline_of(event)
     return found
 
 

@@ -70,6 +70,10 @@ async def status(context: ClusterContext, request: Request) -> Any:
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }
+    if context.options.hides_faults:
+        found["faults"] = []
+        for broker in found["brokers"]:
+            broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
     return found
 
 
