@@ -3,8 +3,10 @@
 Kafka counterparts: UniformAssignor, RangeAssignor.
 """
 
+import heapq
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from brokerdemo.group_coordinator.members import NO_PARTITIONS, Partitions, TopicPartition
 
@@ -40,33 +42,61 @@ def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes,
 def assign_uniform(members: Iterable[Subscriber], partition_counts: Mapping[bytes, int]) -> dict[str, Partitions]:
     """Members get equally many partitions, as far as their subscriptions allow it, and keep what they had."""
     order = sorted(members, key=lambda one: one.member_id)
-    free = {(topic, number) for topic, count in partition_counts.items() for number in range(count)}
-    assigned: dict[str, set[TopicPartition]] = {}
-    for one in order:
-        assigned[one.member_id] = kept = {part for part in one.before if part in free and part[0] in one.topics}
-        free -= kept
-    readers = {topic: [one.member_id for one in order if topic in one.topics] for topic in partition_counts}
+    free = {topic: set(range(count)) for topic, count in partition_counts.items()}
+    shares = [_Share(one) for one in order]
+    for share in shares:
+        for topic, number in sorted(share.member.before):
+            if topic in share.member.topics and number in free.get(topic, ()):
+                free[topic].remove(number)
+                share.add(topic, number)
+    readers = {topic: [share for share in shares if topic in share.member.topics] for topic in free if free[topic]}
     # Topics with few readers first: the others can still make up for them.
-    for part in sorted(free, key=lambda part: (len(readers[part[0]]), part)):
-        if readers[part[0]]:
-            assigned[min(readers[part[0]], key=lambda member_id: len(assigned[member_id]))].add(part)
-    while _move_one(order, assigned):
+    for topic in sorted(filter(readers.get, readers), key=lambda topic: (len(readers[topic]), topic)):
+        by_size = [(share.size, place) for place, share in enumerate(readers[topic])]
+        heapq.heapify(by_size)
+        for number in sorted(free[topic]):
+            size, place = by_size[0]
+            readers[topic][place].add(topic, number)
+            heapq.heapreplace(by_size, (size + 1, place))
+    while _move_one(shares):
         pass
-    return {member_id: frozenset(partitions) for member_id, partitions in assigned.items()}
+    return {
+        share.member.member_id: frozenset((topic, n) for topic, numbers in share.numbers.items() for n in numbers)
+        for share in shares
+    }
 
 
-def _move_one(members: list[Subscriber], assigned: dict[str, set[TopicPartition]]) -> bool:
-    """Give one partition of a member that has many to one that has few; False if that makes nothing more even."""
-    by_size = sorted(members, key=lambda one: len(assigned[one.member_id]))
-    for giver in reversed(by_size):
-        has = assigned[giver.member_id]
-        for taker in by_size:
-            if len(assigned[taker.member_id]) > len(has) - 2:
+@dataclass(slots=True)
+class _Share:
+    """The partitions of one member while an assignment is computed."""
+
+    member: Subscriber
+    numbers: dict[bytes, list[int]] = field(default_factory=dict)
+    size: int = 0
+
+    def add(self, topic: bytes, number: int) -> None:
+        self.numbers.setdefault(topic, []).append(number)
+        self.size += 1
+
+    def pop(self, topic: bytes) -> int:
+        """Remove the partition of `topic` that was added last, and return its number."""
+        number = self.numbers[topic].pop()
+        if not self.numbers[topic]:
+            del self.numbers[topic]
+        self.size -= 1
+        return number
+
+
+def _move_one(shares: list[_Share]) -> bool:
+    """Move one partition from a large share to a small one. Return False if no move makes them more even."""
+    shares.sort(key=attrgetter("size"))  # nearly sorted after the first call
+    for giver in reversed(shares):
+        for taker in shares:
+            if taker.size > giver.size - 2:
                 break
-            movable = [part for part in has if part[0] in taker.topics]
-            if movable:
-                has.remove(max(movable))
-                assigned[taker.member_id].add(max(movable))
+            topic = next(filter(taker.member.topics.__contains__, reversed(giver.numbers)), None)
+            if topic is not None:
+                taker.add(topic, giver.pop(topic))
                 return True
     return False
 

@@ -68,3 +68,10 @@ def test_each_partition_has_one_reader_that_wants_it(
     if name == "uniform" and len(set(second.values())) == 1:
         sizes = [len(partitions) for partitions in after.values()]
         assert max(sizes) - min(sizes) <= 1
+
+
+def test_uniform_splits_a_very_large_topic() -> None:
+    """An assignor that searches a member's partitions for each move exceeds the timeout of this test."""
+    before = assign_uniform(members({"a": T}), {T: 100_000})["a"]
+    after = assign_uniform([Subscriber("a", None, frozenset([T]), before), *members({"b": T})], {T: 100_000})
+    assert len(after["a"]) == len(after["b"]) == 50_000
