@@ -9,7 +9,14 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersion, ApiVersionsResponse
+from brokerdemo.kafka.api import (
+    API_VERSIONS,
+    Api,
+    ApiVersion,
+    ApiVersionsResponse,
+    FinalizedFeatureKey,
+    SupportedFeatureKey,
+)
 from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.frames import (
     FRAME_BYTES_MAX,
@@ -55,6 +62,9 @@ class Violation:
 
 
 Event = Request | Answer | Violation
+
+
+GROUP_VERSION = "group.version"  # the feature whose level 1 is the consumer protocol (KIP-848)
 
 
 class ServedApis:
@@ -118,4 +128,11 @@ class ServerConnection:
         return self._api_versions(request, ErrorCode.NONE)
 
     def _api_versions(self, request: Request, error: ErrorCode) -> Answer:
-        return Answer(request.frame(ApiVersionsResponse(error_code=error, api_keys=self._served.versions)))
+        response = ApiVersionsResponse(
+            error_code=error,
+            api_keys=self._served.versions,
+            supported_features=[SupportedFeatureKey(name=GROUP_VERSION, min_version=1, max_version=1)],
+            finalized_features_epoch=0,
+            finalized_features=[FinalizedFeatureKey(name=GROUP_VERSION, min_version_level=1, max_version_level=1)],
+        )
+        return Answer(request.frame(response))

@@ -257,7 +257,7 @@ def list_transactions(apis: KafkaApis, request: Request, pending: PendingRespons
 
 @handles(DESCRIBE_PRODUCERS)
 def describe_producers(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """The producers that wrote to partitions which this broker leads."""
+    """List the producers of partitions. A follower answers, too: `kafka-transactions find-hanging` asks it."""
     topics = [
         DescribeProducersTopicResponse(
             name=topic.name, partitions=[_producers(apis, topic.name, number) for number in topic.partition_indexes]
@@ -268,9 +268,9 @@ def describe_producers(apis: KafkaApis, request: Request, pending: PendingRespon
 
 
 def _producers(apis: KafkaApis, topic: str, number: int) -> DescribeProducersPartitionResponse:
-    replica = apis.led_replica(topic, number)
-    if isinstance(replica, ErrorCode):
-        return DescribeProducersPartitionResponse(partition_index=number, error_code=replica)
+    replica = apis.replica_manager.replicas.get((topic, number))
+    if replica is None or not apis.may_serve():
+        return DescribeProducersPartitionResponse(partition_index=number, error_code=apis.absence_error(topic, number))
     producers = [
         ProducerState(
             producer_id=producer_id,
