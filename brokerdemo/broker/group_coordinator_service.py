@@ -12,15 +12,13 @@ from functools import partial
 import trio
 
 from brokerdemo.broker.coordinator_runtime import CoordinatorRuntime
+from brokerdemo.broker.group_settings import group_timing
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache, TopicMetadata
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.settings import (
-    GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS,
-    GROUP_CONSUMER_SESSION_TIMEOUT_MS,
-    OFFSETS_RETENTION_MINUTES,
-)
+from brokerdemo.broker.settings import OFFSETS_RETENTION_MINUTES
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
+from brokerdemo.group_coordinator.consumer_state import GroupTiming
 from brokerdemo.group_coordinator.group import NEVER_MS, Write
 from brokerdemo.group_coordinator.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.group_coordinator.mixed_group import MixedGroup
@@ -41,13 +39,8 @@ class _Context:
     metadata: MetadataCache
     live: LiveSettings
 
-    @property
-    def session_timeout_ms(self) -> int:
-        return self.live.present.get(GROUP_CONSUMER_SESSION_TIMEOUT_MS)
-
-    @property
-    def heartbeat_interval_ms(self) -> int:
-        return self.live.present.get(GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS)
+    def timing(self, group_id: str) -> GroupTiming:
+        return group_timing(self.live.present, group_id)
 
     @property
     def topics(self) -> Mapping[str, TopicMetadata] | None:

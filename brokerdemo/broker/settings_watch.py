@@ -1,8 +1,8 @@
 """Reads, changes and watches the settings in the /config znodes.
 
-A broker watches /config/cluster, its own /config/brokers/<id> and every /config/topics/<t>. It reports each version of
-a znode with `config_applied` once the settings are in force, and each setting that it cannot use with `config_rejected`
-before that.
+A broker watches /config/cluster, its own /config/brokers/<id>, and the children of /config/topics and /config/groups.
+It reports each version of a znode with `config_applied` once the settings are in force, and each setting that it cannot
+use with `config_rejected` before that.
 
 (1) A setting that cannot be used keeps its last good value; the other settings of the znode are applied.
 (2) The settings of a deleted znode are taken back.
@@ -18,7 +18,8 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.setting_types import BROKER, CLUSTER, TOPIC, Settings, Value, Values
+from brokerdemo.broker.group_settings import check_timing
+from brokerdemo.broker.setting_types import BROKER, CLUSTER, GROUP, TOPIC, Settings, Value, Values
 from brokerdemo.broker.settings import SETTINGS
 from brokerdemo.znodes import Config, ZnodeValueError
 
@@ -113,19 +114,23 @@ class ConfigWatch:
 
     async def run(self) -> None:
         """Runs until cancelled or the session is over (`SessionExpiredError`)."""
-        topics: dict[str, trio.CancelScope] = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch, CLUSTER, znodes.CONFIG_CLUSTER, trio.CancelScope())
             nursery.start_soon(self._watch, BROKER, znodes.broker_config_path(self._live.broker_id), trio.CancelScope())
-            async with self._zk.watch_children(znodes.CONFIG_TOPICS) as changes:
-                async for names in changes:
-                    present = set(names or ())
-                    for name in present - topics.keys():
-                        topics[name] = trio.CancelScope()
-                        nursery.start_soon(self._watch, TOPIC, znodes.topic_config_path(name), topics[name])
-                    for name in topics.keys() - present:
-                        topics.pop(name).cancel()
-                        await self._withdraw(znodes.topic_config_path(name))
+            nursery.start_soon(self._watch_children, GROUP, znodes.CONFIG_GROUPS, nursery)
+            await self._watch_children(TOPIC, znodes.CONFIG_TOPICS, nursery)
+
+    async def _watch_children(self, scope: str, parent: str, nursery: trio.Nursery) -> None:
+        watches: dict[str, trio.CancelScope] = {}
+        async with self._zk.watch_children(parent) as changes:
+            async for names in changes:
+                present = {f"{parent}/{name}" for name in names or ()}
+                for znode in present - watches.keys():
+                    watches[znode] = trio.CancelScope()
+                    nursery.start_soon(self._watch, scope, znode, watches[znode])
+                for znode in watches.keys() - present:
+                    watches.pop(znode).cancel()
+                    await self._withdraw(znode)
 
     async def _watch(self, scope: str, znode: str, cancel: trio.CancelScope) -> None:
         with cancel:
@@ -149,8 +154,11 @@ class ConfigWatch:
             self._channel.emit("config_rejected", **fields, key=error.key, value=shown, reason=error.reason)
             return
         values, rejected = SETTINGS.check(scope, config)
+        if scope == CLUSTER:  # a group's values depend on these, which may not have been read yet
+            rejected += check_timing(scope, config, config, {})
         before = self._live.znodes.get(znode, {})
         for one in rejected:
+            values.pop(one.name, None)
             if one.name in before:
                 values[one.name] = before[one.name]
             self._channel.emit("config_rejected", **fields, key=one.name, value=one.value, reason=one.reason)

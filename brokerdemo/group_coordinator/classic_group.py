@@ -12,7 +12,7 @@ Kafka counterpart: ClassicGroup.
 """
 
 import enum
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -76,17 +76,22 @@ class ClassicGroup(Group[ClassicMember]):
             group.members[member.member_id] = ClassicMember.load(member, value.protocol or "", now_ms)
         if group.members:
             group.state = State.STABLE
+            if group.leader is None:  # see `take_over`
+                group._prepare_rebalance(now_ms)
         return group
 
     @classmethod
     def take_over(
         cls, group_id: str, generation: int, members: list[ClassicMember], removed: Changes, now_ms: int
     ) -> "ClassicGroup":
-        """A group that was one of the consumer protocol, whose records are `removed`. Its members join again."""
+        """Continue a group of the consumer protocol, whose records are `removed`. Its members join again.
+
+        It is stored without a leader, which tells a later coordinator that this rebalance is still due.
+        """
         group = cls(group_id, "consumer", generation=generation)
         if members:
             group.members = {member.member_id: member for member in members}
-            group.state, group.protocol, group.leader = State.STABLE, group._vote(), members[0].member_id
+            group.state, group.protocol = State.STABLE, group._vote()
         group.writes.append(Write([*removed, *group._changes()], lambda error, now_ms: None))
         if members:
             group._prepare_rebalance(now_ms)
@@ -240,6 +245,8 @@ class ClassicGroup(Group[ClassicMember]):
             self.rebalance_deadline_ms = now_ms + max(m.rebalance_timeout_ms for m in self.members.values())
             return
         self.generation += 1
+        for member in self.members.values():
+            member.former_epoch = None
         self.rebalance_deadline_ms = NEVER_MS
         if not joined:
             self.state, self.protocol, self.leader = State.EMPTY, None, None
@@ -324,7 +331,14 @@ class ClassicGroup(Group[ClassicMember]):
         member.renew_session(now_ms)
         return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.PREPARING_REBALANCE else ErrorCode.NONE
 
-    def commit_error(self, member_id: str, instance_id: str | None, epoch: int, now_ms: int) -> ErrorCode:
+    def commit_error(
+        self,
+        member_id: str,
+        instance_id: str | None,
+        epoch: int,
+        now_ms: int,
+        partitions: Collection[tuple[bytes, int]] = (),
+    ) -> ErrorCode:
         """Whether the sender may commit offsets for the group. It counts as a heartbeat."""
         if epoch < 0 and not self.members:
             return ErrorCode.NONE  # a client that assigns its partitions itself; it must not interfere with members
@@ -336,14 +350,16 @@ class ClassicGroup(Group[ClassicMember]):
         # It has joined the new generation, and commits what it read in the one before.
         return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.COMPLETING_REBALANCE else ErrorCode.NONE
 
-    def txn_commit_error(self, member_id: str, instance_id: str | None, epoch: int) -> ErrorCode:
+    def txn_commit_error(
+        self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[tuple[bytes, int]] = ()
+    ) -> ErrorCode:
         if epoch < 0 and not member_id and instance_id is None:
             return ErrorCode.NONE
         return self._generation_error(member_id, instance_id, epoch)
 
     def _generation_error(self, member_id: str, instance_id: str | None, generation: int) -> ErrorCode:
         error = self.member_error(member_id, instance_id)
-        if error is ErrorCode.NONE and generation != self.generation:
+        if error is ErrorCode.NONE and generation not in (self.generation, self.members[member_id].former_epoch):
             return ErrorCode.ILLEGAL_GENERATION
         return error
 

@@ -1,13 +1,12 @@
 """A group of the consumer protocol (KIP-848): members send heartbeats, and nobody waits for anybody else.
 
 When members or topics change, the group's epoch rises and the coordinator reassigns all partitions
-(`consumer_state`). Each member learns its part from its next heartbeats (`consumer_member`).
+(`consumer_state`). Each member learns its part from its next heartbeats (`members`).
 
 Kafka counterparts: ConsumerGroup, GroupMetadataManager.
 """
 
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.group_coordinator.assignors import ASSIGNORS
@@ -18,9 +17,11 @@ from brokerdemo.group_coordinator.members import (
     ConsumerMember,
     MemberState,
     Partitions,
+    TopicPartition,
     by_topic,
     partitions_of,
 )
+from brokerdemo.group_coordinator.topic_pattern import PatternError, TopicPattern
 from brokerdemo.kafka.api.group_membership import (
     JOIN,
     LEAVE,
@@ -64,9 +65,11 @@ class ConsumerGroup(ConsumerState):
     _due: dict[str, int] = field(default_factory=dict)  # until when members have to follow a rebalance
 
     def load(self, now_ms: int) -> None:
-        """Go on from the stored state. The members have a whole session timeout to find this coordinator."""
+        """Continue from the stored state, and give the members time to find this coordinator."""
         for member in self.members.values():
             self._expect(member, now_ms)
+            if member.classic is None:
+                self._sessions[member.member_id] = now_ms + self.context.timing(self.group_id).failover_timeout_ms
 
     # --- ConsumerGroupHeartbeat
 
@@ -88,7 +91,7 @@ class ConsumerGroup(ConsumerState):
             request.subscribed_topic_regex,
             request.rebalance_timeout_ms,
         )
-        if regex:
+        if regex and regex not in self.matches:
             _check_regex(regex)
         before = self._sender(request)
         member = replace(
@@ -103,14 +106,12 @@ class ConsumerGroup(ConsumerState):
             assignor=request.server_assignor or before.assignor,
             classic=None,
         )
-        # What it said in an earlier epoch says nothing about what it was given since.
-        reports = request.topic_partitions is not None and request.member_epoch == before.epoch
-        reported = partitions_of(request.topic_partitions or ()) if reports else None
+        reported = None if request.topic_partitions is None else partitions_of(request.topic_partitions)
         member = self._advance(before, member, reported, now_ms)
         response = ConsumerGroupHeartbeatResponse(
             member_id=member.member_id,
             member_epoch=member.epoch,
-            heartbeat_interval_ms=self.context.heartbeat_interval_ms,
+            heartbeat_interval_ms=self.context.timing(self.group_id).heartbeat_interval_ms,
         )
         # A request with everything in it comes from a member that is not sure what it was told before.
         is_full = timeout_ms >= 0 and request.topic_partitions is not None
@@ -189,15 +190,24 @@ class ConsumerGroup(ConsumerState):
 
     # --- commits
 
-    def commit_error(self, member_id: str, instance_id: str | None, epoch: int, now_ms: int) -> ErrorCode:
+    def commit_error(
+        self,
+        member_id: str,
+        instance_id: str | None,
+        epoch: int,
+        now_ms: int,
+        partitions: Collection[TopicPartition] = (),
+    ) -> ErrorCode:
         if epoch < 0 and not self.members:
             return ErrorCode.NONE  # a client that assigns its partitions itself; it must not interfere with members
-        return self._epoch_error(member_id, epoch)
+        return self._epoch_error(member_id, epoch, partitions)
 
-    def txn_commit_error(self, member_id: str, instance_id: str | None, epoch: int) -> ErrorCode:
+    def txn_commit_error(
+        self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[TopicPartition] = ()
+    ) -> ErrorCode:
         if epoch < 0 and not member_id and instance_id is None:
             return ErrorCode.NONE
-        error = self._epoch_error(member_id, epoch)
+        error = self._epoch_error(member_id, epoch, partitions)
         # Transactional producers do not know the errors of this protocol.
         return ErrorCode.ILLEGAL_GENERATION if error is ErrorCode.STALE_MEMBER_EPOCH else error
 
@@ -207,11 +217,11 @@ class ConsumerGroup(ConsumerState):
             return ErrorCode.NONE
         return self._epoch_error(member_id or "", epoch)
 
-    def _epoch_error(self, member_id: str, epoch: int) -> ErrorCode:
+    def _epoch_error(self, member_id: str, epoch: int, partitions: Collection[TopicPartition] = ()) -> ErrorCode:
         member = self.members.get(member_id)
         if member is None:
             return ErrorCode.UNKNOWN_MEMBER_ID
-        if epoch != member.epoch:
+        if not member.may_commit(epoch, partitions):
             return ErrorCode.STALE_MEMBER_EPOCH if member.classic is None else ErrorCode.ILLEGAL_GENERATION
         return ErrorCode.NONE
 
@@ -222,7 +232,7 @@ class ConsumerGroup(ConsumerState):
         if member.classic is not None:
             self._sessions[member.member_id] = now_ms + member.classic.session_timeout_ms
             return  # what else it has to do, and until when, follows from its requests
-        self._sessions[member.member_id] = now_ms + self.context.session_timeout_ms
+        self._sessions[member.member_id] = now_ms + self.context.timing(self.group_id).session_timeout_ms
         if member.state is MemberState.UNREVOKED_PARTITIONS:
             self._due.setdefault(member.member_id, now_ms + member.rebalance_timeout_ms)
         else:
@@ -307,9 +317,10 @@ class ConsumerGroup(ConsumerState):
 
 def _check_regex(regex: str) -> None:
     try:
-        re.compile(regex)
-    except (re.error, OverflowError, RecursionError) as error:
-        raise KafkaError(ErrorCode.INVALID_REGULAR_EXPRESSION, f"{regex!r} is no regular expression: {error}") from None
+        TopicPattern(regex)
+    except PatternError as error:
+        message = f"{regex[:200]} is not a regular expression in RE2's syntax: {error}"
+        raise KafkaError(ErrorCode.INVALID_REGULAR_EXPRESSION, message[:1000]) from None
 
 
 def check_heartbeat(request: ConsumerGroupHeartbeatRequest, version: int) -> None:

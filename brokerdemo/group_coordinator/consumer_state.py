@@ -6,11 +6,11 @@ can go on from any point.
 Kafka counterparts: ModernGroup, TargetAssignmentBuilder.
 """
 
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sized
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Protocol, Self
+from typing import Any, NamedTuple, Protocol, Self
 
 from brokerdemo.group_coordinator.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Subscriber
 from brokerdemo.group_coordinator.group import Answer, Group, Respond, Write
@@ -39,6 +39,7 @@ from brokerdemo.group_coordinator.records import (
     Key,
     TopicMetadata,
 )
+from brokerdemo.group_coordinator.topic_pattern import PatternError, TopicPattern
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.errors import ErrorCode
 
@@ -53,17 +54,21 @@ class Topic(Protocol):
     def partitions(self) -> Sized: ...
 
 
+class GroupTiming(NamedTuple):
+    """The timeouts of one group. `failover_timeout_ms` replaces the session timeout after a coordinator change."""
+
+    heartbeat_interval_ms: int
+    session_timeout_ms: int
+    failover_timeout_ms: int
+
+
 class CoordinatorContext(Protocol):
     """What groups ask of the coordinator's broker. `topics` is None while the broker does not know all of them."""
 
     @property
     def topics(self) -> Mapping[str, Topic] | None: ...
 
-    @property
-    def session_timeout_ms(self) -> int: ...
-
-    @property
-    def heartbeat_interval_ms(self) -> int: ...
+    def timing(self, group_id: str) -> GroupTiming: ...
 
 
 @dataclass(slots=True)
@@ -79,6 +84,7 @@ class ConsumerState(Group[ConsumerMember]):
     topics: dict[str, tuple[bytes, int]] = field(default_factory=dict)  # subscribed ones: id, number of partitions
     matches: dict[str, list[str]] = field(default_factory=dict)  # topics by regular expression
     owners: dict[TopicPartition, str] = field(default_factory=dict)
+    _tested: dict[str, set[str]] = field(default_factory=dict)  # by regular expression: the names it was matched with
     _changes: Changes = field(default_factory=list)
     _unstored: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] | None = None  # answers that wait for a write
 
@@ -128,7 +134,7 @@ class ConsumerState(Group[ConsumerMember]):
         before = self.members.get(name)
         if before is None or before.metadata_value() != member.metadata_value():
             self._change(ConsumerGroupMemberMetadataKey(group=group, member=name), member.metadata_value())
-        if before is None or before.assignment_value() != member.assignment_value():
+        if before is None or before.progress != member.progress:
             self._release(before)
             taken = self.owners.keys() & member.owned
             assert not taken, f"{name} would read what others still own: {taken}"
@@ -157,9 +163,11 @@ class ConsumerState(Group[ConsumerMember]):
             self._change(ConsumerGroupTargetAssignmentMemberKey(group=self.group_id, member=name), value)
 
     def _set_matches(self, regex: str, topics: list[str] | None) -> None:
-        self.matches.pop(regex, None)
         value = None
-        if topics is not None:
+        if topics is None:
+            del self.matches[regex]
+            self._tested.pop(regex, None)
+        else:
             self.matches[regex] = topics
             value = ConsumerGroupRegularExpressionValue(topics=topics, version=0, timestamp=0)
         self._change(ConsumerGroupRegularExpressionKey(group=self.group_id, regular_expression=regex), value)
@@ -212,8 +220,7 @@ class ConsumerState(Group[ConsumerMember]):
                     # As in Kafka, a member first gets the topics that it names, and with a later heartbeat the others.
                     self._set_matches(regex, [])
                     continue
-                pattern = re.compile(regex)
-                found = [name for name in sorted(known) if name not in INTERNAL_TOPICS and pattern.fullmatch(name)]
+                found = self._match(regex, known)
                 wanted.update(found)
                 if self.matches.get(regex) != found:
                     self._set_matches(regex, found)
@@ -225,6 +232,18 @@ class ConsumerState(Group[ConsumerMember]):
                 changed = True
         if changed:
             self._assign()
+
+    def _match(self, regex: str, known: Mapping[str, Topic]) -> list[str]:
+        """Return the topics that match a regular expression. Only names that are new since the last call are tested."""
+        tested = self._tested.get(regex, set())
+        if regex in self._tested and tested == known.keys():
+            return self.matches[regex]
+        self._tested[regex] = set(known)
+        matches = known.keys() & self.matches[regex]
+        with suppress(PatternError):  # an earlier release has accepted it in Python's syntax: it keeps its topics
+            pattern = TopicPattern(regex)
+            matches = (matches & tested).union(filter(pattern.matches, known.keys() - tested - set(INTERNAL_TOPICS)))
+        return sorted(matches)
 
     def _assign(self) -> None:
         """Begin the next epoch, with a new target for every member."""

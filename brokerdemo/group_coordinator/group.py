@@ -7,7 +7,7 @@ Kafka counterparts: Group, AbstractGroup.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
@@ -128,11 +128,23 @@ class Group(ABC, Generic[Member]):
     # --- commits
 
     @abstractmethod
-    def commit_error(self, member_id: str, instance_id: str | None, epoch: int, now_ms: int) -> ErrorCode:
-        """Whether the sender may commit offsets for the group. `epoch` is a member epoch, or a generation."""
+    def commit_error(
+        self,
+        member_id: str,
+        instance_id: str | None,
+        epoch: int,
+        now_ms: int,
+        partitions: Collection[tuple[bytes, int]] = (),
+    ) -> ErrorCode:
+        """Check that the sender may commit offsets of `partitions` (topic id and number).
+
+        `epoch` is a member epoch, or a generation.
+        """
 
     @abstractmethod
-    def txn_commit_error(self, member_id: str, instance_id: str | None, epoch: int) -> ErrorCode:
+    def txn_commit_error(
+        self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[tuple[bytes, int]] = ()
+    ) -> ErrorCode:
         """Whether a transaction may commit offsets for the group. Older producers do not say who the consumer is."""
 
     def fetch_error(self, member_id: str | None, epoch: int) -> ErrorCode:

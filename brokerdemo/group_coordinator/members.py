@@ -8,9 +8,9 @@ Kafka counterparts: ClassicGroupMember, ConsumerGroupMember, CurrentAssignmentBu
 """
 
 import enum
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
-from itertools import groupby
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import groupby, repeat
 
 from brokerdemo.group_coordinator.group import NEVER_MS, Join, Respond
 from brokerdemo.group_coordinator.records import (
@@ -18,6 +18,7 @@ from brokerdemo.group_coordinator.records import (
     ConsumerGroupCurrentMemberAssignmentValue,
     ConsumerGroupMemberMetadataValue,
     MemberValue,
+    OwnedPartitions,
 )
 from brokerdemo.kafka.api.group_membership import (
     JOIN,
@@ -45,6 +46,7 @@ class ClassicMember:
     join: Respond | None = None
     sync: Respond | None = None
     owes_sync: bool = False
+    former_epoch: int | None = None  # its epoch in a group of the consumer protocol, valid until the next generation
 
     @property
     def due_ms(self) -> int:
@@ -141,7 +143,8 @@ class ConsumerMember:
     """`assigned` is what it may read, and `revoking` what it was told to give up. It owns both.
 
     `previous_epoch` is what a member sends that has not got the response with its newest epoch. `classic` has the
-    protocols of a member that still uses the classic protocol.
+    protocols of a member that still uses the classic protocol. `assignment_epochs` has, for each partition that it
+    owns, the epoch in which it got the partition (KIP-1251).
     """
 
     member_id: str
@@ -159,6 +162,7 @@ class ConsumerMember:
     state: MemberState = MemberState.STABLE
     assigned: Partitions = NO_PARTITIONS
     revoking: Partitions = NO_PARTITIONS
+    assignment_epochs: Mapping[TopicPartition, int] = field(default_factory=dict)
 
     @property
     def owned(self) -> Partitions:
@@ -167,6 +171,21 @@ class ConsumerMember:
     @property
     def subscription(self) -> tuple[tuple[str, ...], str]:
         return self.topics, self.regex
+
+    @property
+    def progress(self) -> tuple[object, ...]:
+        """What `assignment_value` stores, in a form that is cheap to compare."""
+        return self.epoch, self.previous_epoch, self.state, self.assigned, self.revoking, self.assignment_epochs
+
+    def may_commit(self, epoch: int, partitions: Collection[TopicPartition]) -> bool:
+        """Return whether a commit that names `epoch` is valid.
+
+        A commit may cross the heartbeat that raises the member's epoch. An earlier epoch is therefore valid for the
+        partitions that the member has owned ever since: no other member can have read them meanwhile.
+        """
+        if epoch >= self.epoch or not partitions:
+            return epoch == self.epoch
+        return all(self.assignment_epochs.get(part, self.epoch) <= epoch for part in partitions)
 
     def joining_again(self, member_id: str) -> "ConsumerMember":
         """The member after it has stopped reading everything. A static member may have another member id now."""
@@ -178,26 +197,27 @@ class ConsumerMember:
             state=MemberState.STABLE,
             assigned=NO_PARTITIONS,
             revoking=NO_PARTITIONS,
+            assignment_epochs={},
         )
 
     def reconciled(
         self, target_epoch: int, target: Partitions, owners: Mapping[TopicPartition, str], reported: Partitions | None
     ) -> "ConsumerMember":
-        """The member one step closer to its target. `reported` is what it says that it owns; None if it does not say.
+        """Return the member one step closer to its target, or the same member if it has to wait or has arrived.
 
-        The result is the same member if it has to wait, or has arrived.
+        `reported` is what the member says that it owns, or None if it does not say. As in Kafka, a partition has to be
+        revoked only if the member may own it. A client that never got the response that assigned a partition sees no
+        change when the partition is taken away, and would never acknowledge that.
         """
-        epoch = self.epoch
-        if self.state is MemberState.UNREVOKED_PARTITIONS:
-            if reported is None or reported & self.revoking:
-                return self
-            epoch += 1
-        elif self.state is MemberState.STABLE and epoch == target_epoch:
+
+        def may_own(partitions: Partitions) -> bool:
+            return bool(partitions if reported is None else partitions & reported)
+
+        if may_own(self.revoking) or (self.state is MemberState.STABLE and self.epoch == target_epoch):
             return self
         kept, lost = self.assigned & target, self.assigned - target
-        if lost:
-            # Even if it reports that it does not own them: it may be about to take what an earlier response gave it.
-            return self._at(epoch, MemberState.UNREVOKED_PARTITIONS, kept, lost)
+        if may_own(lost):
+            return self._at(self.epoch, MemberState.UNREVOKED_PARTITIONS, kept, lost)
         released = frozenset(part for part in target - kept if owners.get(part, self.member_id) == self.member_id)
         state = MemberState.STABLE if kept | released == target else MemberState.UNRELEASED_PARTITIONS
         return self._at(target_epoch, state, kept | released)
@@ -206,7 +226,18 @@ class ConsumerMember:
         self, epoch: int, state: MemberState, assigned: Partitions, revoking: Partitions = NO_PARTITIONS
     ) -> "ConsumerMember":
         previous = self.epoch if epoch != self.epoch else self.previous_epoch
-        return replace(self, epoch=epoch, previous_epoch=previous, state=state, assigned=assigned, revoking=revoking)
+        epochs = {
+            part: self.assignment_epochs[part] if part in self.assigned else epoch for part in assigned | revoking
+        }
+        return replace(
+            self,
+            epoch=epoch,
+            previous_epoch=previous,
+            state=state,
+            assigned=assigned,
+            revoking=revoking,
+            assignment_epochs=epochs,
+        )
 
     # --- as it is stored
 
@@ -231,6 +262,13 @@ class ConsumerMember:
         )
         if assignment is None:
             return member
+        epochs = {
+            (topic.topic_id, number): epoch
+            for topic in (*assignment.assigned_partitions, *assignment.partitions_pending_revocation)
+            for number, epoch in zip(
+                topic.partitions, topic.assignment_epochs or repeat(assignment.member_epoch), strict=False
+            )
+        }
         return replace(
             member,
             epoch=assignment.member_epoch,
@@ -238,6 +276,7 @@ class ConsumerMember:
             state=MemberState(assignment.state),
             assigned=partitions_of(assignment.assigned_partitions),
             revoking=partitions_of(assignment.partitions_pending_revocation),
+            assignment_epochs=epochs,
         )
 
     def metadata_value(self) -> ConsumerGroupMemberMetadataValue:
@@ -258,12 +297,22 @@ class ConsumerMember:
             member_epoch=self.epoch,
             previous_member_epoch=self.previous_epoch,
             state=self.state,
-            assigned_partitions=by_topic(self.assigned),
-            partitions_pending_revocation=by_topic(self.revoking),
+            assigned_partitions=self._with_epochs(self.assigned),
+            partitions_pending_revocation=self._with_epochs(self.revoking),
         )
 
+    def _with_epochs(self, partitions: Partitions) -> list[OwnedPartitions]:
+        return [
+            OwnedPartitions(
+                topic_id=topic.topic_id,
+                partitions=topic.partitions,
+                assignment_epochs=[self.assignment_epochs[topic.topic_id, number] for number in topic.partitions],
+            )
+            for topic in by_topic(partitions)
+        ]
 
-def partitions_of(topics: Iterable[TopicPartitions]) -> Partitions:
+
+def partitions_of(topics: Iterable[TopicPartitions | OwnedPartitions]) -> Partitions:
     return frozenset((topic.topic_id, number) for topic in topics for number in topic.partitions)
 
 

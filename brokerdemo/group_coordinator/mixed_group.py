@@ -201,6 +201,7 @@ class MixedGroup(ConsumerGroup):
                 ) from None
             protocols = [ClassicProtocol(name=name, metadata=data) for name, data in former.protocols.items()]
             read = _by_id(assigned_partitions(former.assignment), known)
+            assigned = frozenset(part for part in read if part not in group.owners)
             member = ConsumerMember(
                 former.member_id,
                 former.instance_id,
@@ -214,7 +215,8 @@ class MixedGroup(ConsumerGroup):
                 ),
                 epoch=classic.generation,
                 previous_epoch=classic.generation,
-                assigned=frozenset(part for part in read if part not in group.owners),
+                assigned=assigned,
+                assignment_epochs=dict.fromkeys(assigned, classic.generation),
             )
             group._put(member)
             group._set_target(member.member_id, member.assigned)
@@ -224,7 +226,11 @@ class MixedGroup(ConsumerGroup):
         return group
 
     def to_classic(self, now_ms: int) -> ClassicGroup:
-        """The same group when the last member of the consumer protocol has left. Those that are left join again."""
+        """Return the group as a classic one, after the last member of the consumer protocol has left.
+
+        The others must join again. Until then each keeps the epoch that it knows as its generation, so that it is told
+        of a rebalance, may still commit, and does not lose its partitions.
+        """
         members = [
             ClassicMember(
                 member.member_id,
@@ -236,11 +242,13 @@ class MixedGroup(ConsumerGroup):
                 _protocols(member),
                 now_ms + member.classic.session_timeout_ms,
                 self._encoded(member),
+                former_epoch=member.epoch,
             )
             for member in self.members.values()
             if member.classic is not None
         ]
-        return ClassicGroup.take_over(self.group_id, self.epoch, members, [(key, None) for key in self.keys()], now_ms)
+        generation = max((member.epoch for member in self.members.values()), default=self.epoch)
+        return ClassicGroup.take_over(self.group_id, generation, members, [(key, None) for key in self.keys()], now_ms)
 
 
 def _protocols(member: ConsumerMember) -> dict[str, bytes]:

@@ -12,7 +12,7 @@ from brokerdemo.coordinator_records import RecordFormat, RecordType
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.group_membership import TopicPartitions
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, since, tagged_null
+from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, since, tagged, tagged_null
 
 # A record header that Kafka does not have: the id of the topic whose offset was committed. A topic that is deleted and
 # created again is another topic, and an offset in the old one means nothing there.
@@ -168,12 +168,19 @@ class ConsumerGroupCurrentMemberAssignmentKey:
 
 
 @message
+class OwnedPartitions:
+    topic_id: Uuid
+    partitions: list[Int32]
+    assignment_epochs: list[Int32] | None = tagged(0, 0, None)  # one for each partition; absent in older records
+
+
+@message
 class ConsumerGroupCurrentMemberAssignmentValue:
     member_epoch: Int32
     previous_member_epoch: Int32
     state: Int8
-    assigned_partitions: list[TopicPartitions]
-    partitions_pending_revocation: list[TopicPartitions]
+    assigned_partitions: list[OwnedPartitions]
+    partitions_pending_revocation: list[OwnedPartitions]
 
 
 @message

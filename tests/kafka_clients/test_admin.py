@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from confluent_kafka import KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka import TopicPartition as ConfluentPartition
 from confluent_kafka import admin as confluent
 from kafka import TopicPartition
@@ -129,14 +129,32 @@ def test_deleted_records_do_not_come_back(brokers: Brokers, admin: Admin) -> Non
     assert found.result(WITHIN_S).offset == 4
 
 
-def test_a_group_ends_with_its_last_offset(brokers: Brokers, kafka_python: KafkaAdminClient) -> None:
+def test_a_group_outlives_its_last_offset(brokers: Brokers, kafka_python: KafkaAdminClient) -> None:
     group = brokers.topic("orders", partitions=2)  # its name is unique
     partitions = [TopicPartition(group, number) for number in range(2)]
+    consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": group, "group.protocol": "consumer"})
+    consumer.subscribe([group])
+    while not consumer.assignment():
+        consumer.poll(0.05)
+    consumer.close()
     kafka_python.alter_group_offsets(group, dict.fromkeys(partitions, OffsetAndMetadata(0, "", -1)))
-    for partition in partitions:
-        assert group in {one["group_id"] for one in kafka_python.list_groups()}
-        assert kafka_python.delete_group_offsets(group, [partition]) == {partition: NoError}
-    assert group not in {one["group_id"] for one in kafka_python.list_groups()}
+    assert kafka_python.delete_group_offsets(group, partitions) == dict.fromkeys(partitions, NoError)
+    assert group in {one["group_id"] for one in kafka_python.list_groups()}
+
+
+def test_settings_of_one_group(brokers: Brokers, admin: Admin) -> None:
+    kind, group = confluent.ResourceType.GROUP, "shop/\u00fc 1"
+    admin.alter(kind, group, consumer_session_timeout_ms="30000", consumer_heartbeat_interval_ms="15000")
+    interval = admin.settings(kind, group)["consumer.heartbeat.interval.ms"]
+    assert (interval.value, interval.source) == ("15000", confluent.ConfigSource.GROUP_CONFIG.value)
+    assert admin.settings(kind, "other")["consumer.heartbeat.interval.ms"].is_default
+    with pytest.raises(KafkaException, match=r"\(15000\) must be below consumer.session.timeout.ms \(10000\)"):
+        admin.alter(kind, group, consumer_session_timeout_ms=None)
+    with pytest.raises(KafkaException, match="share groups are not supported"):
+        admin.alter(kind, group, share_auto_offset_reset="earliest")
+    with pytest.warns(match="must be below"):
+        brokers.configure("cluster", {"group.consumer.heartbeat.interval.ms": "10000"})
+    assert admin.settings(kind, "other")["consumer.heartbeat.interval.ms"].value == "1000"
 
 
 ACL = confluent.AclBinding(

@@ -12,9 +12,10 @@ import trio
 
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.group_settings import check_timing
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
-from brokerdemo.broker.setting_types import BROKER, CLUSTER, TOPIC, Setting, Settings, Values, as_text
+from brokerdemo.broker.setting_types import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 from brokerdemo.broker.settings import REASSIGN_DELAY_MS, SETTINGS
 from brokerdemo.broker.settings_watch import change_config, read_config
 from brokerdemo.kafka.api.configs import (
@@ -48,10 +49,15 @@ SETTINGS_WITHIN_S = 1.0
 TOPIC_WITHIN_S = 1.0
 SOURCES = {
     TOPIC: ConfigSource.TOPIC,
+    GROUP: ConfigSource.GROUP,
     BROKER: ConfigSource.BROKER,
     CLUSTER: ConfigSource.ALL_BROKERS,
     "start": ConfigSource.BROKER_FILE,
     "default": ConfigSource.DEFAULT,
+}
+UNSUPPORTED_RESOURCES: dict[int, str] = {
+    ConfigResource.BROKER_LOGGER: "broker loggers are not supported; set log.level for the broker instead",
+    ConfigResource.CLIENT_METRICS: "client metrics subscriptions (KIP-714) are not supported",
 }
 
 
@@ -88,8 +94,13 @@ async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str,
         if not await topic_exists(apis, name):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
         return TOPIC, znodes.topic_config_path(name)
+    if resource_type == ConfigResource.GROUP:  # as in Kafka, the group need not exist yet
+        if not name:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "name a group; the defaults are the cluster's group.consumer.*")
+        return GROUP, znodes.group_config_path(name)
     if resource_type != ConfigResource.BROKER:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, f"only topics and brokers have settings, not type {resource_type}")
+        unknown = f"resource type {resource_type} is unknown; topics, brokers and groups have settings"
+        raise KafkaError(ErrorCode.INVALID_REQUEST, UNSUPPORTED_RESOURCES.get(resource_type, unknown))
     if not name:
         return CLUSTER, znodes.CONFIG_CLUSTER
     if name != str(apis.live.broker_id):
@@ -102,6 +113,8 @@ async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str,
 def check_config(scope: str, config: Mapping[str, str]) -> Values:
     """The values of the settings. Raises `KafkaError` naming the first one that cannot be set in this scope."""
     values, rejected = SETTINGS.check(scope, config)
+    if rejected and (kind := rejected[0].name.partition(".")[0]) in ("share", "streams"):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{rejected[0].name}: {kind} groups are not supported")
     if rejected:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{rejected[0].name}={rejected[0].value}: {rejected[0].reason}")
     return values
@@ -133,12 +146,19 @@ def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> lis
     names = asked.configuration_keys
     if scope == TOPIC:
         configs = describe_topic(apis.live.present, asked.resource_name, names or ())
+    elif scope == GROUP:
+        of_groups = [setting for setting in SETTINGS.all() if GROUP in setting.scopes]
+        configs = [_describe(apis.live.present, setting, asked.resource_name) for setting in of_groups]
     elif scope == CLUSTER:
         # Of the defaults for all brokers, Kafka lists those that were set.
         cluster = Settings(cluster=apis.live.present.cluster)
         configs = [_describe(cluster, setting) for setting in SETTINGS.all() if setting.name in cluster.cluster]
     else:
-        configs = [_describe(apis.live.present, setting) for setting in SETTINGS.all() if setting.scopes != {TOPIC}]
+        configs = [
+            _describe(apis.live.present, setting)
+            for setting in SETTINGS.all()
+            if setting.scopes not in ({TOPIC}, {GROUP})
+        ]
     return [one for one in configs if not names or one.name in names]
 
 
@@ -235,9 +255,14 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         changed = change(present)
         # What another client wrote by hand may be wrong, and is not this client's fault.
         check_config(scope, {name: text for name, text in changed.items() if present.get(name) != text})
+        different = {name for name, _ in changed.items() ^ present.items()}
+        if conflicts := check_timing(scope, changed, different, apis.live.present.cluster):
+            raise KafkaError(ErrorCode.INVALID_CONFIG, conflicts[0].reason)
         return changed
 
     zk = apis.session_for_writes()
+    if scope == GROUP:
+        await _refresh(apis, CLUSTER, znodes.CONFIG_CLUSTER)
     if write:
         await change_config(zk, znode, checked)
         await settings_applied(apis, scope, znode, changed)

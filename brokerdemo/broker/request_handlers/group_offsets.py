@@ -110,7 +110,7 @@ def _commit(
     body: AnyCommit = request.body
     shard = apis.groups.now(body.group_id)
     if error is ErrorCode.NONE:
-        error = shard if isinstance(shard, ErrorCode) else _group_error(shard, request)
+        error = shard if isinstance(shard, ErrorCode) else _group_error(apis, shard, request)
     now_ms = wall_ms()
     topics: list[OffsetCommitResponseTopic] = []
     stored: list[OffsetCommitResponsePartition] = []
@@ -145,16 +145,23 @@ def _commit(
         done(ErrorCode.NONE)
 
 
-def _group_error(shard: GroupMetadataManager, request: Request) -> ErrorCode:
+def _group_error(apis: KafkaApis, shard: GroupMetadataManager, request: Request) -> ErrorCode:
     """Whether the sender may commit offsets for the group."""
     body, group = request.body, shard.known_group(request.body.group_id)
+    known = apis.metadata.topics
+    partitions = [
+        (known[topic.name].topic_id, asked.partition_index)
+        for topic in body.topics
+        for asked in topic.partitions
+        if asked.partition_index in apis.metadata.partitions_of(topic.name)
+    ]
     if request.api is TXN_OFFSET_COMMIT:
-        return group.txn_commit_error(body.member_id, body.group_instance_id, body.generation_id)
+        return group.txn_commit_error(body.member_id, body.group_instance_id, body.generation_id, partitions)
     epoch = body.generation_id_or_member_epoch
     if epoch >= 0 and body.group_id not in shard.groups:
         return ErrorCode.GROUP_ID_NOT_FOUND if request.version >= MEMBER_EPOCHS_SINCE else ErrorCode.ILLEGAL_GENERATION
     # A client without members makes a group by its first commit.
-    return group.commit_error(body.member_id, body.group_instance_id, epoch, monotonic_ms())
+    return group.commit_error(body.member_id, body.group_instance_id, epoch, monotonic_ms(), partitions)
 
 
 def _offset_error(
@@ -238,7 +245,7 @@ def _fetch(
 
 @handles(OFFSET_DELETE)
 async def offset_delete(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Forget offsets of topics that no member of the group reads."""
+    """Delete offsets of topics that no member of the group reads. The group stays, even if it is empty."""
     body: OffsetDeleteRequest = request.body
     shard = await apis.groups.ready(body.group_id)
     error, read = ErrorCode.NONE, set[str]()
@@ -256,9 +263,6 @@ async def offset_delete(apis: KafkaApis, request: Request, pending: PendingRespo
             for asked in topic.partitions
             if topic.name not in read
         ]
-        left = [key for key in shard.keys_of_group(body.group_id) if key not in keys]
-        if not group.members and not any(isinstance(key, OffsetKey) for key in left):
-            keys += left  # an empty group ends with its last offset, as in Kafka
         if keys:
             error = await outcome(partial(apis.groups.remove, shard, keys))
 

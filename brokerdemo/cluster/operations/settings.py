@@ -12,7 +12,8 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.setting_types import BROKER, CLUSTER, TOPIC, Rejected, Setting, Settings, Value, as_text
+from brokerdemo.broker.group_settings import check_timing
+from brokerdemo.broker.setting_types import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
 from brokerdemo.broker.settings import BROKER_RACK, SESSION_TIMEOUT_MS, SETTINGS
 from brokerdemo.broker.settings_watch import BusyZnodeError, change_config, read_config
 from brokerdemo.cluster.context import ClusterContext
@@ -36,7 +37,7 @@ async def config_get(context: ClusterContext, request: Request) -> Any:
         listed = [setting for setting in listed if setting.name == key]
         if not listed and key not in config.config:
             raise _usage(scope, SETTINGS.check(kind, {key: ""})[1][0])
-    topic = scope.removeprefix("topic:") if kind == TOPIC else ""
+    topic = scope.partition(":")[2] if kind in (TOPIC, GROUP) else ""
     return {
         "scope": scope, "znode": znode, "version": version,
         "config": {name: text for name, text in config.config.items() if key in ("", name)},
@@ -81,7 +82,19 @@ async def config_set(context: ClusterContext, request: Request) -> Any:
     given = {name: value for name, value in asked.items() if value is not None}
     texts = checked(scope, given) if request.flag("check", True) else as_texts(given)
     wanted = {name: None for name, value in asked.items() if value is None} | texts
+    if request.flag("check", True) and scope.partition(":")[0] in (CLUSTER, GROUP):
+        await _check_timing(context, scope, wanted)
     return await _change(context, scope, wanted, within_ms)
+
+
+async def _check_timing(context: ClusterContext, scope: str, wanted: Mapping[str, str | None]) -> None:
+    """Raise a usage error if the change would leave consumers with a heartbeat interval above their session timeout."""
+    async with context.coordination.client("config set") as zk:
+        present = (await read_config(zk, znode_of(scope)))[0].config
+        cluster = (await _in_force(context, zk, CLUSTER)).cluster
+    config = {name: text for name, text in {**present, **wanted}.items() if text is not None}
+    if conflicts := check_timing(scope.partition(":")[0], config, wanted, cluster):
+        raise _usage(scope, conflicts[0])
 
 
 async def _change(
@@ -199,12 +212,14 @@ def _usage(scope: str, one: Rejected) -> ClusterError:
 
 
 def znode_of(scope: str) -> str:
-    """`cluster`, `broker:3` or `topic:orders` as a path; ClusterError (usage) otherwise."""
+    """`cluster`, `broker:3`, `topic:orders` or `group:shop` as a path; ClusterError (usage) otherwise."""
     kind, _, name = scope.partition(":")
     if kind == CLUSTER and not name:
         return znodes.CONFIG_CLUSTER
     if kind == BROKER and znodes.parse_id(name) is not None:
         return znodes.broker_config_path(int(name))
+    if kind == GROUP and name:
+        return znodes.group_config_path(name)
     if kind == TOPIC and name:
         try:
             znodes.check_topic_name(name)
@@ -214,7 +229,7 @@ def znode_of(scope: str) -> str:
     raise ClusterError(
         Code.USAGE,
         f"{scope!r} is not a scope",
-        "a scope is cluster, broker:3 or topic:demo",
+        "a scope is cluster, broker:3, topic:demo or group:shop",
         "brokerdemo config get cluster",
     )
 
@@ -222,7 +237,7 @@ def znode_of(scope: str) -> str:
 async def _check_exists(context: ClusterContext, scope: str) -> None:
     """ClusterError (3) for a broker or a topic that the cluster does not have."""
     kind, _, name = scope.partition(":")
-    if kind == CLUSTER:
+    if kind in (CLUSTER, GROUP):  # a group may get its settings before its first member
         return
     state = await context.coordination.read()
     brokers = context.brokers.by_id.keys() | state.workers.keys()

@@ -11,6 +11,9 @@ class ConfigResource(IntEnum):
 
     TOPIC = 2
     BROKER = 4
+    BROKER_LOGGER = 8
+    CLIENT_METRICS = 16
+    GROUP = 32
 
 
 class ConfigType(IntEnum):
@@ -32,6 +35,7 @@ class ConfigSource(IntEnum):
     ALL_BROKERS = 3  # set with AlterConfigs for the whole cluster
     BROKER_FILE = 4  # the broker's own properties
     DEFAULT = 5
+    GROUP = 8
 
 
 class ConfigOperation(IntEnum):

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from brokerdemo.group_coordinator.consumer_group import ConsumerHeartbeat, check_heartbeat, rejected_heartbeat
+from brokerdemo.group_coordinator.consumer_state import GroupTiming
 from brokerdemo.group_coordinator.group import Write
 from brokerdemo.group_coordinator.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.group_coordinator.members import by_topic, partitions_of
@@ -35,8 +36,10 @@ class Cluster:
     """What the coordinator's broker knows."""
 
     topics: dict[str, Topic] | None = field(default_factory=dict)
-    session_timeout_ms: int = SESSION_MS
-    heartbeat_interval_ms: int = 100
+    failover_timeout_ms: int = SESSION_MS
+
+    def timing(self, group_id: str) -> GroupTiming:
+        return GroupTiming(100, SESSION_MS, self.failover_timeout_ms)
 
     def make(self, name: str, partitions: int) -> None:
         assert self.topics is not None
@@ -159,6 +162,7 @@ class Consumer:
         )
         if epoch is None:
             if self.is_unsure or self.has_followed:
+                self.follow()  # coordinators believe the report, so it must include what the member is about to take
                 request.topic_partitions = by_topic(self.owned)
                 self.has_followed = False
             if self.is_unsure:

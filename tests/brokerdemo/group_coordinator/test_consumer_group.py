@@ -5,6 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from brokerdemo.group_coordinator.members import MemberState
+from brokerdemo.group_coordinator.topic_pattern import TopicPattern
 from brokerdemo.kafka.api.group_membership import ConsumerGroupHeartbeatRequest
 from brokerdemo.kafka.errors import ErrorCode
 
@@ -106,6 +107,51 @@ def test_who_may_commit_and_fetch_offsets() -> None:
     assert group.commit_error("", None, -1, 0) is ErrorCode.NONE
 
 
+def test_an_earlier_epoch_commits_the_partitions_that_the_member_has_owned_since() -> None:
+    coordinator = Coordinator(orders=2)
+    a, b = Consumer(coordinator, "a", "orders"), Consumer(coordinator, "b", "orders")
+    until_stable(a, b)
+    kept, lost = list(a.owned), list(b.owned)
+    assert coordinator.group.commit_error("a", None, 1, 0, lost) is ErrorCode.STALE_MEMBER_EPOCH
+    b.leave()
+    a.beat()
+    for _ in range(2):
+        group = coordinator.group
+        assert group.commit_error("a", None, 1, 0, kept) is group.txn_commit_error("a", None, 1, kept) is ErrorCode.NONE
+        assert group.commit_error("a", None, 2, 0, kept + lost) is ErrorCode.STALE_MEMBER_EPOCH, "b had it meanwhile"
+        assert group.txn_commit_error("a", None, 1, lost) is ErrorCode.ILLEGAL_GENERATION
+        assert group.commit_error("a", None, 4, 0, kept) is ErrorCode.STALE_MEMBER_EPOCH
+        coordinator.die()
+
+
+def test_a_partition_that_a_member_never_got_needs_no_revocation() -> None:
+    coordinator = Coordinator(orders=2)
+    a, b, c = (Consumer(coordinator, name, "orders") for name in "abc")
+    until_stable(a, b)
+    b.leave()
+    a.send()  # its response, which assigns both partitions, is lost
+    coordinator.die(stored=1)
+    a.lose()
+    c.beat()
+    a.ask()
+    c.beat()
+    assert sorted(a.numbers + c.numbers) == [0, 1]
+
+
+def test_members_have_longer_to_find_the_next_coordinator() -> None:
+    coordinator = Coordinator(orders=2)
+    coordinator.cluster.failover_timeout_ms = 4 * SESSION_MS
+    a, b = Consumer(coordinator, "a", "orders"), Consumer(coordinator, "b", "orders")
+    until_stable(a, b)
+    coordinator.die()
+    coordinator.pass_ms(4 * SESSION_MS - 1)
+    assert a.beat() is ErrorCode.NONE
+    coordinator.pass_ms(1)
+    assert list(coordinator.group.members) == ["a"]
+    coordinator.pass_ms(SESSION_MS)
+    assert not coordinator.group.members
+
+
 # --- topics
 
 
@@ -145,6 +191,29 @@ def test_a_regular_expression_names_whole_topics() -> None:
     a.regex, a.is_unsure = "(", True
     assert a.beat() is ErrorCode.INVALID_REGULAR_EXPRESSION
     assert a.numbers == [0, 0]
+
+
+def test_a_pattern_is_matched_once_with_each_topic(monkeypatch: pytest.MonkeyPatch) -> None:
+    tested, matches = [], TopicPattern.matches
+    monkeypatch.setattr(TopicPattern, "matches", lambda self, name: tested.append(name) or matches(self, name))
+    coordinator = Coordinator(t1=1, other=1)
+    a = Consumer(coordinator, "a", regex="t[[:digit:]]")
+    until_stable(a)
+    coordinator.cluster.make("t2", 1)
+    until_stable(a)
+    assert (sorted(tested), a.numbers) == (["other", "t1", "t2"], [0, 0])
+
+
+def test_a_stored_pattern_in_pythons_syntax_keeps_its_topics(monkeypatch: pytest.MonkeyPatch) -> None:
+    coordinator = Coordinator(orders=1)
+    a = Consumer(coordinator, "a", regex="(?!x).*")
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(TopicPattern, "__init__", lambda self, pattern: None)
+        earlier_release.setattr(TopicPattern, "matches", lambda self, name: True)
+        until_stable(a)
+    coordinator.die()
+    a.lose()
+    assert (a.beat(), a.numbers) == (ErrorCode.NONE, [0])
 
 
 def test_the_group_uses_the_assignor_that_most_members_ask_for() -> None:

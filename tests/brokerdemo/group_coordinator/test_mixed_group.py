@@ -144,7 +144,10 @@ def test_the_last_member_of_the_consumer_protocol_leaves_a_classic_group(
     epoch = new.epoch
     assert new.leave() is ErrorCode.NONE
     assert isinstance(classic.group, ClassicGroup)
-    assert classic.heartbeat() is ErrorCode.ILLEGAL_GENERATION
+    assert classic.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS
+    assert classic.group.commit_error(classic.member_id, None, classic.generation, 0) is ErrorCode.NONE
+    coordinator.die()
+    assert classic.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS, "the next coordinator knows of the rebalance"
     joined = classic.join()
     assert joined is not None
     assert joined.leader == classic.member_id
@@ -154,6 +157,20 @@ def test_the_last_member_of_the_consumer_protocol_leaves_a_classic_group(
     coordinator.die()
     assert isinstance(classic.group, ClassicGroup)
     assert classic.heartbeat() is ErrorCode.NONE
+
+
+def test_going_back_fences_no_member_whatever_its_epoch(coordinator: Coordinator, classic: ClassicConsumer) -> None:
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    other = ClassicConsumer(coordinator, "other")
+    other.join()
+    assert classic.generation < other.generation
+    new.leave()
+    assert classic.heartbeat() is other.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS
+    former = classic.generation
+    classic.join()
+    other.join()
+    assert classic.group.txn_commit_error(classic.member_id, None, former) is ErrorCode.ILLEGAL_GENERATION
 
 
 def test_a_rebalance_in_progress_ends_with_the_classic_group(

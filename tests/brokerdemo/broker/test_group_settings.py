@@ -1,0 +1,25 @@
+"""The timeouts of a group: its own settings, the cluster's, and what applies after a failover."""
+
+import pytest
+
+from brokerdemo import znodes
+from brokerdemo.broker.group_settings import group_timing
+from brokerdemo.broker.setting_types import Settings
+from coordination import paths
+
+SESSION, INTERVAL = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
+
+
+@pytest.mark.parametrize("group", ["shop", "..", "a/b %2F \N{PACKAGE}"])
+@pytest.mark.parametrize(
+    ("cluster", "own", "timing"),
+    [
+        ({}, {}, (1000, 10_000, 45_000)),
+        ({f"group.{SESSION}": 3000}, {}, (1000, 3000, 3000)),
+        ({f"group.{SESSION}": 3000}, {SESSION: 60_000, INTERVAL: 5000}, (5000, 60_000, 60_000)),
+        ({f"group.{SESSION}": 3000}, {INTERVAL: 5000}, (1000, 3000, 3000)),
+    ],
+)
+def test_the_timeouts_of_a_group(group: str, cluster, own, timing) -> None:
+    by_znode = {znodes.CONFIG_CLUSTER: cluster, paths.validate(znodes.group_config_path(group)): own}
+    assert group_timing(Settings.of({}, by_znode, 1), group) == timing
