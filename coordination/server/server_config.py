@@ -402,6 +402,8 @@ def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
     if config.data_dir is None and config.ensemble is not None:
         raise ConfigError("a member of an ensemble needs a data directory: what it has acknowledged must survive.")
     if config.data_dir is None and not options.get("in_memory"):
+        for key in (key for key, near in config.did_you_mean.items() if near == "dataDir"):
+            raise ConfigError(f"{key} is unknown, so there is no data directory. Did you mean dataDir?")
         raise ConfigError("no data directory. Give --data DIR (or dataDir in zoo.cfg), or --in-memory to keep nothing.")
     return config
 

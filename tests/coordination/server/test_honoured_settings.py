@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from coordination.cli import main
+from coordination.properties import ConfigError
 from coordination.server.ensemble_config import write_dynamic_configuration
 from coordination.zab.membership import parse_configuration
 from tests.coordination.server.test_operators_files import REMOTE, configure
@@ -24,6 +25,11 @@ from tests.coordination.server.test_operators_files import REMOTE, configure
 def test_a_setting_whose_effect_would_be_missed_is_a_warning(zoo_cfg: dict[str, str], warning: str) -> None:
     (only,) = configure({"dataDir": "/data", **zoo_cfg}).warnings
     assert warning in only
+
+
+def test_a_mistyped_data_directory_is_named() -> None:
+    with pytest.raises(ConfigError, match=r"DataDir is unknown.*dataDir\?"):
+        configure({"DataDir": "/data"})
 
 
 def test_an_ipv6_ensemble_serves_ipv6_clients() -> None:
