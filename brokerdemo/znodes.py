@@ -7,7 +7,7 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, `/workers` its `/brok
     /workers/<id>                           ephemeral: a registered broker; its czxid is the broker epoch
     /topics/<topic>                         the replicas of each partition
     /topics/<topic>/partitions/<p>/state    leader, leader epoch and ISR
-    /config/cluster                         settings; also /config/brokers/<id> and /config/topics/<topic>
+    /config/cluster                         settings; also /config/brokers/<id>, topics/<topic> and groups/<group>
     /admin/reassign_partitions              a request to move replicas
     /admin/preferred_replica_election       a request to elect preferred leaders
     /admin/delete_topics                    the leader epoch of new topics
@@ -27,6 +27,7 @@ import re
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple, TypeVar
+from urllib.parse import quote, unquote
 
 from brokerdemo.znode_value import VALUE_VERSION as VALUE_VERSION
 from brokerdemo.znode_value import Reader, to_json
@@ -40,6 +41,7 @@ CONFIG = "/config"
 CONFIG_CLUSTER = "/config/cluster"
 CONFIG_BROKERS = "/config/brokers"
 CONFIG_TOPICS = "/config/topics"
+CONFIG_GROUPS = "/config/groups"
 ADMIN = "/admin"
 REASSIGN_PARTITIONS = "/admin/reassign_partitions"
 PREFERRED_REPLICA_ELECTION = "/admin/preferred_replica_election"
@@ -98,6 +100,18 @@ def partition_of_state_path(path: str) -> tuple[str, int] | None:
 
 def broker_config_path(broker_id: int) -> str:
     return f"{CONFIG_BROKERS}/{broker_id}"
+
+
+def group_config_path(group: str) -> str:
+    """Return the znode of a group's settings. A group id may be any text, so it is percent-encoded."""
+    name = quote(group, safe="")
+    return f"{CONFIG_GROUPS}/{name if name.strip('.') else name.replace('.', '%2E')}"
+
+
+def group_of_config(path: str) -> str:
+    """Return the group whose settings a znode holds, or an empty text if it is another znode."""
+    parent, _, name = path.rpartition("/")
+    return unquote(name) if parent == CONFIG_GROUPS else ""
 
 
 def topic_config_path(topic: str) -> str:

@@ -4,6 +4,7 @@ Kafka counterpart: ConfigDef, and the precedence of DynamicBrokerConfig. The set
 The first place that holds a value decides:
 
     of a topic     /config/topics/<t>, then the value that the broker uses for every topic
+    of a group     /config/groups/<g>, then /config/cluster, the default
     of a broker    /config/brokers/<id>, /config/cluster, the option the broker was started with, the default
 """
 
@@ -23,7 +24,7 @@ Value = str | int | float | bool
 Values = Mapping[str, Value]
 """Checked values by the name of their setting."""
 
-CLUSTER, BROKER, TOPIC = "cluster", "broker", "topic"
+CLUSTER, BROKER, TOPIC, GROUP = "cluster", "broker", "topic", "group"
 INT32_MAX = 2**31 - 1
 
 
@@ -142,9 +143,10 @@ class Settings:
     cluster: Values = field(default_factory=dict)
     broker: Values = field(default_factory=dict)
     topics: Mapping[str, Values] = field(default_factory=dict)
+    groups: Mapping[str, Values] = field(default_factory=dict)
 
     def get(self, setting: Setting[T], topic: str = "") -> T:
-        """The value in force, for one topic or for the broker itself."""
+        """The value in force, for one topic or for the broker itself. For a setting of groups, `topic` is the group."""
         value: T = self.find(setting, topic)[0]
         return value
 
@@ -155,8 +157,9 @@ class Settings:
 
     def sources(self, setting: Setting[Any], topic: str = "") -> Iterator[tuple[str, Any, str]]:
         """Every place that has a value, the one in force first: name of the setting there, value, and scope."""
-        if topic and setting.name in self.topics.get(topic, {}):
-            yield setting.name, self.topics[topic][setting.name], TOPIC
+        own_scope, by_name = (GROUP, self.groups) if GROUP in setting.scopes else (TOPIC, self.topics)
+        if topic and setting.name in by_name.get(topic, {}):
+            yield setting.name, by_name[topic][setting.name], own_scope
         for scope, values in ((BROKER, self.broker), (CLUSTER, self.cluster), ("start", self.start)):
             if setting.broker_setting in values:
                 yield setting.broker_setting, values[setting.broker_setting], scope
@@ -173,6 +176,7 @@ class Settings:
             by_znode.get(znodes.broker_config_path(broker_id), {}),
             # Coordinators keep the newest record of each key, which administrators know as compaction.
             topics | {name: {"cleanup.policy": "compact", **topics.get(name, {})} for name in INTERNAL_TOPICS},
+            {group: values for path, values in by_znode.items() if (group := znodes.group_of_config(path))},
         )
 
 
@@ -235,12 +239,12 @@ boolean = Validator(_boolean, ConfigType.BOOLEAN)
 """`true` or `false`, in lower or upper case."""
 
 
-def only(value: T) -> Validator[T]:
-    """This one value, where Kafka has others."""
+def only(value: T, missing: str = "other values") -> Validator[T]:
+    """This one value, where Kafka has others. `missing` names what they would need, in the plural."""
 
     def parse(text: str) -> T:
         if text.lower() != as_text(value).lower():
-            raise ValueError(f"only {as_text(value) or 'an empty value'} is supported")
+            raise ValueError(f"{missing} are not supported; leave this setting at its default")
         return value
 
     types = {bool: ConfigType.BOOLEAN, int: ConfigType.LONG if value == 2**63 - 1 else ConfigType.INT}

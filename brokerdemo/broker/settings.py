@@ -13,6 +13,7 @@ from brokerdemo import transaction_coordinator
 from brokerdemo.broker.setting_types import (
     BROKER,
     CLUSTER,
+    GROUP,
     INT32_MAX,
     TOPIC,
     ConfigDef,
@@ -118,6 +119,13 @@ GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS = SETTINGS.define(
 GROUP_CONSUMER_SESSION_TIMEOUT_MS = SETTINGS.define(
     "group.consumer.session.timeout.ms", 10_000, integer(1, 1_800_000), (CLUSTER,),
     "A member of a group with group.protocol=consumer that is silent for this long loses its partitions.",
+)  # fmt: skip
+CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS = (
+    SETTINGS.define(
+        _default.name.removeprefix("group."), _default.default, _default.parse, (GROUP,),
+        f"Replaces {_default.name} for one group.", broker_setting=_default.name,
+    )
+    for _default in (GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, GROUP_CONSUMER_SESSION_TIMEOUT_MS)
 )  # fmt: skip
 OFFSETS_RETENTION_MINUTES = SETTINGS.define(
     "offsets.retention.minutes", 7 * 24 * 60, integer(1, INT32_MAX), (CLUSTER,),
@@ -266,15 +274,19 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
         "segment.jitter.ms", 0, integer(0, INT64_MAX), "log.roll.jitter.ms",
         "No effect: a segment lasts for segment.ms.",
     ),
-    ("leader.replication.throttled.replicas", "", replace(only(""), type=ConfigType.LIST), "", ""),
-    ("follower.replication.throttled.replicas", "", replace(only(""), type=ConfigType.LIST), "", ""),
+    ("leader.replication.throttled.replicas", "", replace(only("", "throttles"), type=ConfigType.LIST), "", ""),
+    ("follower.replication.throttled.replicas", "", replace(only("", "throttles"), type=ConfigType.LIST), "", ""),
     ("local.retention.bytes", -2, integer(-2, INT64_MAX), "log.local.retention.bytes", ""),
     ("local.retention.ms", -2, integer(-2, INT64_MAX), "log.local.retention.ms", ""),
     ("message.format.version", "3.0-IV1", version, "log.message.format.version", ""),
-    ("message.timestamp.difference.max.ms", INT64_MAX, only(INT64_MAX), "log.message.timestamp.difference.max.ms", ""),
-    ("remote.log.copy.disable", False, only(False), "", ""),
-    ("remote.log.delete.on.disable", False, only(False), "", ""),
-    ("remote.storage.enable", False, only(False), "", ""),
+    (
+        "message.timestamp.difference.max.ms", INT64_MAX,
+        only(INT64_MAX, "timestamp limits other than message.timestamp.before.max.ms and .after.max.ms"),
+        "log.message.timestamp.difference.max.ms", "",
+    ),
+    ("remote.log.copy.disable", False, only(False, "remote logs (tiered storage)"), "", ""),
+    ("remote.log.delete.on.disable", False, only(False, "remote logs (tiered storage)"), "", ""),
+    ("remote.storage.enable", False, only(False, "remote logs (tiered storage)"), "", ""),
 )  # fmt: skip
 for _name, _default, _parse, _broker_setting, _does in _UNREAD:
     SETTINGS.define(_name, _default, _parse, (TOPIC,), _does, broker_setting=_broker_setting)

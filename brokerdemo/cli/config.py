@@ -11,7 +11,9 @@ from brokerdemo.cli import shared_options as opt
 
 JSON = Mapping[str, Any]
 
-Scope = Annotated[str, typer.Argument(metavar="SCOPE", help="cluster, broker:3 or topic:orders.", show_default=False)]
+Scope = Annotated[
+    str, typer.Argument(metavar="SCOPE", help="cluster, broker:3, topic:orders or group:shop.", show_default=False)
+]
 
 
 def ask(verb: str, bootstrap: str, client_config: str, **arguments: Any) -> Any:

@@ -30,7 +30,7 @@ T = TypeVar("T")
 RECHECK_S = 0.05
 SOURCES = {
     ConfigSource.TOPIC: "the topic", ConfigSource.BROKER: "the broker", ConfigSource.ALL_BROKERS: "the cluster",
-    ConfigSource.BROKER_FILE: "the broker's file",
+    ConfigSource.BROKER_FILE: "the broker's file", ConfigSource.GROUP: "the group",
 }  # fmt: skip
 EXIT_CODES = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: Code.NOT_FOUND,
@@ -125,9 +125,9 @@ async def _delete(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]
 def _resource(scope: str) -> tuple[ConfigResource, str]:
     """The resource of a scope; ClusterError 2 if it is none."""
     kind, _, name = scope.partition(":")
-    if (kind, name) != ("cluster", "") and (kind not in ("broker", "topic") or not name):
+    if (kind, name) != ("cluster", "") and (kind not in ("broker", "topic", "group") or not name):
         raise opt.usage(
-            f"{scope!r} is not a scope: there are cluster, broker:3 and topic:demo", "brokerdemo config get"
+            f"{scope!r} is not a scope: use cluster, broker:3, topic:demo or group:shop", "brokerdemo config get"
         )
     return administration.resource_of(scope)
 
@@ -151,8 +151,8 @@ async def _config_get(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, 
     if key and not found:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key} is not a setting of {args['scope']}")
     own = ConfigSource.BROKER if name else ConfigSource.ALL_BROKERS
-    if kind is ConfigResource.TOPIC:
-        own = ConfigSource.TOPIC
+    if kind in (ConfigResource.TOPIC, ConfigResource.GROUP):
+        own = ConfigSource[kind.name]
     return {
         "scope": args["scope"], "znode": args["scope"], "version": None,
         "config": {one.name: one.value or "" for one in all_settings if one.config_source == own},

@@ -67,7 +67,7 @@ def change_settings_request(scope: str, settings: Mapping[str, str | None]) -> I
 def resource_of(scope: str) -> tuple[ConfigResource, str]:
     """`cluster`, `broker:3` or `topic:orders` in Kafka's terms; the cluster is a broker without a name."""
     kind, _, name = scope.partition(":")
-    return (ConfigResource.TOPIC if kind == "topic" else ConfigResource.BROKER), name
+    return {"topic": ConfigResource.TOPIC, "group": ConfigResource.GROUP}.get(kind, ConfigResource.BROKER), name
 
 
 class Administration(AdminClient):

@@ -132,7 +132,7 @@ async def _topics(zk: coordination.Client) -> dict[str, Topic]:
 
 async def _settings(zk: coordination.Client) -> dict[str, bytes]:
     paths = [znodes.CONFIG_CLUSTER]
-    for parent in (znodes.CONFIG_BROKERS, znodes.CONFIG_TOPICS):
+    for parent in (znodes.CONFIG_BROKERS, znodes.CONFIG_TOPICS, znodes.CONFIG_GROUPS):
         with suppress(coordination.NoNodeError):
             paths += [f"{parent}/{name}" for name in await zk.children(parent)]
     found = {}
