@@ -133,7 +133,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "coordination.faults",
         "coordination.storage",
     },
-    "brokerdemo.observe": {"brokerdemo.internal_topics"},
+    "brokerdemo.observe": {"brokerdemo.internal_topics", "brokerdemo.kafka"},
     "brokerdemo.migrations": {
         "brokerdemo.znode_value",
         "brokerdemo.znodes",
@@ -236,6 +236,15 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo.scenario",
         "brokerdemo.external",  # parses addresses
     },
+    "brokerdemo.explore": {
+        "brokerdemo.certify",  # runs the program, and matches its outputs to its inputs
+        "brokerdemo.client",
+        "brokerdemo.cluster",
+        "brokerdemo.external",
+        "brokerdemo.kafka",
+        "brokerdemo.observe",
+        "brokerdemo.scenario",
+    },
     "brokerdemo.exercise": {
         "brokerdemo.cluster",
         "brokerdemo.scenario",  # a check has the methods of a scenario
@@ -252,6 +261,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "brokerdemo",
         "brokerdemo.certify",
         "brokerdemo.exercise",
+        "brokerdemo.explore",
         "brokerdemo.external",
         "brokerdemo.client",
         "brokerdemo.controller",  # `reassign plan` places replicas as the controller does
@@ -295,6 +305,11 @@ SANS_IO = (
     "brokerdemo.certify.matching",
     "brokerdemo.certify.reads",
     "brokerdemo.certify.records",
+    "brokerdemo.explore.known_bugs",
+    "brokerdemo.explore.points",
+    "brokerdemo.explore.reference",
+    "brokerdemo.explore.trace",
+    "brokerdemo.explore.verdict",
     "brokerdemo.transaction_coordinator",
     "brokerdemo.prober.history",
     "brokerdemo.prober.producer",

@@ -38,6 +38,7 @@ COMMANDS: Mapping[str, str] = {
     "run": "run",
     "reset": "reset",
     "watch": "watch",
+    "explore": "explore",
     "certify": "certify",
     "doctor": "doctor",
     "version": "doctor",

@@ -9,6 +9,7 @@ transaction or a log, such as UNKNOWN_MEMBER_ID or PRODUCER_FENCED. The actions 
 and the broker then returns those errors by itself.
 """
 
+import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -199,9 +200,11 @@ class Point:
     def kill_client_after_s(self) -> float:
         return (self.ms or KILL_CLIENT_AFTER_MS) / 1000
 
-    def as_python(self, process: str = "process") -> str:
-        """Return the line of a test that injects this fault. `process` is the variable that `kill_client` gets."""
+    def as_python(self, client: str = "") -> str:
+        """Return the line of a test that injects this fault, for all clients or for one client id."""
         selection = [f'"{self.request}"']
+        if client:
+            selection.append(f"client={json.dumps(client)}")
         if self.topic:
             selection.append(f'topic="{self.topic}"')
         if self.nth > 1:
@@ -215,7 +218,7 @@ class Point:
             case Action.DELAY | Action.THROTTLE:
                 arguments = [f'"{format_ms(self.ms)}"']
             case Action.KILL_BROKER | Action.KILL_CLIENT:
-                arguments = [process] if self.action is Action.KILL_CLIENT else []
+                arguments = ["process"] if self.action is Action.KILL_CLIENT else []
                 if not self.after:
                     arguments.append("after=False")
                 if self.ms:

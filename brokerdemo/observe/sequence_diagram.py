@@ -4,10 +4,13 @@
        │────────▶│       Produce invoices/0: 4 records
        │  ✗──────│     ! it takes effect, and the response is lost
 
-Participants become columns in the order in which they first appear. Time runs downwards, one message per row.
+Participants become columns in the order in which they first appear, and numbered ones such as `broker 2` in the order
+of their numbers. Time runs downwards, one message per row.
 """
 
 import base64
+import string
+import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -43,11 +46,13 @@ class Message:
 
 
 def _participants(messages: Iterable[Message]) -> list[str]:
-    return list(dict.fromkeys(name for one in messages for name in (one.sender, one.receiver) if name))
+    names = list(dict.fromkeys(name for one in messages for name in (one.sender, one.receiver) if name))
+    stems = [name.rstrip(string.digits) for name in names]
+    return sorted(names, key=lambda name: (stems.index(name.rstrip(string.digits)), len(name), name))
 
 
 def _time(message: Message) -> str:
-    return "" if message.ms is None else f"{message.ms:+.0f} ms"
+    return "" if message.ms is None else f"{round(message.ms):+} ms"
 
 
 # --- as text
@@ -65,23 +70,22 @@ def render(
     step = min(_COLUMN_MAX, max(len(name) for name in names) + 2)
     time_width = max(len(_time(message)) for message in messages)
     position = {name: index * step + step // 2 for index, name in enumerate(names)}
-    text_width = max(30, width - time_width - step * len(names) - 3)
+    lifelines = "".join(("│" if unicode else "|").rjust(step // 2 + 1).ljust(step) for _ in names)
+    text_width = max(30, width - time_width - len(lifelines) - 5)
     header = "".join(cut(visible_line(name), step - 1, unicode).center(step) for name in names)
     lines = [paint(f"{'':{time_width}} {header}".rstrip(), "strong")]
     for message in messages:
-        arrow = _arrow(message, position, step * len(names), unicode)
-        text = cut(visible_line(message.text), text_width, unicode)
-        row = f"{arrow}{'!' if message.marked else ' '} {text}".rstrip()
         role = "bad" if message.marked else "dim" if message.kind is Kind.RESPONSE else ""
+        text, *rest = textwrap.wrap(visible_line(message.text), text_width, max_lines=3, placeholder=" ...") or [""]
+        row = f"{_arrow(message, position, lifelines, unicode)}{'!' if message.marked else ' '} {text}".rstrip()
         lines.append(f"{paint(_time(message).rjust(time_width), 'dim')} {paint(row, role)}")
+        lines += [f"{'':{time_width}} {lifelines}    {paint(more, role)}" for more in rest]
     return lines
 
 
-def _arrow(message: Message, position: dict[str, int], width: int, unicode: bool) -> str:
-    lifeline, solid, dotted, right, left, cross, note = "│─╌▶◀✗●" if unicode else "|-.><x*"
-    cells = [" "] * width
-    for column in position.values():
-        cells[column] = lifeline
+def _arrow(message: Message, position: dict[str, int], lifelines: str, unicode: bool) -> str:
+    solid, dotted, right, left, cross, note = "─╌▶◀✗●" if unicode else "-.><x*"
+    cells = list(lifelines)
     start = position[message.sender]
     end = position.get(message.receiver, start)
     if message.kind is Kind.NOTE or start == end:

@@ -14,10 +14,12 @@ if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
     from brokerdemo.scenario.declare import Scenario
 
-pytest_plugins = ["brokerdemo.scenario.brokers_fixture"]
+pytest_plugins = ["brokerdemo.scenario.brokers_fixture", "brokerdemo.explore.pytest_plugin"]
 
 KEPT = pytest.StashKey[list[str]]()
 """The clusters that `--brokers-keep` leaves running."""
+VARIANT = pytest.StashKey[str]()
+"""Tells apart the report folders of a test that is run several times."""
 _MARKER = (
     "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
     "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None): "
@@ -175,7 +177,9 @@ def pytest_runtest_makereport(
     if not report.failed or call.when == "teardown" or found is None:
         return report
     try:
-        text = found.explain(item.nodeid, item.config.rootpath / item.config.getoption("--brokers-report"))
+        text = found.explain(
+            item.nodeid + item.stash.get(VARIANT, ""), item.config.rootpath / item.config.getoption("--brokers-report")
+        )
     except Exception as error:
         text = f"the cluster could not be asked: {error!r}"
     if item.config.getoption("--brokers-keep"):

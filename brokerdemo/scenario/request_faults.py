@@ -49,7 +49,15 @@ class RequestFault:
     struck. A broker that it has killed stays dead, as after `kill`.
     """
 
-    def __init__(self, rule: Rule, pid: int | None, owner: RuleOwner, blocking: Blocking | None = None) -> None:
+    def __init__(
+        self,
+        rule: Rule,
+        pid: int | None,
+        owner: RuleOwner,
+        blocking: Blocking | None = None,
+        *,
+        must_strike: bool = True,
+    ) -> None:
         self.rule = rule
         self.id = ""
         """The name by which `status` lists it, such as `r1`."""
@@ -58,6 +66,7 @@ class RequestFault:
         self._pid = pid
         self._owner = owner
         self._blocking = blocking
+        self._must_strike = must_strike
         self._tally: Tally | None = None
 
     @property
@@ -81,7 +90,7 @@ class RequestFault:
     async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         __tracebackhide__ = True
         await self._owner._disarm(self)
-        if error_type is None and not self.struck:
+        if self._must_strike and error_type is None and not self.struck:
             raise NotStruck(self._explain_miss())
 
     def __enter__(self) -> Self:

@@ -1,0 +1,146 @@
+"""How many planted bugs `brokerdemo explore` finds, whether it passes healthy programs, and how long it takes.
+
+    python -m bench.explore [--only WORD] [--repeat N] [--json]
+
+A program with a bug is explored until its first failure. The point that is printed for it is then run again
+`--repeat` times, and has to fail each time. A healthy program is explored completely.
+"""
+
+import argparse
+import json
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+ROOT = Path(__file__).resolve().parent.parent
+ORDERS = ("--topic", "orders:2", "--topic", "invoices:2", "--feed", "12")
+OPTIONS = {
+    "programs.billing": ORDERS,
+    "programs.payments": ("--topic", "payments:1"),
+    "programs.ledger": (*ORDERS, "--check", shlex.join([sys.executable, "-m", "bench.programs.ledger", "check"])),
+}
+"""By module. Those of `bench.services` read JSON."""
+
+
+class Program(NamedTuple):
+    """`once` says that it promises to write each record exactly once."""
+
+    module: str
+    variant: str
+    has_bug: bool = True
+    once: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.module}/{self.variant}"
+
+
+CORPUS = (
+    Program("programs.billing", "healthy", has_bug=False),
+    Program("programs.billing", "consumer_protocol", has_bug=False),
+    Program("programs.billing", "dead_letters", has_bug=False),
+    Program("programs.billing", "transactions", has_bug=False, once=True),
+    Program("programs.payments", "healthy", has_bug=False, once=True),
+    Program("programs.ledger", "healthy", has_bug=False),
+    Program("services.with_aiokafka", "healthy", has_bug=False),
+    Program("services.with_kafka_python", "healthy", has_bug=False),
+    Program("programs.billing", "commit_first"),
+    Program("programs.billing", "auto_commit"),
+    Program("programs.billing", "flush_times_out"),
+    Program("programs.billing", "starts_at_end"),
+    Program("programs.billing", "offsets_outside_transaction", once=True),
+    Program("programs.billing", "off_by_one", once=True),
+    Program("programs.billing", "no_rewind_after_abort", once=True),
+    Program("programs.payments", "acks_1"),
+    Program("programs.payments", "ignores_errors"),
+    Program("programs.payments", "no_idempotence", once=True),
+    Program("programs.payments", "resends_after_timeout", once=True),
+    Program("programs.ledger", "commit_first"),
+    Program("programs.ledger", "books_twice"),
+    Program("services.with_aiokafka", "acks_1"),
+    Program("services.with_aiokafka", "fire_and_forget"),
+    Program("services.with_aiokafka", "task_dies"),
+    Program("services.with_kafka_python", "commit_first"),
+    Program("services.with_kafka_python", "ignores_timeouts"),
+)
+
+
+def explore(program: Program, *more: str) -> dict[str, Any]:
+    """Explore a program, and return the JSON result with the exit code and the duration of the whole command."""
+    command = shlex.join([sys.executable, "-m", f"bench.{program.module}", program.variant])
+    with tempfile.TemporaryDirectory() as directory:
+        feed = Path(directory, "orders.jsonl")
+        feed.write_text('{"id": {n}, "items": 2}\n')
+        options = [*OPTIONS.get(program.module, (*ORDERS, "--feed-from", str(feed))), *["--once"] * program.once]
+        start_s = time.monotonic()
+        done = subprocess.run(
+            [sys.executable, "-m", "brokerdemo", "explore", command, *options, *more, "--json"],
+            cwd=ROOT, env={**os.environ, "BROKERDEMO_HOME": directory}, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+    seconds = round(time.monotonic() - start_s, 1)
+    return {
+        "points": [],
+        **json.loads(done.stdout or "{}"),
+        "exit_code": done.returncode,
+        "seconds": seconds,
+        "text": done.stderr,
+    }
+
+
+def measure(program: Program, repeat: int) -> dict[str, Any]:
+    result = explore(program, "--first")
+    found = next((point["smallest"] for point in result["points"] if point["status"] == "failed"), None)
+    again = [explore(program, "--at", found)["exit_code"] == 10 for _ in range(repeat) if found]
+    return {
+        "program": str(program),
+        "has_bug": program.has_bug,
+        "is_right": result["exit_code"] == (10 if program.has_bug else 0) and all(again),
+        "found_at": found,
+        "failed_again": again,
+        "points": len(result["points"]),
+        "seconds": result["seconds"],
+        "text": result["text"],
+    }
+
+
+def summary(rows: Sequence[dict[str, Any]]) -> str:
+    bugs, healthy = ([row for row in rows if row["has_bug"] is has_bug] for has_bug in (True, False))
+    lines = []
+    if bugs:
+        again = [failed for row in bugs for failed in row["failed_again"]]
+        found, seconds = sum(bool(row["found_at"]) for row in bugs), median(row["seconds"] for row in bugs)
+        lines.append(f"bugs found: {found} of {len(bugs)}, after a median of {seconds:.0f} s")
+        lines.append(f"printed points that failed again: {sum(again)} of {len(again)} runs")
+    if healthy:
+        passed, points = (sum(row[field] for row in healthy) for field in ("is_right", "points"))
+        seconds = median(row["seconds"] for row in healthy)
+        lines.append(f"healthy programs passed: {passed} of {len(healthy)}, {points} points, median {seconds:.0f} s")
+    return "\n".join(lines)
+
+
+def main(argv: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", action="append", metavar="WORD", help="only programs with this in their name")
+    parser.add_argument("--repeat", type=int, default=3, help="how often each printed point is run again (3)")
+    parser.add_argument("--json", action="store_true", help="one JSON object")
+    options = parser.parse_args(argv)
+    rows = []
+    for program in CORPUS:
+        if any(word in str(program) for word in options.only or [""]):
+            rows.append(row := measure(program, options.repeat))
+            outcome = row["found_at"] or f"{row['points']} points"
+            print(f"{program!s:<48}{row['seconds']:>6.1f} s  {outcome}", file=sys.stderr)
+            if not row["is_right"]:
+                print(f"WRONG (failed again: {row['failed_again']})\n{row['text']}", file=sys.stderr)
+    print(json.dumps({"schema": "brokerdemo.bench.explore/1", "programs": rows}) if options.json else summary(rows))
+    return 0 if all(row["is_right"] for row in rows) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,207 @@
+"""The command `explore`: try each fault at each kind of request of a program, and say which ones break it."""
+
+import os
+import sys
+from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from brokerdemo.cli import program_options, screen
+from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.cluster.up_options import TopicSpec
+
+if TYPE_CHECKING:
+    from brokerdemo.explore.exploration import Exploration, Outcome
+    from brokerdemo.kafka.request_faults import Point
+
+BROKERS = 3
+SESSION_TIMEOUT_MS = 10_000
+"""No fault of an exploration waits for it, and a busy machine must not expire a broker's session."""
+JOBS_MAX = 4
+RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
+BAR_WIDTH = 24
+
+
+def add(app: typer.Typer) -> None:
+    app.command(
+        epilog=opt.examples(
+            "brokerdemo explore 'python billing.py {bootstrap}' \\",
+            "    --topic orders:2 --topic invoices:2 --feed 12 --once",
+            "brokerdemo explore './pay {bootstrap}' --topic payments:1 --first",
+            "brokerdemo explore 'java -jar ledger.jar' --topic orders \\",
+            "    --feed-from orders.jsonl --check ./balanced.sh",
+        )
+    )(explore)
+
+
+def explore(
+    command: program_options.Command,
+    topic: Annotated[
+        list[str] | None,
+        typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create this topic for each run. Repeatable."),
+    ] = None,
+    feed: Annotated[str, typer.Option("--feed", metavar="N", help="Write N records to the first topic.")] = "",
+    feed_from: program_options.FeedFrom = "",
+    key_delimiter: program_options.KeyDelimiter = "",
+    id_field: program_options.IdField = "",
+    once: Annotated[bool, typer.Option("--once", help="Fail if a record is written twice.")] = False,
+    check: Annotated[
+        str, typer.Option("--check", metavar="COMMAND", help="Run after each run; nonzero exit fails it.")
+    ] = "",
+    at: Annotated[
+        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this point. Repeatable.")
+    ] = None,
+    first: Annotated[bool, typer.Option("--first", help="Stop at the first confirmed failure.")] = False,
+    accept: Annotated[
+        list[str] | None,
+        typer.Option("--accept", metavar="POINT", help="Let this point fail; * matches any text. Repeatable."),
+    ] = None,
+    strict: Annotated[bool, typer.Option("--strict", help="Fail on known client bugs and one-off failures.")] = False,
+    within: Annotated[
+        str, typer.Option("--within", metavar="DURATION", help="Time without progress that counts as stuck.")
+    ] = "15s",
+    jobs: Annotated[
+        str, typer.Option("-j", "--jobs", metavar="N", help="Runs at a time (one per core; one with --check).")
+    ] = "",
+    host: program_options.Host = "",
+    advertise: program_options.Advertise = "",
+    tls: program_options.Tls = False,
+    sasl: program_options.Sasl = "",
+    junit: Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")] = "",
+    as_json: opt.Json = False,
+) -> None:
+    """Try each fault at each kind of request of your program, and find those that break it."""
+    from brokerdemo.certify.program import parse_command
+    from brokerdemo.explore import exploration, report
+    from brokerdemo.explore.runner import Subject
+
+    for line in filter(None, [command or " ", check]):
+        parse_command(line)
+    topics = tuple(TopicSpec.parse(text) for text in topic or ())
+    if too_wide := [spec for spec in topics if spec.rf > BROKERS]:
+        raise opt.usage(
+            f"topic {too_wide[0].name} cannot have more replicas than the {BROKERS} brokers", "--topic orders:2"
+        )
+    templates = program_options.feed(feed_from, key_delimiter)
+    records = _records(feed, max(RECORDS_DEFAULT, len(templates.templates)) if feed_from else 0, topics)
+    within_ms = opt.duration_ms(within, "--within")
+    if not within_ms:
+        raise opt.usage("--within has to be longer than 0", "--within 15s")
+    subject = Subject(
+        command=command, topics=topics, feed=templates, records=records, once=once, check=check,
+        within_s=within_ms / 1000,
+    )  # fmt: skip
+    cluster = replace(
+        program_options.listeners(host, advertise, tls, sasl),
+        brokers=BROKERS, topics=(), base_port=0, certifies=True, session_timeout_ms=SESSION_TIMEOUT_MS,
+    )  # fmt: skip
+    options = exploration.ExploreOptions(
+        subject=subject, cluster=cluster, at=tuple(map(_point, at or ())), accept=tuple(map(_pattern, accept or ())),
+        id_field=id_field or None, first=first, strict=strict,
+        jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else min(JOBS_MAX, _cores())),
+    )  # fmt: skip
+    if junit:
+        _write(Path(junit), "")  # fail now, and not after the exploration
+    directory = state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
+    display = _Display(as_json=as_json)
+    screen.say("running the program without a fault ...")
+    with cleaning_up_first("\nStopped; the program and its clusters are gone."):
+        result = exploration.explore(options, directory, display.show)
+    _write(directory / "report.html", report.page(result))
+    if junit:
+        _write(Path(junit), report.junit(result))
+    display.finish(result)
+    if result.failures or not result.is_judged:
+        raise typer.Exit(Code.THRESHOLD if result.failures else Code.SCENARIO_BROKEN)
+
+
+def _cores() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def _records(feed: str, default: int, topics: tuple[TopicSpec, ...]) -> int:
+    records = opt.whole(feed, "--feed") if feed else default
+    if records > RECORDS_MAX:
+        raise opt.usage(f"each run can be fed at most {RECORDS_MAX} records", f"--feed {RECORDS_DEFAULT}")
+    if records and not topics:
+        raise opt.usage("the feed needs a topic to write to", "brokerdemo explore ... --topic orders --feed 12")
+    return records
+
+
+def _point(text: str, option: str = "--at") -> "Point":
+    from brokerdemo.kafka.request_faults import Point
+
+    try:
+        return Point.parse(text)
+    except ValueError as error:
+        raise opt.usage(f"{option}: {error}", "brokerdemo on --help") from None
+
+
+def _pattern(text: str) -> str:
+    return text if "*" in text else str(_point(text, "--accept"))
+
+
+def _write(path: Path, text: str) -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text, encoding="utf-8")
+    except OSError as error:
+        raise ClusterError(Code.ENVIRONMENT, f"{path} cannot be written", str(error.strerror), "") from None
+
+
+class _Display:
+    """Prints each outcome as it comes, above a progress bar. Only the first failure gets its diagram."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        self._as_json = as_json
+        self._print = screen.say if as_json else screen.out
+        self._has_bar = sys.stderr.isatty() and not screen.look().quiet
+        self._has_drawn = False
+
+    def show(self, exploration: "Exploration", outcome: "Outcome | None") -> None:
+        from brokerdemo.explore import report
+        from brokerdemo.observe import sequence_diagram
+
+        look = screen.look()
+        self._draw_bar("")
+        if outcome is None:
+            lines = [*(look.paint(line, "dim") for line in report.introduction(exploration)), ""]
+        else:
+            below = report.details(outcome)
+            if exploration.is_failure(outcome) and not self._has_drawn:
+                self._has_drawn = True
+                rows = report.diagram(outcome)
+                below += [
+                    "",
+                    *sequence_diagram.render(rows, width=look.width - 4, paint=look.paint, unicode=look.unicode),
+                    "",
+                ]
+            lines = [report.row(exploration, outcome, look.paint), *(f"    {line}".rstrip() for line in below)]
+        for line in lines:
+            self._print(line)
+        done, total = len(exploration.outcomes), len(exploration.points)
+        filled = BAR_WIDTH * done // max(1, total)
+        self._draw_bar(f"[{'#' * filled:<{BAR_WIDTH}}] {done} of {total} points, {len(exploration.failures)} failed")
+
+    def _draw_bar(self, text: str) -> None:
+        if self._has_bar:
+            sys.stderr.write(f"\r\x1b[K{text}")
+            sys.stderr.flush()
+
+    def finish(self, exploration: "Exploration") -> None:
+        from brokerdemo.explore import report
+
+        self._draw_bar("")
+        self._print("")
+        self._print(report.summary(exploration))
+        if not exploration.is_judged:
+            self._print(screen.look().paint("not judged: the program never sent the request to be struck", "warn"))
+        self._print(f"report   {exploration.directory}/report.html")
+        if self._as_json:
+            screen.emit(report.as_json(exploration), schema=report.SCHEMA)

@@ -1,0 +1,47 @@
+"""Lets a command that was typed in one directory run in an empty one, so that no run sees the files of another."""
+
+import os
+import re
+import shlex
+from pathlib import Path
+
+_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^\s'";&|<>()])+""")
+_FOLLOWED_BY_A_PATH = ("cd", "-cp", "-classpath", "--class-path")
+
+
+def with_absolute_paths(command: str, origin: Path) -> str:
+    """Return the command with each relative path made absolute, if it exists in `origin`.
+
+    A word counts as a path if it has a slash or a dot, or follows `cd` or a class path option. So `python` stays as it
+    is beside a directory of that name. Everything after the argument of `cd` stays, too.
+    """
+    previous, has_changed_directory = "", False
+
+    def rewrite(found: re.Match[str]) -> str:
+        nonlocal previous, has_changed_directory
+        word, expects_path, is_final = found[0], previous in _FOLLOWED_BY_A_PATH, has_changed_directory
+        previous, has_changed_directory = word, has_changed_directory or previous == "cd"
+        if is_final or re.search(r"[$`\\]", word):
+            return word
+        (text,) = shlex.split(word)
+        prefix = f"{shlex.quote(os.fspath(origin))}/" if text == word else f"{origin}/"
+        parts = [
+            prefix + part if (expects_path or re.search("[./]", part)) and _exists(part, origin) else part
+            for part in re.split("([=:])", text)  # as in --config=app.toml, and in class paths
+        ]
+        if "".join(parts) == text:
+            return word
+        return "".join(parts) if text == word else shlex.quote("".join(parts))
+
+    return _WORD.sub(rewrite, command)
+
+
+def _exists(path: str, origin: Path) -> bool:
+    return bool(path) and not os.path.isabs(path) and os.path.exists(origin / path.removesuffix("*"))
+
+
+def environment_for(command: str, origin: Path) -> dict[str, str]:
+    """Return the variables that let `python -m` find the modules in `origin`."""
+    if " -m " not in command:
+        return {}
+    return {"PYTHONPATH": os.pathsep.join(filter(None, [os.fspath(origin), os.environ.get("PYTHONPATH")]))}
