@@ -76,7 +76,7 @@ def explore(
     junit: Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")] = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Try each fault at each kind of request of your program, and find those that break it."""
+    """Try each fault at each request of your own program."""
     from brokerdemo.certify.program import parse_command
     from brokerdemo.explore import exploration, report
     from brokerdemo.explore.runner import Subject

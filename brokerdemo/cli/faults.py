@@ -114,7 +114,7 @@ def on(
     pid: Annotated[str, typer.Option("--pid", metavar="PID", help="The process that kill_client kills.")] = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Arm a fault at an exact Kafka request, counted over all brokers from now on."""
+    """Arm a fault at an exact Kafka request."""
     if (":kill_client" in point) != bool(pid):
         what = "--pid is only for the fault kill_client" if pid else "kill_client needs --pid, the process to kill"
         raise opt.usage(what, "brokerdemo on OffsetCommit:before:kill_client --pid 4711")
@@ -148,7 +148,7 @@ def heal(
     ] = None,
     as_json: opt.Json = False,
 ) -> None:
-    """End the faults of the network and of the disks, and disarm request faults."""
+    """End faults of the network, of disks and of requests."""
     found = opt.client().call("heal", faults=faults or None)
     if as_json:
         screen.emit(found, schema="brokerdemo.heal/1")

@@ -24,8 +24,8 @@ def add(app: typer.Typer) -> None:
             "brokerdemo kill 3                        # SIGKILL, wait, show the stages",
             "brokerdemo kill controller --within 2s   # exit 5 if not recovered in 2 s",
             "brokerdemo kill leader:demo/0 -s TERM    # a planned stop instead of a crash",
-            "brokerdemo kill 2 --lose-disk            # it comes back with an empty directory",
-            "brokerdemo kill all --power-cut          # they lose what they had not synced",
+            "brokerdemo kill 2 --lose-disk            # it returns with an empty disk",
+            "brokerdemo kill all --power-cut          # unsynced records are lost",
             "brokerdemo kill controller,leader        # both at once",
             "brokerdemo kill random --json | jq .faults[0].stages_ms.serving",
         )

@@ -270,13 +270,14 @@ def page_with(
     message: str = "",
     thresholds: Sequence[Mapping[str, Any]] = (),
     comparison: str = "",
+    diagram: str = "",
     external: bool = False,
 ) -> str:
     """Return the HTML of a report. Several recordings are the runs of a scenario.
 
     The page opens with the replay of `fault`, by default the last one. With a `status` it shows the outcome of a test
-    or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. An
-    `external` cluster has no znodes.
+    or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. `diagram` is
+    the source of an image of the last requests. An `external` cluster has no znodes.
     """
     values: dict[str, Any] = {}
     replays: dict[str, Any] = {}
@@ -289,7 +290,13 @@ def page_with(
                 values[key] = value
         replays |= {f"{run}-{fault}" if several else fault: replay for fault, replay in recording.replays().items()}
     # The page gets every field, whichever of them the caller has given.
-    outcome = {"status": status, "message": message, "thresholds": thresholds, "comparison": comparison}
+    outcome = {
+        "status": status,
+        "message": message,
+        "thresholds": thresholds,
+        "comparison": comparison,
+        "diagram": diagram,
+    }
     return _page(
         title, {"title": title, "values": values, "replays": replays, "fault": fault, "external": external, **outcome}
     )

@@ -16,7 +16,7 @@ import trio
 
 from brokerdemo.certify.feed import Feed
 from brokerdemo.certify.matching import TopicRecord
-from brokerdemo.certify.program import Program
+from brokerdemo.certify.program import Program, client_access
 from brokerdemo.certify.request_log_tail import RequestLogTail
 from brokerdemo.certify.topic_reader import committed_records
 from brokerdemo.client.admin import AdminClient, connected
@@ -157,9 +157,10 @@ class _Execution:
 
     def _command(self, command: str, output: str) -> Program:
         origin, directory = self._subject.origin, self._run.directory
+        bootstrap, environment = client_access(self._cluster)
         return Program(
-            with_absolute_paths(command, origin), self._cluster.bootstrap, directory / output,
-            directory=directory / "work", environment=environment_for(command, origin),
+            with_absolute_paths(command, origin), bootstrap, directory / output,
+            directory=directory / "work", environment=environment | environment_for(command, origin),
         )  # fmt: skip
 
     async def execute(self) -> None:

@@ -3,6 +3,7 @@
 Both are created before the cluster is healed.
 """
 
+import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -13,11 +14,15 @@ import trio
 
 from brokerdemo.certify.advice import advise, portability_warnings
 from brokerdemo.certify.records import NS_PER_S, RETRY_NS, Line
+from brokerdemo.certify.request_log_tail import RequestLogTail
 from brokerdemo.certify.watch import WatchStart, follow
 from brokerdemo.cluster import state_dir
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.internal_topics import PROBER_TOPIC
+from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.observe import sequence_diagram
+from brokerdemo.observe.request_diagram import request_diagram
 from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.evidence_folder import folder_for
 from brokerdemo.scenario.runner import keep_logs
@@ -58,20 +63,31 @@ async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mappin
     already_shown = {line.strip() for line in watched}
     lines += _section("Until then:", [*activity[:CLIENTS_SHOWN], *(x for x in findings if x not in already_shown)])
     lines += _section("What watch() found:", watched)
+    if not cluster.external:
+        diagram = sequence_diagram.render(_last_requests(cluster.place, start), width=110, unicode=False)
+        lines += _section("The last requests:", diagram)
     return lines + _section("What may help:", [line for line in advice if line not in already_shown])
+
+
+def _last_requests(place: state_dir.StateDir, start: WatchStart) -> list[sequence_diagram.Message]:
+    lines = RequestLogTail(place, start.request_logs).read()
+    return request_diagram(line for line in lines if not is_internal_client(line["client_id"]))
 
 
 def _section(title: str, lines: Sequence[str]) -> list[str]:
     return [title, *(f"  {line}" for line in lines)] if lines else []
 
 
-def save(name: str, test: str, text: str, reports: Path) -> Path:
-    """Write the text, the page with the slow motion of the faults, the events and the logs; the folder."""
+def save(name: str, test: str, text: str, reports: Path, start: WatchStart) -> Path:
+    """Write the text, the page with the faults and the last requests, the events and the logs. Return the folder."""
     folder = folder_for(test, reports)
     (reports / ".gitignore").write_text("*\n")
     place = state_dir.layout(name)
     recording, external = Recording(state_dir.recorded_events(place)), not place.cluster_json.exists()
-    page = page_with(test, [recording], status="failed", message=text, external=external)
+    messages = _last_requests(place, start)
+    diagram = sequence_diagram.image_source(messages) if messages else ""
+    message = re.sub(r"The last requests:\n?(  .*\n?)*", "", text)  # the page draws them
+    page = page_with(test, [recording], status="failed", message=message, diagram=diagram, external=external)
     (folder / "report.html").write_text(page, encoding="utf-8")
     (folder / "brokers.txt").write_text(text + "\n", encoding="utf-8")
     keep_logs(place, folder)

@@ -255,7 +255,8 @@ class Brokers:
         verdicts = [watch.seen.as_json() for watch in self.aio.watches if watch.seen.is_known]
         lines = self._run(partial(failure_report.explain, self.aio, self._begin, verdicts))
         text = "\n".join(lines)
-        return f"{text}\nreport.html, events and logs: {failure_report.save(self.name, test, text, reports)}"
+        folder = failure_report.save(self.name, test, text, reports, self._begin)
+        return f"{text}\nreport.html, events and logs: {folder}"
 
     def clean_up(self) -> str:
         """Heal the cluster and undo what the test has changed. Returns what is wrong then, or an empty text."""

@@ -18,7 +18,7 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 ROOT = Path(__file__).parents[2]
 PAGES = {path.name: path.read_text() for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))}
 
-TEST_PAGES = ("testing.md", "faults.md", "security.md")
+TEST_PAGES = ("testing.md", "faults.md", "security.md", "explore.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "teaching.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/brokerdemo/scenario/test_plugin.py",

@@ -263,7 +263,7 @@ if (recording) {
 }
 
 /** A report begins with its verdict and the replay of its last fault. */
-function drawReport({ title, status, message, thresholds, fault, comparison, external }) {
+function drawReport({ title, status, message, thresholds, fault, comparison, diagram, external }) {
   at("znodes").hidden = Boolean(external); // others have none
   drawName(title);
   setText(at("connection"), "recorded");
@@ -273,6 +273,7 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
       element("p", { class: status }, element("b", {}, status)),
       ...thresholds.sort((a, b) => a.passed - b.passed).map(thresholdButton),
       ...(message ? [element("pre", {}, message)] : []),
+      ...(diagram ? [element("img", { src: diagram, alt: "Sequence diagram of the last requests" })] : []),
       ...(comparison ? [element("pre", { class: "comparison" }, comparison)] : []),
     );
   }

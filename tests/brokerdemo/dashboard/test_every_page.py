@@ -36,6 +36,15 @@ async def too_strict(cluster):
     await cluster.kill(2)
 """
 
+PAYS_TWICE = """
+import sys
+from confluent_kafka import Producer
+
+producer = Producer({"bootstrap.servers": sys.argv[1]})
+producer.produce("payments", b"paid")
+producer.flush()
+"""
+
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory):
@@ -55,6 +64,9 @@ def written(tmp_path_factory):
     (folder / "sheet.html").write_bytes(run("brokerdemo", "exercise", "sheet", exit_code=0))
     (folder / "lock.py").write_text("async def exclusively(zk, buy):\n    await buy()\n")
     run("brokerdemo", "exercise", "check", "7", exit_code=10)
+    (folder / "pay.py").write_text(PAYS_TWICE)
+    explore = ["explore", f"{sys.executable} pay.py {{bootstrap}}", "--topic=payments:1", "--once", "--jobs=1"]
+    run("brokerdemo", *explore, "--at=Produce:after:drop", exit_code=10)
     (folder / "curves.svg").write_text(plot.svg("CPU time", {"znodes": {"get": [(10, 2.0), (100, 3.0)]}}))
     return folder
 
@@ -65,6 +77,7 @@ def written(tmp_path_factory):
         ("brokers-report/*without_a_fault*/report.html", ["failed", "broker 2", "No fault yet."]),
         ("brokers-report/*with_a_fault*/report.html", ["failed", "Broker 2 is killed."]),
         ("scenario/report.html", ["failed", "recovery_ms max", "Broker 2 is killed."]),
+        ("home/runs/explore-*/report.html", ["1 record twice", "drop_reply()"]),
         ("timeline.html", ["Broker 2 is killed."]),
         ("timeline.svg", ["DETECT", "fault f1"]),
         ("sheet.html", ["Answer"]),

@@ -1,0 +1,82 @@
+"""`brokerdemo explore` and the marker `explore`, as users run them."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
+
+BILLING = (Path(__file__).parents[3] / "examples/explore/billing.py").read_text()
+COMMAND = [
+    sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} billing.py {{bootstrap}}",
+    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "60s",
+]  # fmt: skip
+# The long delay lets the commit overtake the held request on a busy machine, too.
+POINT = "Produce#1:before:kill_client=2s"
+
+pytestmark = pytest.mark.timeout(300)
+
+
+@pytest.fixture(autouse=True)
+def _project(tmp_path, monkeypatch):
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+
+
+def test_the_bug_of_the_manual_is_found_and_drawn():
+    Path("billing.py").write_text(BILLING)
+    options = ["--at", POINT, "--json", "--junit", "new/junit.xml"]
+    done = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
+    result = json.loads(done.stdout)
+    (point,) = result["points"]
+    assert (done.returncode, result["survived"], point["exit_codes"][0]) == (10, False, -signal.SIGKILL)
+    assert point["lost"] == len(point["records"]["lost"]) > 0
+    assert "FAULT: the request is held" in done.stderr
+    assert ElementTree.parse("new/junit.xml").find("*/testcase/failure").get("message").endswith("lost")
+    assert "data:image/svg+xml" in Path(result["directory"], "report.html").read_text()
+
+
+def test_the_fix_of_the_manual_survives_and_ctrl_c_leaves_nothing_running():
+    fixed = BILLING.replace("commit()\n        producer.flush()", "producer.flush()\n        commit()")
+    Path("billing.py").write_text(f"import os\nprint(os.getpid(), file=open({os.getcwd() + '/pids'!r}, 'a'))\n{fixed}")
+    with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
+        row = next(line for line in process.stdout if "kill_client" in line)
+        process.send_signal(signal.SIGINT)
+    assert (row.split()[-1], process.returncode) == ("survived", 130)
+    assert list(Path("home/clusters").iterdir()) == []
+    for pid in Path("pids").read_text().split():
+        with pytest.raises(ProcessLookupError):
+            os.kill(int(pid), 0)
+
+
+TEST = """
+import pytest
+from confluent_kafka import Producer
+
+@pytest.mark.brokers(n=1, session_timeout="8s", topics={})
+@pytest.mark.explore(first=True)
+def test_once(brokers):
+    topic, offsets = brokers.topic("payments", partitions=1, rf=1), []
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
+    producer.produce(topic, b"paid", on_delivery=lambda _, record: offsets.append(record.offset()))
+    producer.flush()
+    assert offsets == [0]
+"""
+
+
+def test_an_explored_test_fails_once_and_names_the_point(tmp_path):
+    Path("pytest.ini").write_text("")
+    Path("test_shop.py").write_text(TEST)
+    code, out = run(tmp_path, *PLAIN)
+    assert (code, "1 failed in" in out) == (1, True), out
+    assert "the test fails at Produce#1:after:drop" in out
+    assert 'in a test: with brokers.on("Produce").drop_reply():' in out
+    assert "FAULT: it takes effect, and the response is lost" in out
+    (page,) = tmp_path.glob("brokers-report/*drop*/report.html")
+    assert "data:image/svg+xml" in page.read_text()
