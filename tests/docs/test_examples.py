@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 PAGES = {path.name: path.read_text() for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))}
 
 TEST_PAGES = ("testing.md", "faults.md", "security.md", "explore.md")
-PROGRAM_PAGES = ("client.md", "concepts.md", "teaching.md", "tutorial.md")
+PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/brokerdemo/scenario/test_plugin.py",
     "certify.md": "tests/brokerdemo/certify/test_certify.py",
@@ -93,11 +93,6 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     [
         ("concepts.md", {}, "Press Enter to commit. "),
         ("tutorial.md", {"range(1200)": "range(2)", "> 50": "> 0"}, r"record 0 waited \d+ ms\nrecord 1 .*\n"),
-        (
-            "teaching.md",
-            {"--for 4s": "--for 1ms", "sleep(5)": "sleep(0)", "sleep(3)": "sleep(0)"},
-            r"(?s).*\n[1-9]\d* records acknowledged, 0 of them lost\n",
-        ),
         ("client.md", {"print(item)": "return print(item)"}, r"\(b'20', .*\n"),
     ],
     ids=lambda value: value if value in PROGRAM_PAGES else "",

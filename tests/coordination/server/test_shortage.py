@@ -58,7 +58,7 @@ def test_a_disk_that_hangs_does_not_fill_the_memory(tmp_path: Path) -> None:
     config = tmp_path / "zoo.cfg"
     config.write_text("maxClientCnxns=0\n")
     running = Server(tmp_path / "data", tmp_path / "out", ["--config", str(config)])
-    running.command[1:3] = ["-c", HANGING_DISK, str(hang), str(gate)]
+    running.command[2:4] = ["-c", HANGING_DISK, str(hang), str(gate)]
     running.serve()
     try:
         with RawClient(running.port, 60_000) as other, ExitStack() as stack:
@@ -118,7 +118,7 @@ def crowded(tmp_path: Path, how: str) -> Iterator[Server]:
     config = tmp_path / "zoo.cfg"
     config.write_text("maxClientCnxns=0\n")
     running = Server(None, tmp_path / "out", ["--config", str(config)])
-    running.command[1:3] = ["-c", CROWDED, how]
+    running.command[2:4] = ["-c", CROWDED, how]
     running.serve()
     try:
         yield running
@@ -175,7 +175,7 @@ def test_some_descriptors_are_reserved_for_the_server(tmp_path: Path) -> None:
     config.write_text("maxClientCnxns=0\nsnapCount=20\n")
     limit = "import resource, runpy, sys; resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100)); "
     running = Server(tmp_path / "data", tmp_path / "out", ["--config", str(config)])
-    running.command[1:3] = ["-c", limit + "runpy.run_module('coordination', run_name='__main__', alter_sys=True)"]
+    running.command[2:4] = ["-c", limit + "runpy.run_module('coordination', run_name='__main__', alter_sys=True)"]
     running.serve()
     try:
         with RawClient(running.port) as other, ExitStack() as stack:
