@@ -87,7 +87,10 @@ class _Points:
         for request, after in (("Produce", False), ("OffsetCommit", True)):
             yield from (replace(one, nth=1) for one in self._at(request, Action.KILL_CLIENT, after=after))
         for request in OTHERS:
-            yield from self._at(request, Action.DROP, after=True)
+            for point in self._at(request, Action.DROP, after=True):
+                # A first JoinGroup only asks for a member id. If that is lost, the group waits for its session.
+                is_second = request == "JoinGroup" and len(self._trace.requests(request)) > 1
+                yield replace(point, nth=2) if is_second else point
             for error in LEGAL_ERRORS[request].before:
                 if error in COMMON_ERRORS:
                     yield from self._at(request, Action.ERROR, error=error)

@@ -46,6 +46,8 @@ RETRIES_WITHIN_S = 2.0
 """How long missing records are awaited after the last commit. Clients retry after at most one second."""
 AUTO_COMMIT_WITHIN_S = 6.5
 """Clients commit automatically every 5 s by default."""
+LOST_MEMBER_S = 45.0
+"""A group waits for the default session timeout for a member that never learned its member id."""
 STOP_WITHIN_S = 5.0
 CLUSTER_WITHIN = "60s"
 SETTINGS = {"group.initial.rebalance.delay.ms": "50", "auto.leader.rebalance.enable": "false"}
@@ -245,7 +247,9 @@ class _Execution:
         if not trace.lines or trace.lines[-1]["t_ns"] < self._started_ns:
             active_ns += round(max(0, STARTS_WITHIN_S - self._subject.within_s) * _NS_PER_S)
         if point is not None and trace.strike is not None:
-            active_ns = max(active_ns, trace.strike["t_ns"] + point.ms * 1_000_000)
+            is_join_lost = point.request == "JoinGroup" and point.after and not trace.after_strike("SyncGroup")
+            fault_s = LOST_MEMBER_S if is_join_lost else point.ms / 1000
+            active_ns = max(active_ns, trace.strike["t_ns"] + round(fault_s * _NS_PER_S))
         return (time.monotonic_ns() - active_ns) / _NS_PER_S
 
     async def _start(self) -> None:

@@ -106,3 +106,8 @@ def test_paths_in_a_command_survive_the_change_of_directory(tmp_path, command, e
     (origin / "app.py").touch()
     words = shlex.split(with_absolute_paths(command, origin))
     assert [word.replace(str(origin), "~") for word in words] == expected.split()
+
+
+def test_the_lost_join_response_is_not_the_one_that_only_assigns_a_member_id():
+    joins = [line("JoinGroup", 1, asked_ns=0, error=79), line("JoinGroup", 2, asked_ns=1)]
+    assert "JoinGroup#2:after:drop" in map(str, points_of(Trace(joins)))
