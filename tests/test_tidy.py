@@ -422,7 +422,7 @@ def test_every_module_has_a_docstring() -> None:
 
 
 def test_prose_names_only_files_that_exist() -> None:
-    folders = ("coordination", "brokerdemo", "scenarios", "exercises", "tests", "bench")
+    folders = ("coordination", "brokerdemo", "scenarios", "exercises", "examples", "tests", "bench")
     paths = [path.parts for folder in folders for path in (ROOT / folder).rglob("*.py")]
     existing = {"/".join(parts[start:]) for parts in paths for start in range(len(parts))}
     prose = {path: ast.get_docstring(parsed(module)) or "" for module, path in MODULES.items()}
