@@ -29,7 +29,7 @@ test: $(STAMP)  ## the whole suite: units, real processes, scenarios
 unit: $(STAMP)  ## the cores, which do no I/O, without their long random histories: half a minute
 	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
 	  $(addprefix tests/coordination/,wire processors tree zab storage) \
-	  $(addprefix tests/brokerdemo/,kafka client storage replication controller group_coordinator transaction_coordinator)
+	  $(addprefix tests/brokerdemo/,kafka client storage replication controller coordinator judge)
 
 check: $(STAMP)  ## the one gate: lint, format, types
 	$(BIN)/ruff check .

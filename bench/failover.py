@@ -26,7 +26,7 @@ from typing import Any
 from bench.kafka_client import Writer, lost_and_duplicates
 from bench.load import load_average, percentile, rss_mib
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.scenario.runner import fresh_cluster
+from brokerdemo.harness.fresh_cluster import fresh_cluster
 
 COMMAND_TIMEOUT_S = 90
 SESSION_TIMEOUT_MS = 1500

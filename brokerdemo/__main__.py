@@ -33,7 +33,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 7
     command = args[0] if args else ""
     if command == "broker":
-        from brokerdemo.broker.start_settings import parse
+        from brokerdemo.settings.startup import parse
 
         options, log_level = parse(args[1:])
         from brokerdemo.broker.main import run

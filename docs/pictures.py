@@ -17,7 +17,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.scenario.runner import fresh_cluster
+from brokerdemo.harness.fresh_cluster import fresh_cluster
 
 DOCS = Path(__file__).parent
 WARM_S = 3.0  # the first writes after a start are slow

@@ -1,6 +1,6 @@
 """The leader of the coordination servers is cut off from the other two."""
 
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.errors import ClusterError
 from brokerdemo.scenario import Cluster, scenario
 
 

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.errors import ClusterError
 from brokerdemo.scenario import Cluster, NotInTime, scenario
 
 ROUNDS = 2

@@ -8,5 +8,16 @@
     *coordinator*.py                  keep the state of groups and transactions
     controller_*.py                   run while this broker is the controller
 
-The package itself imports nothing, so that a launcher can read `start_settings` without importing trio.
+The settings are in `brokerdemo.settings`.
 """
+
+from coordination.moved_modules import keep_importable
+
+keep_importable(
+    __name__,
+    {
+        "brokerdemo.settings.definitions": "settings",
+        "brokerdemo.settings.model": "setting_types",
+        "brokerdemo.settings.startup": "start_settings",
+    },
+)

@@ -28,10 +28,10 @@ from brokerdemo import znodes
 from brokerdemo.broker.controller_context import ControllerContext, LostBrokers
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN, Fence
-from brokerdemo.broker.settings import controller_settings
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.controller.controller import Controller
 from brokerdemo.controller.model import Fact, Multi, Operation
+from brokerdemo.settings.definitions import controller_settings
 from brokerdemo.znodes import Master, MasterEpoch, PartitionState, Worker, ZnodeValueError
 
 # One rejected write means that another client wrote in between. Repeated ones have a cause that the plan cannot see,

@@ -18,7 +18,7 @@ import trio
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timer, Timers, monotonic_ms
-from brokerdemo.coordinator_records import StoredState
+from brokerdemo.coordinator.records import StoredState
 from brokerdemo.internal_topics import partition_of
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, TxnMarker, batches, build

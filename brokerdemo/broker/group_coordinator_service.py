@@ -12,22 +12,22 @@ from functools import partial
 import trio
 
 from brokerdemo.broker.coordinator_runtime import CoordinatorRuntime
-from brokerdemo.broker.group_settings import group_timing
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache, TopicMetadata
 from brokerdemo.broker.replica_manager import ReplicaManager
-from brokerdemo.broker.settings import OFFSETS_RETENTION_MINUTES
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
-from brokerdemo.group_coordinator.consumer_state import GroupTiming
-from brokerdemo.group_coordinator.group import NEVER_MS, Write
-from brokerdemo.group_coordinator.group_metadata_manager import AnyGroup, GroupMetadataManager
-from brokerdemo.group_coordinator.mixed_group import MixedGroup
-from brokerdemo.group_coordinator.records import GroupKey, GroupValue, Key, OffsetValue, read, records_of
+from brokerdemo.coordinator.group.consumer_state import GroupTiming
+from brokerdemo.coordinator.group.group import NEVER_MS, Write
+from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
+from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.coordinator.group.records import GroupKey, GroupValue, Key, OffsetValue, read, records_of
+from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, TxnMarker
 from brokerdemo.replication.partition import Acknowledge
-from brokerdemo.transaction_coordinator import NO_PRODUCER, Producer
+from brokerdemo.settings.definitions import OFFSETS_RETENTION_MINUTES
+from brokerdemo.settings.group_timing import group_timing
 
 DEAD_GROUPS_INTERVAL_S = 60.0
 

@@ -41,10 +41,7 @@ from brokerdemo.broker.metadata_watch import MetadataWatch
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_log import RequestLog
 from brokerdemo.broker.secure_connection import Security
-from brokerdemo.broker.setting_types import Settings
-from brokerdemo.broker.settings import BROKER_RACK, LOG_LEVEL, SESSION_TIMEOUT_MS, start_values
 from brokerdemo.broker.settings_watch import ConfigWatch, LiveSettings
-from brokerdemo.broker.start_settings import StartSettings
 from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.transaction_coordinator_service import (
     BrokerRequests,
@@ -53,6 +50,9 @@ from brokerdemo.broker.transaction_coordinator_service import (
 )
 from brokerdemo.migrations import migrate
 from brokerdemo.observe import logs
+from brokerdemo.settings.definitions import BROKER_RACK, LOG_LEVEL, SESSION_TIMEOUT_MS, start_values
+from brokerdemo.settings.model import Settings
+from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import THIS_REGISTRATION, Worker
 from coordination.durable_file import replace_file
 from coordination.storage.directory_lock import DirectoryLock

@@ -17,17 +17,17 @@ from brokerdemo.broker.log_flusher import LogFlusher
 from brokerdemo.broker.metadata_cache import MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica import IsrWriter, Replica
 from brokerdemo.broker.replica_fetcher import ReplicaFetcher
-from brokerdemo.broker.settings import (
-    LOG_RETENTION_CHECK_INTERVAL_MS,
-    REPLICA_LAG_TIME_MAX_MS,
-    log_settings,
-    replication_settings,
-)
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.fetch_session import FetchSession
 from brokerdemo.replication.partition import Acknowledge, Partition, ReplicationSettings, Role
+from brokerdemo.settings.definitions import (
+    LOG_RETENTION_CHECK_INTERVAL_MS,
+    REPLICA_LAG_TIME_MAX_MS,
+    log_settings,
+    replication_settings,
+)
 from brokerdemo.storage.log_directory import HIGH_WATERMARKS, discard, read_offsets, remove_discarded, write_offsets
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import Appended, PartitionLog

@@ -14,7 +14,6 @@ import trio
 
 from brokerdemo.broker.connection import HANDLERS, Connection, PendingResponse
 from brokerdemo.broker.kafka_apis import KafkaApis
-from brokerdemo.broker.start_settings import CERTIFICATE, USERS
 from brokerdemo.kafka.api.fetch import FetchResponse
 from brokerdemo.kafka.api.group_membership import FindCoordinatorResponse
 from brokerdemo.kafka.api.metadata import DescribeClusterResponse, MetadataResponse
@@ -31,6 +30,7 @@ from brokerdemo.kafka.sasl import (
     SaslHandshakeResponse,
 )
 from brokerdemo.kafka.server_connection import Request, ServedApis, ServerConnection
+from brokerdemo.settings.startup import CERTIFICATE, USERS
 from coordination import Secret
 from coordination.faults.sockets import RECEIVE_BYTES, TcpSocket, network
 

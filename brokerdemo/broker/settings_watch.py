@@ -18,9 +18,9 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.group_settings import check_timing
-from brokerdemo.broker.setting_types import BROKER, CLUSTER, GROUP, TOPIC, Settings, Value, Values
-from brokerdemo.broker.settings import SETTINGS
+from brokerdemo.settings.definitions import SETTINGS
+from brokerdemo.settings.group_timing import check_timing
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Settings, Value, Values
 from brokerdemo.znodes import Config, ZnodeValueError
 
 TRIES = 10

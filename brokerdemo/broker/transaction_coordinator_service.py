@@ -22,6 +22,17 @@ from brokerdemo.broker.replica import Replica, Replicas
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.client.connection import Connection, ConnectionEnded
+from brokerdemo.coordinator.transaction import (
+    NEVER_MS,
+    Producer,
+    State,
+    Stored,
+    Transaction,
+    TransactionStateManager,
+    Write,
+    by_topic,
+    transaction_record,
+)
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.produce import ProduceRequest
@@ -36,17 +47,6 @@ from brokerdemo.kafka.api.transactions import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import HEADER_BYTES, CorruptBatchError, read_header
-from brokerdemo.transaction_coordinator import (
-    NEVER_MS,
-    Producer,
-    State,
-    Stored,
-    Transaction,
-    TransactionStateManager,
-    Write,
-    by_topic,
-    transaction_record,
-)
 from brokerdemo.znodes import ProducerIdBlock
 from coordination.faults.sockets import TcpStream, network
 

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.certify.advice import ACKS_ALL, advise, portability_warnings
 from brokerdemo.certify.faults import (
     FAULTS,
     KILL_PROGRAM,
@@ -26,23 +25,24 @@ from brokerdemo.certify.faults import (
     Used,
 )
 from brokerdemo.certify.faults import TITLES as TITLES
-from brokerdemo.certify.feed import Feed
 from brokerdemo.certify.outcome import Outcome as Outcome
-from brokerdemo.certify.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access
-from brokerdemo.certify.program import Program as Program
-from brokerdemo.certify.reads import Member
-from brokerdemo.certify.request_log_reader import RequestLogs
-from brokerdemo.certify.request_log_tail import append
-from brokerdemo.certify.watch import expectations
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.errors import ClusterError, Code, cause
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.durations import format_ms
+from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
-from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.fresh_cluster import fresh_cluster
-from brokerdemo.scenario.waiting import NotInTime
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.feed import Feed
+from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access
+from brokerdemo.harness.program import Program as Program
+from brokerdemo.harness.request_log_reader import RequestLogs
+from brokerdemo.harness.request_log_tail import append
+from brokerdemo.harness.waiting import NotInTime
+from brokerdemo.harness.watch import expectations
+from brokerdemo.judge.advice import ACKS_ALL, advise, portability_warnings
+from brokerdemo.judge.reads import Member
 
 SCHEMA = "brokerdemo.certification/1"
 OUTPUT = "output.txt"

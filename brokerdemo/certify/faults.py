@@ -11,9 +11,9 @@ from typing import TypeAlias
 
 import trio
 
-from brokerdemo.certify.records import SentBatch, TopicPartition
-from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.view import Fault as InjectedFault
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.view import Fault as InjectedFault
+from brokerdemo.judge.records import SentBatch, TopicPartition
 
 REJECTED_S = 3.0
 WITHIN = "60s"

@@ -3,8 +3,8 @@
 from dataclasses import dataclass, field
 from typing import Any
 
-from brokerdemo.certify.advice import Advice
-from brokerdemo.certify.findings import Findings
+from brokerdemo.judge.advice import Advice
+from brokerdemo.judge.findings import Findings
 
 
 @dataclass(slots=True)

@@ -16,7 +16,7 @@ from typing import Annotated
 import typer
 
 from brokerdemo.cli import COMMANDS, screen
-from brokerdemo.cluster.errors import ClusterError, Code, cause
+from brokerdemo.errors import ClusterError, Code, cause
 
 _FLAGS = ("--no-color", "--ascii", "--quiet", "-q")
 _CLUSTER = ("--cluster", "--name")

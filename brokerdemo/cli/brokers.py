@@ -9,8 +9,8 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.status import waits
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.up_options import BROKERS_MAX
+from brokerdemo.errors import ClusterError
 
 SHARE_WITHIN_S = 5.0
 

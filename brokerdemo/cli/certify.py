@@ -12,8 +12,8 @@ from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import Code
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
+from brokerdemo.errors import Code
 
 if TYPE_CHECKING:
     from brokerdemo.certify.outcome import Outcome
@@ -71,8 +71,8 @@ def certify(
 ) -> None:
     """Run your own Kafka client through faults. The brokers judge what it did."""
     from brokerdemo.certify import certification
-    from brokerdemo.certify.program import parse_command
-    from brokerdemo.certify.watch import parse_expect
+    from brokerdemo.harness.program import parse_command
+    from brokerdemo.harness.watch import parse_expect
 
     parse_command(command)
     names = tuple(fault or certification.TITLES)

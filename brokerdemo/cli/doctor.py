@@ -17,9 +17,9 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, UpOptions
+from brokerdemo.errors import ClusterError, Code
 
 Level = Literal["ok", "warn", "fail"]
 

@@ -13,8 +13,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes.host import start_time
+from brokerdemo.errors import ClusterError, Code
 
 
 def add(app: typer.Typer) -> None:

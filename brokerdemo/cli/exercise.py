@@ -17,8 +17,8 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes import launcher
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.exercise import texts
 from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, Progress, class_report
 from brokerdemo.exercise.texts import Exercise

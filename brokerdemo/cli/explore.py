@@ -13,8 +13,8 @@ from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.errors import ClusterError, Code
 
 if TYPE_CHECKING:
     from brokerdemo.explore.exploration import Exploration, Outcome
@@ -77,9 +77,9 @@ def explore(
     as_json: opt.Json = False,
 ) -> None:
     """Try each fault at each request of your own program."""
-    from brokerdemo.certify.program import parse_command
     from brokerdemo.explore import exploration, report
     from brokerdemo.explore.runner import Subject
+    from brokerdemo.harness.program import parse_command
 
     for line in filter(None, [command or " ", check]):
         parse_command(line)

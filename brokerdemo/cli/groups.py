@@ -9,7 +9,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.consume import begin_at
 from brokerdemo.client.admin import AdminClient, GroupDescription, Member, TopicPartition
 from brokerdemo.client.consumer import Begin, Place
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
 from brokerdemo.observe.events import partition_name
 

@@ -12,7 +12,7 @@ import trio
 from brokerdemo.cli import kafka_client
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.client.admin import CHANGED_WITHIN_S, AdminClient
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external import administration
 from brokerdemo.kafka.api.configs import (
     DESCRIBE_CONFIGS,

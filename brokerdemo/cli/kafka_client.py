@@ -11,11 +11,11 @@ import trio
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.client.client_config import SERVER_KEYS, ClientConfig
 from brokerdemo.client.connection import Address, ConnectionEnded, Connections
 from brokerdemo.client.security_settings import Login
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code, cause
-from brokerdemo.external.client_config import SERVER_KEYS, ClientConfig
+from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.znodes import check_topic_name

@@ -11,8 +11,8 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, PrintedError
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.durations import format_ms
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
 
 JSON = Mapping[str, Any]

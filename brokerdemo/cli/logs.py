@@ -17,7 +17,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.events import find_place, time_of_day
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line
 
 _LEVELS = ("debug", "info", "warning", "error")

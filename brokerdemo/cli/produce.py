@@ -19,7 +19,7 @@ from brokerdemo.cli.app import Interrupted
 from brokerdemo.client.event_loops import ProducerLoop
 from brokerdemo.client.partitions import partition_of
 from brokerdemo.client.producer import Producer, Report
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.record_batch import Record

@@ -10,7 +10,7 @@ from brokerdemo.cluster import up_options
 from brokerdemo.cluster.up_options import UpOptions
 
 if TYPE_CHECKING:
-    from brokerdemo.certify.feed import Feed
+    from brokerdemo.harness.feed import Feed
 
 
 def _as_in_up(name: str) -> Any:
@@ -48,7 +48,7 @@ def listeners(host: str, advertise: str, tls: bool, sasl: str) -> UpOptions:
 
 def feed(path: str, key_delimiter: str) -> "Feed":
     """Return the feed of `--feed-from`, or one of bare numbers. Raises ClusterError (usage)."""
-    from brokerdemo.certify.feed import Feed
+    from brokerdemo.harness.feed import Feed
 
     if key_delimiter and not path:
         raise opt.usage(

@@ -14,10 +14,10 @@ import typer
 from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.client.admin import AdminClient, TopicPartition
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.controller.placement import MovePlan
 from brokerdemo.controller.replica_moves import spread_evenly
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import partition_name
 from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream

@@ -8,7 +8,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 
 
 def add(app: typer.Typer) -> None:
@@ -42,7 +42,7 @@ def reset(
             "the cluster was started with --data or --connect, or on data that `down --keep-data` had kept",
             "brokerdemo reset --heal-only\nor to delete all records: brokerdemo reset --yes",
         )
-    from brokerdemo.scenario.shell_fixture import ShellFixture
+    from brokerdemo.harness.shell_fixture import ShellFixture
 
     if heal_only:
         ShellFixture(place).heal()

@@ -15,8 +15,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import Given, read_options, with_up_options
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
 
 LEFTOVERS_END_WITHIN_S = 2.0
 CANNOT_EXECUTE, NOT_FOUND = 126, 127
@@ -54,8 +54,8 @@ def run(
         opt.confirm_many_brokers(len(options.ids))
     if shutil.which(command[0]) is None and command[0] != "brokerdemo" and not os.path.exists(command[0]):
         raise ClusterError(NOT_FOUND, f"there is no command {command[0]!r}", "", "brokerdemo run -n 3 -- mvn test")
-    from brokerdemo.scenario.fresh_cluster import fresh_cluster
-    from brokerdemo.scenario.shell_fixture import ShellFixture
+    from brokerdemo.harness.fresh_cluster import fresh_cluster
+    from brokerdemo.harness.shell_fixture import ShellFixture
     from coordination.tools.process_group import run_group
 
     with fresh_cluster(options) as name:

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Any, TextIO
 
 from brokerdemo.cli import COMMANDS
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line, visible_lines
 
 _CODES = {"strong": "1", "dim": "2", "bad": "1;31", "good": "32", "warn": "33", "accent": "36"}

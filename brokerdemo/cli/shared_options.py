@@ -14,8 +14,8 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
 
 LAPTOP_BROKERS_MAX = 50
 INT32_MAX = (1 << 31) - 1

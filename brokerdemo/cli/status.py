@@ -10,8 +10,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
 from brokerdemo.cli.topics import cells_of, degraded
-from brokerdemo.cluster.errors import Code
 from brokerdemo.durations import clock
+from brokerdemo.errors import Code
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import lasting_fault
 

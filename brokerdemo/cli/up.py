@@ -13,9 +13,9 @@ from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cli.status import bootstrap
 from brokerdemo.cli.up_settings import OPTIONS, Setting, find_settings, read_options, with_up_options
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
 
 
 def add(app: typer.Typer) -> None:

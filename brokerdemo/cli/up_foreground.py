@@ -21,7 +21,7 @@ from brokerdemo.cli.events import clock_of
 from brokerdemo.cli.screen import ReaderGone
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import Answers, ControlClient, decode
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line, waterfall
 
 # With a thousand partitions each of these takes a thousand lines. `brokerdemo events` shows them.

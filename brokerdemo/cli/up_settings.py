@@ -10,9 +10,9 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import UpOption, UpOptions, up_options
 from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
 
 OPTIONS = {option.name: option for option in up_options().values()}
 """What users can set on the command line, in files and in the environment."""

@@ -7,7 +7,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import Code
+from brokerdemo.errors import Code
 
 Expect = Annotated[
     list[str] | None,
@@ -37,7 +37,7 @@ def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_j
 
     The cluster must come from `run`, or from `up --log-requests`.
     """
-    from brokerdemo.scenario.shell_fixture import ShellFixture
+    from brokerdemo.harness.shell_fixture import ShellFixture
 
     place = state_dir.select()
     ShellFixture(place).begin_watch(_given(expect, id_field, group))
@@ -47,8 +47,8 @@ def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_j
 
 def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_json: opt.Json = False) -> None:
     """Print the verdict. Exit with 10 if records were lost, and with 11 if no client wrote or read any."""
-    from brokerdemo.certify.watch import FAILED, PASSED
-    from brokerdemo.scenario.shell_fixture import ShellFixture
+    from brokerdemo.harness.shell_fixture import ShellFixture
+    from brokerdemo.harness.watch import FAILED, PASSED
 
     seen = ShellFixture(state_dir.select()).end_watch(_given(expect, id_field, group))
     if as_json:
@@ -60,7 +60,7 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
 
 
 def _given(expect: list[str] | None, id_field: str, group: str) -> dict[str, Any]:
-    from brokerdemo.certify.watch import parse_expect
+    from brokerdemo.harness.watch import parse_expect
 
     options = {"expect": dict(map(parse_expect, expect or ())), "id_field": id_field, "group": group}
     return {name: value for name, value in options.items() if value}

@@ -1,1 +1,5 @@
 """A cluster on one host: the supervisor, its processes, its control socket and its files."""
+
+from coordination.moved_modules import keep_importable
+
+keep_importable(__name__, {"brokerdemo.errors": "errors"})

@@ -23,7 +23,6 @@ from brokerdemo.cluster import state_dir, targets
 from brokerdemo.cluster.cluster_state import ClusterState, RejectedSettings, StateFromEvents
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.fault_registry import FaultRegistry
@@ -36,6 +35,7 @@ from brokerdemo.cluster.request_faults import RequestFaults
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import ELECTION_S, Candidates, Target, VacantRoleError
 from brokerdemo.cluster.up_options import SECURE_PORT_DISTANCE, UpOptions
+from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import NO_FENCE, SafetyOff
 
 ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"

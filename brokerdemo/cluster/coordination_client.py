@@ -14,9 +14,9 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.cluster import cluster_state
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event, partition_name
 
 # Within what a stock ensemble grants.

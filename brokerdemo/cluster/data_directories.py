@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, UpOptions
+from brokerdemo.errors import ClusterError, Code
 
 
 class DataDirectories:

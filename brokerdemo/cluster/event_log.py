@@ -18,8 +18,8 @@ from typing import Any, Protocol, Self, TypeVar
 import trio
 
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.fault_registry import FaultRegistry
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event, matches
 
 CAPACITY = 10_000

@@ -18,7 +18,6 @@ from typing import Any
 import trio
 
 from brokerdemo.cluster.cluster_state import ClusterState, StateFromEvents
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.fault_registry import FaultRegistry, describe, healed
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers, being_changed
 from brokerdemo.cluster.processes.child import Child
@@ -26,6 +25,7 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.fault_table import network_rows
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.targets import COORDINATION, Target
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.timeline import FaultTimeline

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from brokerdemo.cluster.cluster_state import ClusterState
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.targets import COORDINATION, Target, brokers_among
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import DETAILS, kind_of

@@ -16,12 +16,12 @@ import trio
 
 from brokerdemo.broker.request_tally import Tally
 from brokerdemo.cluster.cluster_state import StateFromEvents
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.fault_registry import healed
 from brokerdemo.cluster.processes.fault_table import CLIENTS, EVERY_PROCESS, FaultTable
 from brokerdemo.cluster.processes.host import start_time
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import Action, Rule
 from brokerdemo.observe.events import Event
 

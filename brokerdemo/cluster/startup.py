@@ -22,7 +22,6 @@ from brokerdemo import znodes
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.operations import load, topics
 from brokerdemo.cluster.operations.brokers import wait_registered
 from brokerdemo.cluster.processes import host, security_files
@@ -31,6 +30,7 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer,
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name, some
 
 OFFLINE_CHECK_S = 1.0

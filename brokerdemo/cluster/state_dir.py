@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 
 DEFAULT_NAME = "default"
 SOCKET_PATH_MAX_BYTES = 103  # macOS; Linux has 107

@@ -8,8 +8,8 @@ import shlex
 from pathlib import Path
 
 from brokerdemo.broker.data_directory import holds_records
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
 
 
 def check_coordination_data(data_root: Path, options: UpOptions) -> None:

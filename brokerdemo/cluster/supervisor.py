@@ -17,17 +17,18 @@ from typing import Any
 
 import trio
 
-from brokerdemo.cluster import errors, event_log, state_dir
+from brokerdemo import errors
+from brokerdemo.cluster import event_log, state_dir
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.server import ControlServer, Handler, listen
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.operations import brokers, faults, load, request_faults, settings, status, topics
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.startup import Startup
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
 
 LauncherPipe = trio.StapledStream[trio.lowlevel.FdStream, trio.lowlevel.FdStream]
 

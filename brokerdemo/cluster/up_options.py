@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import NO_FENCE
 
 DEFAULT_BASE_PORT = 19092

@@ -40,9 +40,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.dashboard.page_state import headline
 from brokerdemo.dashboard.recording import PAGE, Recording, page_with
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import KINDS
 

@@ -19,15 +19,15 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError
 from brokerdemo.exercise.history import History
 from brokerdemo.exercise.program import load
 from brokerdemo.exercise.texts import Exercise, Failed, read
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.waiting import NotInTime
 from brokerdemo.observe.sequence_diagram import Message
-from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.runner import fresh_cluster
-from brokerdemo.scenario.waiting import NotInTime
 
 PASSED = "passed"
 STEPS_SHOWN = 17

@@ -13,7 +13,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from coordination.text_files import TextFileError, append_line, parse_json, read_text
 
 FILE = Path("progress.ndjson")

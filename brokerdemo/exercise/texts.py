@@ -12,7 +12,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.exercise.markdown import Block, blocks, inline_html, lines_of, to_html
 from brokerdemo.exercise.markdown import wrapped as wrapped
 from coordination.text_files import TextFileError, read_text

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 import trio
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.state_dir import StateDir
-from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.waiting import NotInTime
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.waiting import NotInTime
 
 WRITE_EVERY_S = 0.005
 TWO_LEADERS_S = 1

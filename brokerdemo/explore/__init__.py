@@ -8,7 +8,6 @@
     runner.py         a cluster that runs the program, one fault at a time
     exploration.py    all runs: side by side, with failures confirmed and reduced
     report.py         the result as text, JSON, JUnit XML and a page
-    pytest_plugin.py  the same for a pytest test, whose own assertions judge
 
 The first five are sans-IO.
 """

@@ -15,19 +15,19 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.certify.matching import UnknownFieldError
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.errors import ClusterError, Code, cause
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.explore.known_bugs import known_bug
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.reference import Outputs, Reference
 from brokerdemo.explore.runner import Knowledge, Runner, Subject
 from brokerdemo.explore.verdict import Run, Verdict, is_accepted, judge
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.judge.matching import UnknownFieldError
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.runner import fresh_cluster
 
 
 class Status(StrEnum):

@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from brokerdemo.certify.matching import Match, TopicRecord, match
+from brokerdemo.judge.matching import Match, TopicRecord, match
 
 Outputs = Mapping[str, Sequence[TopicRecord]]
 """The committed records of a run, by topic."""

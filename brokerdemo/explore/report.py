@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Any
 from xml.etree import ElementTree
 
-from brokerdemo.certify.matching import TopicRecord
 from brokerdemo.explore.exploration import Exploration, Outcome, Status
+from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.events import some
 from brokerdemo.observe.request_diagram import PROGRAM, request_diagram

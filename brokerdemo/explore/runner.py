@@ -14,25 +14,25 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.certify.feed import Feed
-from brokerdemo.certify.matching import TopicRecord
-from brokerdemo.certify.program import Program, client_access
-from brokerdemo.certify.request_log_tail import RequestLogTail
-from brokerdemo.certify.topic_reader import committed_records
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.client.connection import Address
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.reference import Outputs, Reference
 from brokerdemo.explore.trace import Trace
 from brokerdemo.explore.verdict import Run
 from brokerdemo.explore.working_directory import environment_for, with_absolute_paths
 from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.feed import Feed
+from brokerdemo.harness.program import Program, client_access
+from brokerdemo.harness.request_faults import RequestFault
+from brokerdemo.harness.request_log_tail import RequestLogTail
+from brokerdemo.harness.topic_reader import committed_records
+from brokerdemo.harness.waiting import NotRecovered
+from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.request_faults import Action, Point, Rule
-from brokerdemo.scenario.cluster import Cluster
-from brokerdemo.scenario.request_faults import RequestFault
-from brokerdemo.scenario.waiting import NotRecovered
 
 POLL_S = 0.04
 RESTARTS_MAX = 3

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from brokerdemo.certify.matching import TopicRecord
 from brokerdemo.explore.reference import Outputs, Reference
 from brokerdemo.explore.trace import Trace
+from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.request_faults import Action, Point
 
 

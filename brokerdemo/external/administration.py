@@ -10,7 +10,7 @@ import trio
 from brokerdemo.client.admin import CHANGED_TIMEOUT_MS, CHANGED_WITHIN_S, AdminClient
 from brokerdemo.client.connection import Address, Connection, Connections
 from brokerdemo.client.security_settings import Login
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.configs import (
     DESCRIBE_CONFIGS,
     INCREMENTAL_ALTER_CONFIGS,

@@ -13,9 +13,9 @@ from subprocess import DEVNULL
 
 import trio
 
+from brokerdemo.client.client_config import ClientConfig
 from brokerdemo.client.security_settings import Login
-from brokerdemo.cluster.errors import ClusterError, Code
-from brokerdemo.external.client_config import ClientConfig
+from brokerdemo.errors import ClusterError, Code
 
 BROKER = "{broker}"
 PORT_MAX = 65_535

@@ -20,9 +20,9 @@ from brokerdemo.cluster import event_log, targets
 from brokerdemo.cluster.cluster_state import Key
 from brokerdemo.cluster.control_socket.client import VERBS
 from brokerdemo.cluster.control_socket.server import Handler, Request
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_registry import FaultRegistry, describe, healed
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.administration import Administration
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.external.observer import Observer

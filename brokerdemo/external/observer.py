@@ -9,8 +9,8 @@ import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.cluster.cluster_state import ClusterState, Partition
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS
 from brokerdemo.kafka.api.metadata import (
     DESCRIBE_QUORUM,

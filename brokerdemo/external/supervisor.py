@@ -23,9 +23,9 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import client
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.control_socket.server import ControlServer, listen
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.state_dir import StateDir
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
 

@@ -2,36 +2,59 @@
 
     from brokerdemo.scenario import Cluster, scenario
 
-The names are imported when they are first used, so that collecting tests does not import trio.
+This package also exports the public names of the test harness. They are imported when they are first used, so that
+collecting tests does not import trio.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from coordination.moved_modules import keep_importable
+
 if TYPE_CHECKING:
-    from brokerdemo.scenario.brokers_fixture import ZooKeeper
-    from brokerdemo.scenario.cluster import Cluster
+    from brokerdemo.errors import ClusterError, Code
+    from brokerdemo.harness.cluster import Cluster
+    from brokerdemo.harness.request_faults import NotStruck, RequestFault
+    from brokerdemo.harness.synchronous_cluster import Brokers
+    from brokerdemo.harness.view import ConfigChange, Fault, Recovery, View
+    from brokerdemo.harness.waiting import NotInTime, NotRecovered
+    from brokerdemo.harness.zookeeper import ZooKeeper
     from brokerdemo.scenario.declare import Scenario, scenario
-    from brokerdemo.scenario.request_faults import NotStruck, RequestFault
-    from brokerdemo.scenario.synchronous_cluster import Brokers
-    from brokerdemo.scenario.view import ConfigChange, Fault, Recovery, View
-    from brokerdemo.scenario.waiting import NotInTime, NotRecovered
 
 __all__ = [
-    "Brokers", "Cluster", "ConfigChange", "Fault", "NotInTime", "NotRecovered", "NotStruck", "Recovery",
-    "RequestFault", "Scenario", "View", "ZooKeeper", "scenario",
+    "Brokers", "Cluster", "ClusterError", "Code", "ConfigChange", "Fault", "NotInTime", "NotRecovered", "NotStruck",
+    "Recovery", "RequestFault", "Scenario", "View", "ZooKeeper", "scenario",
 ]  # fmt: skip
 
-_HOMES = {
-    "scenario": "declare", "Scenario": "declare", "Cluster": "cluster", "NotRecovered": "waiting",
-    "NotInTime": "waiting", "Brokers": "synchronous_cluster", "ZooKeeper": "brokers_fixture",
-    "ConfigChange": "view", "Fault": "view", "Recovery": "view", "View": "view",
-    "NotStruck": "request_faults", "RequestFault": "request_faults",
-}  # fmt: skip
+_NAMES_BY_MODULE = {
+    "brokerdemo.errors": ("ClusterError", "Code"),
+    "brokerdemo.harness.cluster": ("Cluster",),
+    "brokerdemo.harness.request_faults": ("NotStruck", "RequestFault"),
+    "brokerdemo.harness.synchronous_cluster": ("Brokers",),
+    "brokerdemo.harness.view": ("ConfigChange", "Fault", "Recovery", "View"),
+    "brokerdemo.harness.waiting": ("NotInTime", "NotRecovered"),
+    "brokerdemo.harness.zookeeper": ("ZooKeeper",),
+    "brokerdemo.scenario.declare": ("Scenario", "scenario"),
+}
+
+keep_importable(
+    __name__,
+    {
+        "brokerdemo.pytest_plugin.plugin": "pytest_plugin",
+        "brokerdemo.pytest_plugin.fixtures": "brokers_fixture",
+        "brokerdemo.harness.view": "view",
+        "brokerdemo.harness.waiting": "waiting",
+        "brokerdemo.harness.checker": "checker",
+        "brokerdemo.harness.cluster": "cluster",
+        "brokerdemo.harness.isolation": "isolation",
+        "brokerdemo.harness.failure_report": "failure_report",
+        "brokerdemo.harness.synchronous_cluster": "synchronous_cluster",
+    },
+)
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module
-
-    return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+    for module, names in _NAMES_BY_MODULE.items():
+        if name in names:
+            return getattr(import_module(module), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

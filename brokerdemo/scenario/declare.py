@@ -15,16 +15,16 @@ from pathlib import Path
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, Final
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
 from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.observe.metrics import BUILT_IN, Kind
 from brokerdemo.scenario.thresholds import Threshold, parse_all
 from coordination.text_files import TextFileError, read_text
 
 if TYPE_CHECKING:
-    from brokerdemo.scenario.cluster import Cluster
+    from brokerdemo.harness.cluster import Cluster
 
 Story = Callable[["Cluster"], Awaitable[None]]
 

@@ -20,7 +20,7 @@ from typing import Any, Literal
 from xml.etree import ElementTree
 
 import brokerdemo
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.errors import ClusterError
 from brokerdemo.observe.metrics import Value
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.scenario.declare import Scenario

@@ -13,7 +13,6 @@
 import json
 import os
 import random
-import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -27,17 +26,18 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS, ExternalOptions
 from brokerdemo.external.supervisor import Needs, supervised
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.evidence_folder import keep_logs
+from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
-from brokerdemo.scenario.cluster import Cluster
 from brokerdemo.scenario.declare import Scenario, why_impossible
-from brokerdemo.scenario.fresh_cluster import fresh_cluster as fresh_cluster
 from brokerdemo.scenario.report import Result, Run, Trouble, environment_of, html, junit
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
-from brokerdemo.scenario.waiting import Event, NotInTime
 
 STEADY_WITHIN = "10s"
 HEAL_WITHIN_S = 30.0
@@ -288,13 +288,3 @@ def _external(scenario: Scenario, one: Run, options: ExternalOptions) -> Iterato
                 if error.code != Code.CONFLICT:  # one that is there already is used, and stays
                     raise
         yield place.socket_path
-
-
-def keep_logs(place: state_dir.StateDir, to: Path) -> None:
-    """Copy the logs of all processes before the state directory is removed."""
-    with suppress(OSError):
-        for path in place.state_dir.rglob("*"):
-            if path.is_file() and path.suffix in (".log", ".ndjson") and path.stat().st_size < 16 << 20:
-                target = to / path.relative_to(place.state_dir)
-                target.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copyfile(path, target)

@@ -11,7 +11,7 @@ import trio
 
 import coordination
 from brokerdemo.exercise.judge import Trial
-from brokerdemo.exercise.processes import running
+from brokerdemo.exercise.referee import running
 from brokerdemo.exercise.texts import Failed, read
 
 SHELL = "shell"

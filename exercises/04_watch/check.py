@@ -79,7 +79,7 @@ async def until_current(programs: Any, screen: Screen) -> None:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     async with running(trial, (), None) as programs, coordination.connect(programs.hosts) as zk:
         await zk.create("/price", b"0")

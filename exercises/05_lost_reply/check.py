@@ -100,7 +100,7 @@ class Museum:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     faults = list(itertools.product(("request", "reply"), ("", "_other"), (0, 1, 2)))
     trial.rng.shuffle(faults)

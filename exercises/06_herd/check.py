@@ -122,7 +122,7 @@ class Room:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     async with running(trial, (), None) as programs:
         async with coordination.connect(programs.hosts) as zk:

@@ -87,7 +87,7 @@ class Shop:
 
 
 async def check(trial: Any) -> dict[str, object]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     faults = ["paused", "killed", "paused", "paused"]
     trial.rng.shuffle(faults)

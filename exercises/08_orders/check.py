@@ -124,7 +124,7 @@ async def overtake(programs: Any, shop: Shop, requests: int) -> bool:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     faults = ["killed", "killed", "paused"]
     trial.rng.shuffle(faults)

@@ -97,7 +97,7 @@ class Tasks:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     async with running(trial, (), None) as programs, coordination.connect(programs.hosts) as zk:
         for path in ("/tasks", "/workers", *(f"/tasks/{task}" for task in TASKS)):

@@ -82,7 +82,7 @@ class Diary:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     faults = ["paused", *trial.rng.sample(["killed", "killed", "killed", "paused"], 4)]
     async with running(trial, (), None) as programs:

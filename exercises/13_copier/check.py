@@ -10,13 +10,13 @@ from typing import Any
 import trio
 
 from brokerdemo.client import admin
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.program import OUTPUT_BYTES_MAX
 from brokerdemo.exercise.texts import Failed
+from brokerdemo.harness.request_faults import NotStruck
 from brokerdemo.scenario import Cluster
-from brokerdemo.scenario.request_faults import NotStruck
 from coordination.testing.process import Process
 
 TOPICS = (TopicSpec(name="in", partitions=1, rf=1), TopicSpec(name="out", partitions=1, rf=1))

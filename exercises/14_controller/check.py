@@ -78,7 +78,7 @@ class Partition:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
 
     partition = Partition(trial.rng)
     async with running(trial, ("controller",), partition) as programs:

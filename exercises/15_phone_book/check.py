@@ -42,7 +42,7 @@ class Shops:
 
 
 async def check(trial: Any) -> dict[str, Any]:
-    from brokerdemo.exercise.processes import running
+    from brokerdemo.exercise.referee import running
     from coordination.discovery import ServiceDiscovery, ServiceInstance
 
     street = Shops()

@@ -15,13 +15,13 @@ import pytest
 import typer.main
 
 import coordination.cli
-from brokerdemo.broker import start_settings
-from brokerdemo.broker.setting_types import as_text
-from brokerdemo.broker.settings import SETTINGS
 from brokerdemo.cli import COMMANDS as BROKERDEMO
 from brokerdemo.cli import app
 from brokerdemo.cli.up import OPTIONS
 from brokerdemo.observe.metrics import BUILT_IN
+from brokerdemo.settings import startup as start_settings
+from brokerdemo.settings.definitions import SETTINGS
+from brokerdemo.settings.model import as_text
 from coordination.tools.commands import COMMANDS as COORDINATION
 
 ROOT = Path(__file__).parents[2]
@@ -123,7 +123,7 @@ def anchors(text: str) -> set[str]:
 
 
 def test_the_table_of_settings_is_complete() -> None:
-    """After a change in `brokerdemo/broker/settings.py`, copy the missing rows from the failure into the page."""
+    """After a change in `brokerdemo/settings/definitions.py`, copy the missing rows from the failure into the page."""
     rows = ["| setting | default | can be set for | |", "|---|---|---|---|"]
     for one in SETTINGS:
         default = f"`{as_text(one.default)}`" if one.default != "" else "none"

@@ -12,7 +12,7 @@ from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import NoError
 from kafka.structs import OffsetAndMetadata
 
-from brokerdemo.scenario.brokers_fixture import Brokers
+from brokerdemo.pytest_plugin.fixtures import Brokers
 
 TOPIC, BROKER = confluent.ResourceType.TOPIC, confluent.ResourceType.BROKER
 WITHIN_S = 30

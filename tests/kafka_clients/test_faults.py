@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from brokerdemo.scenario.brokers_fixture import Brokers
+from brokerdemo.pytest_plugin.fixtures import Brokers
 
 from .client_process import ClientProcess
 from .load import CLIENTS

@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaExcepti
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC, partition_of
-from brokerdemo.scenario.brokers_fixture import Brokers
+from brokerdemo.pytest_plugin.fixtures import Brokers
 
 from .client_process import PATIENCE_S, ClientProcess
 from .members import CLIENTS, HEARTBEAT_MS, SESSION_TIMEOUT_MS

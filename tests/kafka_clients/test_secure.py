@@ -13,7 +13,7 @@ from aiokafka import AIOKafkaConsumer
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from kafka import KafkaProducer
 
-from brokerdemo.scenario.brokers_fixture import Brokers
+from brokerdemo.pytest_plugin.fixtures import Brokers
 
 PATIENCE_S = 30
 PASSWORD = 'a=b "c\\'

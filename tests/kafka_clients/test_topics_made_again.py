@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC
-from brokerdemo.scenario.brokers_fixture import Brokers
+from brokerdemo.pytest_plugin.fixtures import Brokers
 
 from .client_process import PATIENCE_S
 from .test_groups import PAUSE_S, group_in_partition_0

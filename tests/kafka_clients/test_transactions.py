@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Producer
 
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
-from brokerdemo.scenario.brokers_fixture import Brokers
+from brokerdemo.pytest_plugin.fixtures import Brokers
 
 from .client_process import PATIENCE_S, ClientProcess
 from .test_groups import PARTITIONS, PAUSE_S, Source, group_in_partition_0

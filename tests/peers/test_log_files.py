@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.broker.log_cleaner import Cleaner
+from brokerdemo.coordinator.transaction import Producer, State, Stored, transaction_record
 from brokerdemo.kafka.record_batch import Record, TxnMarker, build
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
-from brokerdemo.transaction_coordinator import Producer, State, Stored, transaction_record
 from coordination.testing import apache
 from tests.peers.conftest import KAFKA_LIBS, needs_kafka
 

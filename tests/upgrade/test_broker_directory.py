@@ -6,9 +6,9 @@ import pytest
 
 from brokerdemo import migrations
 from brokerdemo.broker.main import run
-from brokerdemo.broker.start_settings import StartSettings
 from brokerdemo.kafka.record_batch import MAGIC_AT, Record, build
 from brokerdemo.migrations import VERSION, migrate
+from brokerdemo.settings.startup import StartSettings
 from brokerdemo.storage.log_directory import read_offset
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog

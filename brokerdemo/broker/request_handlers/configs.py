@@ -12,11 +12,8 @@ import trio
 
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
-from brokerdemo.broker.group_settings import check_timing
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
-from brokerdemo.broker.setting_types import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
-from brokerdemo.broker.settings import REASSIGN_DELAY_MS, SETTINGS
 from brokerdemo.broker.settings_watch import change_config, read_config
 from brokerdemo.kafka.api.configs import (
     ALTER_CONFIGS,
@@ -44,6 +41,9 @@ from brokerdemo.kafka.api.configs import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.definitions import REASSIGN_DELAY_MS, SETTINGS
+from brokerdemo.settings.group_timing import check_timing
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Setting, Settings, Values, as_text
 
 SETTINGS_WITHIN_S = 1.0
 TOPIC_WITHIN_S = 1.0

@@ -6,12 +6,11 @@ from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.metadata_cache import PartitionMetadata
 from brokerdemo.broker.request_handlers.topics import create_internal_topic
-from brokerdemo.broker.settings import GROUP_INITIAL_REBALANCE_DELAY_MS
 from brokerdemo.broker.timers import monotonic_ms
-from brokerdemo.group_coordinator.consumer_group import ConsumerHeartbeat, check_heartbeat, rejected_heartbeat
-from brokerdemo.group_coordinator.group import Join, rejected_join
-from brokerdemo.group_coordinator.group_metadata_manager import GroupMetadataManager
-from brokerdemo.group_coordinator.mixed_group import MixedGroup
+from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat, check_heartbeat, rejected_heartbeat
+from brokerdemo.coordinator.group.group import Join, rejected_join
+from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.group_membership import (
     CONSUMER_GROUP_HEARTBEAT,
@@ -37,6 +36,7 @@ from brokerdemo.kafka.api.group_membership import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.definitions import GROUP_INITIAL_REBALANCE_DELAY_MS
 
 ELECTION_WAIT_S = 0.5
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup

@@ -7,8 +7,9 @@ from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.coordinator_runtime import outcome
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
-from brokerdemo.group_coordinator.group_metadata_manager import GroupMetadataManager
-from brokerdemo.group_coordinator.records import Key, OffsetKey, OffsetValue
+from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.coordinator.group.records import Key, OffsetKey, OffsetValue
+from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
     OFFSET_DELETE,
@@ -32,7 +33,6 @@ from brokerdemo.kafka.api.group_offsets import (
 )
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.transaction_coordinator import NO_PRODUCER, Producer
 
 METADATA_LENGTH_MAX = 4096
 MEMBER_EPOCHS_SINCE = 9  # version of OffsetCommit

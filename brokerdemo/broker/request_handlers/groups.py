@@ -6,8 +6,8 @@ from typing import Any
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.coordinator_runtime import outcome
 from brokerdemo.broker.kafka_apis import KafkaApis
-from brokerdemo.group_coordinator.classic_group import ClassicGroup
-from brokerdemo.group_coordinator.mixed_group import MixedGroup
+from brokerdemo.coordinator.group.classic_group import ClassicGroup
+from brokerdemo.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.kafka.api.groups import (
     CONSUMER_GROUP_DESCRIBE,
     DELETE_GROUPS,

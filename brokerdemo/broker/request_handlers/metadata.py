@@ -13,7 +13,6 @@ from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.metadata_cache import PartitionMetadata, TopicMetadata
 from brokerdemo.broker.request_handlers.topics import check_topic, create_topic
-from brokerdemo.broker.settings import AUTO_CREATE_TOPICS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.kafka.api.metadata import (
     ALTER_REPLICA_LOG_DIRS,
@@ -46,6 +45,7 @@ from brokerdemo.kafka.api.metadata import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS
 from brokerdemo.znodes import NO_LEADER
 
 ELECTION_WAIT_S = 0.5

@@ -19,14 +19,6 @@ from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.request_handlers.configs import check_config, describe_topic, settings_applied, topic_exists
-from brokerdemo.broker.setting_types import TOPIC
-from brokerdemo.broker.settings import (
-    CLEANUP_POLICY,
-    DEFAULT_REPLICATION_FACTOR,
-    NUM_PARTITIONS,
-    OFFSETS_TOPIC_NUM_PARTITIONS,
-    TRANSACTIONS_TOPIC_NUM_PARTITIONS,
-)
 from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
@@ -56,6 +48,14 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.observe.events import some
 from brokerdemo.replication.partition import Role
+from brokerdemo.settings.definitions import (
+    CLEANUP_POLICY,
+    DEFAULT_REPLICATION_FACTOR,
+    NUM_PARTITIONS,
+    OFFSETS_TOPIC_NUM_PARTITIONS,
+    TRANSACTIONS_TOPIC_NUM_PARTITIONS,
+)
+from brokerdemo.settings.model import TOPIC
 from brokerdemo.znodes import Config, ReplicaAssignment, Topic, TopicRequest, ZnodeValueError
 
 DEFAULT = -1

@@ -7,6 +7,15 @@ from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.timers import wall_ms
+from brokerdemo.coordinator.transaction import (
+    NO_PRODUCER,
+    Producer,
+    Reply,
+    State,
+    Transaction,
+    TransactionStateManager,
+    by_topic,
+)
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.transactions import (
     ADD_OFFSETS_TO_TXN,
@@ -46,15 +55,6 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.partition import ACKS_ALL, Acknowledge
-from brokerdemo.transaction_coordinator import (
-    NO_PRODUCER,
-    Producer,
-    Reply,
-    State,
-    Transaction,
-    TransactionStateManager,
-    by_topic,
-)
 
 # Versions of InitProducerId and of the others. Older clients know INVALID_PRODUCER_EPOCH only.
 INIT_FENCED_SINCE, PRODUCER_FENCED_SINCE = 4, 2

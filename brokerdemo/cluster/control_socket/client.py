@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import brokerdemo
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 
 if TYPE_CHECKING:
     import trio

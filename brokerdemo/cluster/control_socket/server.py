@@ -16,11 +16,11 @@ from typing import Any, overload
 
 import trio
 
-from brokerdemo.cluster import errors
+from brokerdemo import errors
 from brokerdemo.cluster.control_socket import client
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.durations import format_ms
+from brokerdemo.errors import ClusterError, Code
 
 REQUEST_MAX_BYTES = 1 << 20
 REQUEST_WITHIN_S = 10

@@ -13,12 +13,10 @@ from typing import Any
 import trio
 
 import coordination
-from brokerdemo import znodes
-from brokerdemo.cluster import errors
+from brokerdemo import errors, znodes
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import GRACE_S, ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import overdue
 from brokerdemo.cluster.processes import host
@@ -28,6 +26,7 @@ from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.targets import brokers_among
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.controller.placement import plan_moves
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event
 
 SHARE_SCHEDULED_WITHIN_S = 0.5

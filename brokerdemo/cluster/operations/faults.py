@@ -15,13 +15,13 @@ import coordination
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS, overdue
 from brokerdemo.cluster.operations.brokers import wait_back
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
 from brokerdemo.cluster.targets import Target, brokers_among
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
 from brokerdemo.observe.timeline import FaultTimeline

@@ -12,11 +12,11 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import FellBehindError
 from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.processes.prober import CHECK_WITHIN_MS, TOPIC, TOPIC_CONFIG
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
+from brokerdemo.errors import ClusterError, Code
 
 LAST_CHECK_WITHIN_MS = 1_000
 

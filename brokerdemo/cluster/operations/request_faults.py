@@ -7,7 +7,7 @@ import trio
 
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import Point, Rule
 
 

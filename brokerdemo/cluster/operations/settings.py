@@ -12,14 +12,14 @@ import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.group_settings import check_timing
-from brokerdemo.broker.setting_types import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
-from brokerdemo.broker.settings import BROKER_RACK, SESSION_TIMEOUT_MS, SETTINGS
 from brokerdemo.broker.settings_watch import BusyZnodeError, change_config, read_config
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.durations import parse_ms
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.settings.definitions import BROKER_RACK, SESSION_TIMEOUT_MS, SETTINGS
+from brokerdemo.settings.group_timing import check_timing
+from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
 
 ANSWER_WITHIN_MS = 10_000
 

@@ -17,11 +17,11 @@ from brokerdemo.broker.request_handlers.topics import check_new_name
 from brokerdemo.broker.settings_watch import read_config
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.operations.settings import ANSWER_WITHIN_MS, checked
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name
 
 REBALANCE_WITHIN_MS = 600_000

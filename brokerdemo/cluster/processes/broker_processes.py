@@ -22,10 +22,10 @@ import trio
 
 import coordination
 from brokerdemo.broker.data_directory import simulate_power_cut
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.child import Child, ForkServer, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event
 from brokerdemo.observe.fault_kinds import LOSE_DISK
 

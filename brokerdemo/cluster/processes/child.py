@@ -16,11 +16,11 @@ from typing import Any
 
 import trio
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.targets import Target
+from brokerdemo.errors import ClusterError, Code
 
 FDS_MAX = 8
 

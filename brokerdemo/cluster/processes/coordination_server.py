@@ -18,11 +18,11 @@ from typing import Any, Final, Literal
 
 import trio
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.targets import COORDINATION, Coordination
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import ELECTION_EVENTS, Event
 from coordination.ports import check_free
 

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import PORT_MAX
+from brokerdemo.errors import ClusterError, Code
 from coordination.ports import check_free
 
 _LISTEN = "0A"

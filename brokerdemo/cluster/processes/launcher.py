@@ -101,7 +101,7 @@ def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
     global _early
     from brokerdemo.cluster import state_dir
     from brokerdemo.cluster.control_socket import client
-    from brokerdemo.cluster.errors import ClusterError, Code
+    from brokerdemo.errors import ClusterError, Code
 
     place = state_dir.layout(options.name)
     if state_dir.is_running(place):

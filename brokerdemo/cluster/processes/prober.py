@@ -12,10 +12,10 @@ from typing import Any
 
 import trio
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.events import Event
 from brokerdemo.prober.producer import WATCHING_PER_S

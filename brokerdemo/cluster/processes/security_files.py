@@ -10,9 +10,9 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from brokerdemo.broker.start_settings import CERTIFICATE, USERS
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.settings.startup import CERTIFICATE, USERS
 
 CA = "ca.pem"
 CLIENT = "client.properties"

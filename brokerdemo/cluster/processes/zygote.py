@@ -26,8 +26,8 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.processes.host import open_pidfd
+from brokerdemo.errors import ClusterError
 from coordination.__main__ import prepare
 from coordination.faults import disk
 from coordination.faults.sockets import network
@@ -253,7 +253,7 @@ def _supervisor(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int
 
 def _broker(options: dict[str, Any], fds: list[int]) -> int:
     from brokerdemo.broker import main as broker_main
-    from brokerdemo.broker.start_settings import StartSettings
+    from brokerdemo.settings.startup import StartSettings
 
     (channel,) = fds
     return broker_main.run(StartSettings(**options, channel_fd=channel))

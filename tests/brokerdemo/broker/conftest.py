@@ -23,9 +23,9 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
-from brokerdemo.broker.start_settings import StartSettings
 from brokerdemo.observe import event_line
 from brokerdemo.observe.events import matches, problems
+from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import PartitionState, ReplicaAssignment, Topic
 from coordination.testing import apache, server
 
@@ -104,7 +104,7 @@ class Child:
             said = {f: getattr(options, f) for f in options.__slots__} | {"channel_fd": theirs.fileno()}
             program = (
                 "import sys; from brokerdemo.broker.main import run;"
-                "from brokerdemo.broker.start_settings import StartSettings;"
+                "from brokerdemo.settings.startup import StartSettings;"
                 f"sys.exit(run(StartSettings(**{said!r})))"
             )
             self.process = subprocess.Popen([sys.executable, "-c", program], pass_fds=[theirs.fileno()])

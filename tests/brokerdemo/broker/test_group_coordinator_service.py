@@ -15,9 +15,9 @@ from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.request_handlers.group_offsets import offset_fetch
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers, wall_ms
-from brokerdemo.group_coordinator.consumer_group import ConsumerHeartbeat
-from brokerdemo.group_coordinator.group_metadata_manager import GroupMetadataManager
-from brokerdemo.group_coordinator.records import OffsetKey, OffsetValue
+from brokerdemo.coordinator.group.consumer_group import ConsumerHeartbeat
+from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.coordinator.group.records import OffsetKey, OffsetValue
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.api.group_membership import (
     Assignment,

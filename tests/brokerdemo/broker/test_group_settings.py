@@ -3,8 +3,8 @@
 import pytest
 
 from brokerdemo import znodes
-from brokerdemo.broker.group_settings import group_timing
-from brokerdemo.broker.setting_types import Settings
+from brokerdemo.settings.group_timing import group_timing
+from brokerdemo.settings.model import Settings
 from coordination import paths
 
 SESSION, INTERVAL = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"

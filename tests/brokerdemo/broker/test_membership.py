@@ -16,7 +16,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.main import LOCK_FILE, owner_of, run
 from brokerdemo.broker.membership import Fence
-from brokerdemo.broker.start_settings import StartSettings, parse
+from brokerdemo.settings.startup import StartSettings, parse
 from brokerdemo.znodes import Master, MasterEpoch, Worker
 from coordination.storage.directory_lock import DirectoryLock
 

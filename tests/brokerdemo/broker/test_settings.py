@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from brokerdemo import znodes
-from brokerdemo.broker.setting_types import BROKER, CLUSTER, TOPIC, ConfigDef, Settings, as_text, integer
-from brokerdemo.broker.settings import (
+from brokerdemo.controller.model import ControllerSettings
+from brokerdemo.settings.definitions import (
     LOG_LEVEL,
     REASSIGN_DELAY_MS,
     SESSION_TIMEOUT_MS,
@@ -16,8 +16,8 @@ from brokerdemo.broker.settings import (
     controller_settings,
     log_settings,
 )
-from brokerdemo.broker.start_settings import StartSettings
-from brokerdemo.controller.model import ControllerSettings
+from brokerdemo.settings.model import BROKER, CLUSTER, TOPIC, ConfigDef, Settings, as_text, integer
+from brokerdemo.settings.startup import StartSettings
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.znodes import Config, Topic, TopicRequest, Worker
 

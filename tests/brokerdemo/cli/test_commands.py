@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from brokerdemo.cli import COMMANDS, dashboard
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.dashboard import server
+from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake, Rejection, in_a_process
 
 

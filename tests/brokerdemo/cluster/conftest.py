@@ -16,10 +16,10 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError
 
 HAS_PROC = Path("/proc/self/stat").exists()
 Identity = tuple[int, int | None]

@@ -8,10 +8,10 @@ from typing import Any
 
 import trio
 
-from brokerdemo.cluster.errors import Code
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers, start_failed
 from brokerdemo.cluster.processes.child import Child
+from brokerdemo.errors import Code
 
 
 class Forks:

@@ -5,7 +5,7 @@ import json
 import pytest
 from kazoo.client import KazooClient
 
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Up
 
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import trio
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes.fault_table import FaultTable, follow, network_rows
+from brokerdemo.errors import ClusterError, Code
 from coordination.faults.sockets import FOREVER, source
 from tests.brokerdemo.cluster.conftest import Cluster
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up
 
 STAGES = ("detected", "controller", "reassigned", "serving")

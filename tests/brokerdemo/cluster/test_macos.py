@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.errors import ClusterError
 from tests.brokerdemo.cluster.conftest import Cluster, Launched, Up, wait_gone
 
 SIMULATION = Path(__file__).parents[2] / "macos"

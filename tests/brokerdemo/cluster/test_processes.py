@@ -11,10 +11,10 @@ import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import HAS_PROC, Cluster, Up, alive, wait_gone
 
 needs_proc = pytest.mark.skipif(not HAS_PROC, reason="only /proc tells when a process started, and who has a port")

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.errors import ClusterError, Code
+from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up
 
 COMMANDS = int(os.environ.get("RANDOM_COMMANDS", "60"))

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.errors import ClusterError, Code
 from coordination.testing.server import Server, serve
 from tests.brokerdemo.cluster.conftest import Up
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import ClusterError, Code
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from brokerdemo.cluster.errors import ClusterError, Code
 from brokerdemo.cluster.targets import Candidates, UnknownTargetError, VacantRoleError, find, parse
+from brokerdemo.errors import ClusterError, Code
 
 VIEW = Candidates(
     brokers=(1, 2, 3, 4),

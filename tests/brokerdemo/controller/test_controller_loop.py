@@ -14,9 +14,9 @@ from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import Fence
 from brokerdemo.broker.metadata_cache import MetadataCache
-from brokerdemo.broker.setting_types import CLUSTER, Value
-from brokerdemo.broker.settings import SETTINGS
 from brokerdemo.broker.settings_watch import LiveSettings
+from brokerdemo.settings.definitions import SETTINGS
+from brokerdemo.settings.model import CLUSTER, Value
 from brokerdemo.znodes import Config, MasterEpoch, Topic, TopicRequest, Worker
 
 from .simulated_zookeeper import SimulatedZooKeeper

@@ -14,7 +14,7 @@ import pytest
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.scenario.runner import fresh_cluster
+from brokerdemo.harness.fresh_cluster import fresh_cluster
 
 
 class Dashboard:

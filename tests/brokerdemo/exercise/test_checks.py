@@ -123,7 +123,7 @@ async def test_an_error_of_the_program_is_named(program: str, sentence: str, tmp
 def test_a_program_without_an_end_is_stopped(
     body: str, verdict: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("brokerdemo.exercise.processes.WITHIN_S", 2)
+    monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 2)
     file = tmp_path / "lock.py"
     file.write_text(f"async def exclusively(zk, buy):\n    {body}\n")
     found = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
@@ -138,7 +138,7 @@ def test_a_program_that_is_still_starting_is_not_taken_for_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The signal that asks a stuck program for its line would kill a process that has no handler for it yet."""
-    monkeypatch.setattr("brokerdemo.exercise.processes.WITHIN_S", 0)
+    monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 0)
     file = tmp_path / "lock.py"
     file.write_text("async def exclusively(zk, buy):\n    while True: pass\n")
     assert judge.check(LOCK, 1, file=file, output=tmp_path / "output").name == "stuck"

@@ -6,10 +6,10 @@ import pytest
 from starlette.requests import Request
 
 from brokerdemo.broker.membership import Fence
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.controller.elections import next_state
 from brokerdemo.dashboard.server import _Routes
+from brokerdemo.errors import ClusterError
 from brokerdemo.observe.events import SafetyOff
 from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment
 

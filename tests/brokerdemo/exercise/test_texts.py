@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.errors import ClusterError
 from brokerdemo.exercise.markdown import inline_html
 from brokerdemo.exercise.texts import COMMON, Exercise, exercises, page, wrapped
 

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.certify.matching import TopicRecord
 from brokerdemo.explore.known_bugs import known_bug
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.reference import Reference
 from brokerdemo.explore.trace import Trace
 from brokerdemo.explore.verdict import Run, is_accepted, judge
 from brokerdemo.explore.working_directory import with_absolute_paths
+from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.request_faults import Point
 
 NUMBERS = range(100_001, 100_013)

@@ -12,12 +12,12 @@ import trio
 
 from brokerdemo.__main__ import main
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.errors import ClusterError
 from brokerdemo.external import commands
 from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.scenario.declare import load_file, why_impossible
-from brokerdemo.scenario.runner import fresh_cluster
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 from tests.brokerdemo.scenario.pytest_in_project import run as run_pytest
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.errors import ClusterError
 from brokerdemo.external.commands import ExternalOptions
 from brokerdemo.external.observer import StateFromMetadata
 from brokerdemo.kafka.api.metadata import (

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from brokerdemo.harness.view import Recovery
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.events import problems
 from brokerdemo.observe.recovery_stages import faults_in, timeline_of
 from brokerdemo.observe.timeline import FaultTimeline
-from brokerdemo.scenario.view import Recovery
 
 GOLDEN = Path(__file__).parent / "golden"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.cluster.errors import ClusterError
+from brokerdemo.errors import ClusterError
+from brokerdemo.harness.waiting import wants_view
 from brokerdemo.scenario import Brokers, Cluster, NotInTime, runner, scenario
-from brokerdemo.scenario.waiting import wants_view
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={})
 

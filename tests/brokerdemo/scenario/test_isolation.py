@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.errors import ClusterError
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.scenario.fresh_cluster import fresh_cluster
+from brokerdemo.errors import ClusterError
+from brokerdemo.harness.fresh_cluster import fresh_cluster
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 # Each test does damage, after it has checked that nothing is left of the others'. They run in both orders.

@@ -12,10 +12,10 @@ import trio
 from confluent_kafka import Producer
 from kazoo.client import KazooClient
 
-from brokerdemo.scenario.view import Fault
+from brokerdemo.harness.view import Fault
 
 if TYPE_CHECKING:
-    from brokerdemo.scenario.brokers_fixture import Brokers
+    from brokerdemo.pytest_plugin.fixtures import Brokers
 
 
 PAUSE_S = 0.02

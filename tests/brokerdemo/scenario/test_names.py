@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from brokerdemo.scenario.evidence_folder import folder_for
+from brokerdemo.harness.evidence_folder import folder_for
 from tests.brokerdemo.scenario.test_runs import run
 
 

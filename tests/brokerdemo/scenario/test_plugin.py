@@ -224,9 +224,9 @@ def test_who_does_not_use_it_pays_nothing(project: Path) -> None:
     """Loaded into every pytest of the environment: no event loop, no client, no cluster code."""
     (project / "test_plain.py").write_text(
         "import sys\n\n\ndef test_nothing():\n"
-        "    heavy = {'trio', 'kazoo', 'structlog', 'typer', 'brokerdemo.scenario.cluster',\n"
+        "    heavy = {'trio', 'kazoo', 'structlog', 'typer', 'brokerdemo.harness.cluster',\n"
         "             'brokerdemo.cluster.control_socket.client'}\n"
-        "    assert heavy & set(sys.modules) == set()\n    assert 'brokerdemo.scenario.pytest_plugin' in sys.modules\n"
+        "    assert heavy & set(sys.modules) == set()\n    assert 'brokerdemo.pytest_plugin.plugin' in sys.modules\n"
     )
     (project / "pyproject.toml").write_text("")  # pytest-trio itself imports an event loop
     code, out = run(project, *PLAIN)

@@ -1,0 +1,78 @@
+"""The file of `--client-config`: a client.properties of Kafka's Java clients, or a kcat.conf of librdkafka."""
+
+import re
+from dataclasses import dataclass, field
+from typing import Self
+
+from brokerdemo.client.security_settings import Login
+from brokerdemo.errors import ClusterError, Code
+from coordination import properties
+from coordination.text_files import JAVA, TextFileError, read_text
+
+SERVER_KEYS = ("bootstrap.servers", "metadata.broker.list")
+_SECURITY_KEYS = ("security.protocol", "ssl.", "sasl.", "enable.ssl.")
+_MEANT_AS_SERVERS = re.compile(r"(?i)bootstrap.?(server|url|broker)|broker.?list|^(bootstrap|brokers?|servers?)$")
+_LITERAL = {"sasl.username", "sasl.password", "ssl.ca.location", "ssl.certificate.location", "ssl.key.location"}
+"""Settings that only librdkafka has. Its tools know no escapes."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientConfig:
+    """The settings in a file, and the line of each. Every error is a ClusterError that names the file."""
+
+    path: str = ""
+    settings: dict[str, str] = field(default_factory=dict, repr=False)
+    lines: dict[str, int] = field(default_factory=dict)
+
+    @classmethod
+    def read(cls, path: str) -> Self:
+        """Read a file. An empty `path` stands for no file, and gives no settings."""
+        if not path:
+            return cls()
+        try:
+            text = read_text(path, legacy=JAVA)
+        except TextFileError as error:
+            raise _error(error) from None
+        literal, rest = {}, []
+        for line in text.split("\n"):
+            key, _, value = line.partition("=")
+            if key.strip() in _LITERAL:
+                literal[key.strip()] = value.strip()
+            else:
+                rest.append(line)
+        return cls(path, properties.parse_properties("\n".join(rest)) | literal, properties.lines_of(text))
+
+    @property
+    def has_security_settings(self) -> bool:
+        return any(key.startswith(_SECURITY_KEYS) for key in self.settings)
+
+    def login(self) -> Login:
+        """Return how to connect and authenticate."""
+        try:
+            return Login.of(self.settings)
+        except ValueError as error:
+            # The message begins with the key of a setting, or with the path that is its value.
+            blamed = [key for key, value in self.settings.items() if str(error).startswith((key, f"{value}:"))]
+            raise self.error(str(error), max(blamed, key=len, default="")) from None
+
+    def server_key(self) -> str:
+        """Return the key that names the cluster, or "" if the file has security settings only.
+
+        Raises ClusterError if the file may be meant for a cluster that it does not name, because a command would then
+        act on the local cluster.
+        """
+        if named := [key for key in SERVER_KEYS if self.settings.get(key)]:
+            return named[0]
+        for key in filter(_MEANT_AS_SERVERS.search, self.settings):
+            raise self.error(f"{key} is empty" if key in SERVER_KEYS else f"{key} must be bootstrap.servers", key)
+        if not self.has_security_settings:
+            raise self.error("it has neither bootstrap.servers nor a security setting, as KEY=VALUE on a line")
+        return ""
+
+    def error(self, reason: str, key: str = "") -> ClusterError:
+        """Return an error about this file, with the line of `key`."""
+        return _error(TextFileError(self.path, reason, self.lines.get(key)))
+
+
+def _error(error: TextFileError) -> ClusterError:
+    return ClusterError(Code.USAGE, f"--client-config: {error}", "", "--client-config client.properties")

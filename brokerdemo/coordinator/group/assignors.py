@@ -1,0 +1,108 @@
+"""Who shall read which partition in a group of the consumer protocol.
+
+Kafka counterparts: UniformAssignor, RangeAssignor.
+"""
+
+import heapq
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from operator import attrgetter
+
+from brokerdemo.coordinator.group.members import NO_PARTITIONS, Partitions, TopicPartition
+
+
+@dataclass(frozen=True, slots=True)
+class Subscriber:
+    """A member, the ids of its topics, and the partitions that the last assignment gave it."""
+
+    member_id: str
+    instance_id: str | None
+    topics: frozenset[bytes]
+    before: Partitions = field(default=NO_PARTITIONS)
+
+
+def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes, int]) -> dict[str, Partitions]:
+    """Each topic is cut into ranges of neighbours. Members get the ranges of all topics in the same order.
+
+    So partitions of the same number go to the same member, which can join their records.
+    """
+    # An instance id outlives its member ids, so a static member that starts again keeps its place.
+    order = sorted(members, key=lambda one: (one.instance_id is None, one.instance_id or one.member_id))
+    assigned: dict[str, set[TopicPartition]] = {one.member_id: set() for one in order}
+    for topic, count in partition_counts.items():
+        readers = [one for one in order if topic in one.topics]
+        begin = 0
+        for place, reader in enumerate(readers):
+            end = begin + count // len(readers) + (place < count % len(readers))
+            assigned[reader.member_id].update((topic, number) for number in range(begin, end))
+            begin = end
+    return {member_id: frozenset(partitions) for member_id, partitions in assigned.items()}
+
+
+def assign_uniform(members: Iterable[Subscriber], partition_counts: Mapping[bytes, int]) -> dict[str, Partitions]:
+    """Members get equally many partitions, as far as their subscriptions allow it, and keep what they had."""
+    order = sorted(members, key=lambda one: one.member_id)
+    free = {topic: set(range(count)) for topic, count in partition_counts.items()}
+    shares = [_Share(one) for one in order]
+    for share in shares:
+        for topic, number in sorted(share.member.before):
+            if topic in share.member.topics and number in free.get(topic, ()):
+                free[topic].remove(number)
+                share.add(topic, number)
+    readers = {topic: [share for share in shares if topic in share.member.topics] for topic in free if free[topic]}
+    # Topics with few readers first: the others can still make up for them.
+    for topic in sorted(filter(readers.get, readers), key=lambda topic: (len(readers[topic]), topic)):
+        by_size = [(share.size, place) for place, share in enumerate(readers[topic])]
+        heapq.heapify(by_size)
+        for number in sorted(free[topic]):
+            size, place = by_size[0]
+            readers[topic][place].add(topic, number)
+            heapq.heapreplace(by_size, (size + 1, place))
+    while _move_one(shares):
+        pass
+    return {
+        share.member.member_id: frozenset((topic, n) for topic, numbers in share.numbers.items() for n in numbers)
+        for share in shares
+    }
+
+
+@dataclass(slots=True)
+class _Share:
+    """The partitions of one member while an assignment is computed."""
+
+    member: Subscriber
+    numbers: dict[bytes, list[int]] = field(default_factory=dict)
+    size: int = 0
+
+    def add(self, topic: bytes, number: int) -> None:
+        self.numbers.setdefault(topic, []).append(number)
+        self.size += 1
+
+    def pop(self, topic: bytes) -> int:
+        """Remove the partition of `topic` that was added last, and return its number."""
+        number = self.numbers[topic].pop()
+        if not self.numbers[topic]:
+            del self.numbers[topic]
+        self.size -= 1
+        return number
+
+
+def _move_one(shares: list[_Share]) -> bool:
+    """Move one partition from a large share to a small one. Return False if no move makes them more even."""
+    shares.sort(key=attrgetter("size"))  # nearly sorted after the first call
+    for giver in reversed(shares):
+        for taker in shares:
+            if taker.size > giver.size - 2:
+                break
+            topic = next(filter(taker.member.topics.__contains__, reversed(giver.numbers)), None)
+            if topic is not None:
+                taker.add(topic, giver.pop(topic))
+                return True
+    return False
+
+
+ASSIGNORS: dict[str, Callable[[Iterable[Subscriber], Mapping[bytes, int]], dict[str, Partitions]]] = {
+    "uniform": assign_uniform,
+    "range": assign_range,
+}
+DEFAULT_ASSIGNOR = "uniform"

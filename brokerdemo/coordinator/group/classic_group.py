@@ -1,0 +1,472 @@
+"""A group of the classic protocol: members, generations, and the requests that wait for the others.
+
+    Empty --join--> PreparingRebalance --all have joined--> CompletingRebalance --the leader's assignment--> Stable
+                          ^------------ a member joins with news, leaves, or is silent for too long ----------'
+
+Every request names the object that its answer goes to (`respond`); joins and syncs wait here until their turn comes.
+
+The members decide who reads which partition: the group only hands the leader's assignment on. Cooperative rebalancing
+is therefore nothing special here: a member that has given partitions up joins again with other metadata.
+
+Kafka counterpart: ClassicGroup.
+"""
+
+import enum
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from brokerdemo.coordinator.group.group import (
+    MEMBER_ID_REQUIRED_SINCE,
+    NEVER_MS,
+    SESSION_TIMEOUT_MS_MAX,
+    Answer,
+    Group,
+    Join,
+    Respond,
+    Write,
+    rejected_join,
+)
+from brokerdemo.coordinator.group.members import ClassicMember
+from brokerdemo.coordinator.group.records import Changes, GroupKey, GroupValue, Key
+from brokerdemo.kafka.api.group_membership import (
+    HeartbeatRequest,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupResponse,
+    subscribed_topics,
+)
+from brokerdemo.kafka.api.groups import DescribedGroup
+from brokerdemo.kafka.errors import ErrorCode
+
+SKIP_ASSIGNMENT_SINCE = 9  # the first version of JoinGroup in which the leader may be told to assign nothing
+
+
+class State(enum.Enum):
+    """The names are those that clients see."""
+
+    EMPTY = "Empty"
+    PREPARING_REBALANCE = "PreparingRebalance"
+    COMPLETING_REBALANCE = "CompletingRebalance"
+    STABLE = "Stable"
+
+
+@dataclass(slots=True)
+class ClassicGroup(Group[ClassicMember]):
+    """One group at its coordinator."""
+
+    type_name = "classic"
+
+    state: State = State.EMPTY
+    generation: int = 0
+    protocol: str | None = None
+    leader: str | None = None
+    pending: dict[str, int] = field(default_factory=dict)  # ids that were given out, until when they may join
+    first_joins_until_ms: int = 0  # an empty group waits so long for further members
+    rebalance_deadline_ms: int = NEVER_MS  # for the joins, then for the syncs
+
+    @classmethod
+    def load(cls, group_id: str, value: GroupValue, now_ms: int) -> "ClassicGroup":
+        """The group as its last coordinator stored it. Its members have a whole session timeout to find this one."""
+        group = cls(group_id, value.protocol_type, changed_ms=value.changed_ms, generation=value.generation)
+        group.protocol, group.leader = value.protocol, value.leader
+        for member in value.members:
+            group.members[member.member_id] = ClassicMember.load(member, value.protocol or "", now_ms)
+        if group.members:
+            group.state = State.STABLE
+            if group.leader is None:  # see `take_over`
+                group._prepare_rebalance(now_ms)
+        return group
+
+    @classmethod
+    def take_over(
+        cls, group_id: str, generation: int, members: list[ClassicMember], removed: Changes, now_ms: int
+    ) -> "ClassicGroup":
+        """Continue a group of the consumer protocol, whose records are `removed`. Its members join again.
+
+        It is stored without a leader, which tells a later coordinator that this rebalance is still due.
+        """
+        group = cls(group_id, "consumer", generation=generation)
+        if members:
+            group.members = {member.member_id: member for member in members}
+            group.state, group.protocol = State.STABLE, group._vote()
+        group.writes.append(Write([*removed, *group._changes()], lambda error, now_ms: None))
+        if members:
+            group._prepare_rebalance(now_ms)
+        return group
+
+    # --- JoinGroup
+
+    def join(self, asked: Join, now_ms: int, first_joins_wait_ms: int = 0) -> None:
+        """An empty group waits for `first_joins_wait_ms`, so that members that start together share one generation."""
+        if self.state is State.EMPTY:
+            self.first_joins_until_ms = now_ms + first_joins_wait_ms
+        request, respond = asked.request, asked.respond
+        error = self._join_error(request)
+        if error is not ErrorCode.NONE:
+            self._reject_join(respond, error, request.member_id)
+            return
+        if not request.member_id:
+            former = self.static_member(request.group_instance_id)
+            if former is not None:
+                self._replace(former, asked, now_ms)
+            elif request.group_instance_id is None and asked.version >= MEMBER_ID_REQUIRED_SINCE:
+                # A client whose first answer is lost does not leave a member behind that nobody is.
+                self.pending[asked.new_member_id] = now_ms + request.session_timeout_ms
+                self._reject_join(respond, ErrorCode.MEMBER_ID_REQUIRED, asked.new_member_id)
+            else:
+                self._add(asked.new_member_id, asked, now_ms)
+            return
+        member = self.members.get(request.member_id)
+        if member is None:
+            self._add(request.member_id, asked, now_ms)
+            return
+        changed = member.protocols != asked.protocols
+        may_change = self.state is State.STABLE and self.leader == member.member_id
+        if self.state is State.PREPARING_REBALANCE or changed or may_change:
+            self._update(member, asked, now_ms)
+            self._prepare_rebalance(now_ms)
+        else:
+            # The response to its last join was lost.
+            member.renew_session(now_ms)
+            self.answers.append(Answer(respond, self._joined(member)))
+
+    def _join_error(self, request: JoinGroupRequest) -> ErrorCode:
+        if not 0 < request.session_timeout_ms <= SESSION_TIMEOUT_MS_MAX:
+            return ErrorCode.INVALID_SESSION_TIMEOUT
+        if request.member_id and request.member_id not in self.pending:
+            error = self.member_error(request.member_id, request.group_instance_id)
+            if error is not ErrorCode.NONE:
+                return error
+        names = {protocol.name for protocol in request.protocols}
+        if not request.protocol_type or not names:
+            return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        if self.members and (request.protocol_type != self.protocol_type or not names & self._common_protocols()):
+            return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        return ErrorCode.NONE
+
+    def _common_protocols(self) -> set[str]:
+        """What every member supports. It is never empty while there are members."""
+        return set.intersection(*(set(member.protocols) for member in self.members.values()))
+
+    def _add(self, member_id: str, asked: Join, now_ms: int) -> None:
+        request = asked.request
+        self.pending.pop(member_id, None)
+        if not self.members:
+            self.protocol_type = request.protocol_type
+        member = ClassicMember(member_id, request.group_instance_id, asked.client_id, asked.client_host, 0, 0, {})
+        self.members[member_id] = member
+        self.leader = self.leader or member_id
+        self._update(member, asked, now_ms)
+        self._prepare_rebalance(now_ms)
+
+    def _update(self, member: ClassicMember, asked: Join, now_ms: int) -> None:
+        self._end_waits(member, ErrorCode.REBALANCE_IN_PROGRESS)
+        member.update(asked, now_ms)
+
+    def _replace(self, former: ClassicMember, asked: Join, now_ms: int) -> None:
+        """A static member started again: it takes the place and the partitions of its former self (KIP-345)."""
+        self._end_waits(former, ErrorCode.FENCED_INSTANCE_ID)
+        leader_before = self.leader
+        member_id = asked.new_member_id
+        self.members = {(member_id if m is former else name): m for name, m in self.members.items()}
+        if self.leader == former.member_id:
+            self.leader = member_id
+        former.member_id = member_id
+        self._update(former, asked, now_ms)
+        if self.state is not State.STABLE or self._vote() != self.protocol:
+            self._prepare_rebalance(now_ms)
+            return
+        former.join = None
+        response = self._joined(former)
+        if asked.version >= SKIP_ASSIGNMENT_SINCE:
+            response.skip_assignment = self.leader == member_id
+        elif self.leader == member_id:
+            # A client that cannot be told to skip the assignment must not know that it leads.
+            response.leader, response.members = leader_before or "", []
+
+        def stored(error: ErrorCode, now_ms: int) -> None:
+            if error is ErrorCode.NONE:
+                self.answers.append(Answer(asked.respond, response))
+            else:
+                self._reject_join(asked.respond, error, "")
+
+        self.writes.append(Write(self._changes(), stored))
+
+    def _reject_join(self, respond: Respond, error: ErrorCode, member_id: str) -> None:
+        self.answers.append(Answer(respond, rejected_join(member_id, error)))
+
+    def _joined(self, member: ClassicMember) -> JoinGroupResponse:
+        """The leader, and it alone, gets the subscriptions of all."""
+        protocol = self.protocol or ""
+        listed = self.members.values() if member.member_id == self.leader else ()
+        return JoinGroupResponse(
+            generation_id=self.generation,
+            protocol_type=self.protocol_type,
+            protocol_name=protocol,
+            leader=self.leader or "",
+            member_id=member.member_id,
+            members=[one.joined(protocol) for one in listed],
+        )
+
+    # --- a rebalance
+
+    def _prepare_rebalance(self, now_ms: int) -> None:
+        """Every member has to join again, at the latest when the longest rebalance timeout is over."""
+        if self.state is not State.PREPARING_REBALANCE:
+            for member in self.members.values():
+                self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
+                member.owes_sync = False
+            self.state = State.PREPARING_REBALANCE
+            longest_ms = max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
+            self.rebalance_deadline_ms = now_ms + longest_ms
+        self._complete_joins_if_all_are_here(now_ms)
+
+    @property
+    def _all_are_here(self) -> bool:
+        return (
+            self.state is State.PREPARING_REBALANCE
+            and not self.pending
+            and all(member.join is not None for member in self.members.values())
+        )
+
+    def _complete_joins_if_all_are_here(self, now_ms: int) -> None:
+        if self._all_are_here and now_ms >= self.first_joins_until_ms:
+            self._complete_joins(now_ms)
+
+    def _complete_joins(self, now_ms: int) -> None:
+        """Begin the next generation with the members that have joined. Static members may be late."""
+        self.members = {m.member_id: m for m in self.members.values() if m.join is not None or m.instance_id}
+        joined = [member for member in self.members.values() if member.join is not None]
+        if self.members and not joined:
+            # Static members alone, and all of them away: their sessions decide.
+            self.rebalance_deadline_ms = now_ms + max(m.rebalance_timeout_ms for m in self.members.values())
+            return
+        self.generation += 1
+        for member in self.members.values():
+            member.former_epoch = None
+        self.rebalance_deadline_ms = NEVER_MS
+        if not joined:
+            self.state, self.protocol, self.leader = State.EMPTY, None, None
+            self.writes.append(Write(self._changes(), lambda error, now_ms: None))
+            return
+        if self.leader not in {member.member_id for member in joined}:
+            self.leader = joined[0].member_id
+        self.state, self.protocol = State.COMPLETING_REBALANCE, self._vote()
+        self.rebalance_deadline_ms = now_ms + max(member.rebalance_timeout_ms for member in joined)
+        for member in joined:
+            assert member.join is not None
+            self.answers.append(Answer(member.join, self._joined(member)))
+            member.join, member.owes_sync = None, True
+            member.renew_session(now_ms)
+
+    def _vote(self) -> str:
+        """Of the protocols that all support, the one that most members like best."""
+        common = self._common_protocols()
+        votes = [next(name for name in member.protocols if name in common) for member in self.members.values()]
+        return max(dict.fromkeys(votes), key=votes.count)
+
+    # --- SyncGroup
+
+    def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
+        """A member asks for its part; the leader brings the parts of all."""
+        error = self._generation_error(request.member_id, request.group_instance_id, request.generation_id)
+        if error is ErrorCode.NONE:
+            if self.state is State.PREPARING_REBALANCE:
+                error = ErrorCode.REBALANCE_IN_PROGRESS
+            elif (request.protocol_type or self.protocol_type, request.protocol_name or self.protocol) != (
+                self.protocol_type,
+                self.protocol,
+            ):
+                error = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        if error is not ErrorCode.NONE:
+            self.answers.append(Answer(respond, SyncGroupResponse(error_code=error, assignment=b"")))
+            return
+        member = self.members[request.member_id]
+        member.renew_session(now_ms)
+        member.owes_sync = False
+        self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
+        member.sync = respond
+        if self.state is State.STABLE:
+            self._answer_sync(member, ErrorCode.NONE)
+        elif member.member_id == self.leader:
+            assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
+            self.writes.append(Write(self._changes(assignments), partial(self._assigned, self.generation, assignments)))
+
+    def _assigned(self, generation: int, assignments: Mapping[str, bytes], error: ErrorCode, now_ms: int) -> None:
+        """The assignment is stored, so that it survives this coordinator; or it cannot be."""
+        if self.state is not State.COMPLETING_REBALANCE or self.generation != generation:
+            return
+        if error is not ErrorCode.NONE:
+            for member in self.members.values():
+                self._answer_sync(member, error)
+            self._prepare_rebalance(now_ms)
+            return
+        self.state = State.STABLE
+        for member in self.members.values():
+            member.assignment = assignments.get(member.member_id, b"")
+            if member.sync is not None:
+                member.renew_session(now_ms)
+                self._answer_sync(member, ErrorCode.NONE)
+
+    def _answer_sync(self, member: ClassicMember, error: ErrorCode) -> None:
+        if member.sync is None:
+            return
+        response = SyncGroupResponse(error_code=error, assignment=b"")
+        if error is ErrorCode.NONE:
+            response.protocol_type, response.protocol_name = self.protocol_type, self.protocol
+            response.assignment = member.assignment
+        self.answers.append(Answer(member.sync, response))
+        member.sync = None
+
+    # --- Heartbeat, OffsetCommit, LeaveGroup
+
+    def heartbeat(self, request: HeartbeatRequest, now_ms: int) -> ErrorCode:
+        error = self._generation_error(request.member_id, request.group_instance_id, request.generation_id)
+        if error is not ErrorCode.NONE:
+            return error
+        member = self.members[request.member_id]
+        member.renew_session(now_ms)
+        return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.PREPARING_REBALANCE else ErrorCode.NONE
+
+    def commit_error(
+        self,
+        member_id: str,
+        instance_id: str | None,
+        epoch: int,
+        now_ms: int,
+        partitions: Collection[tuple[bytes, int]] = (),
+    ) -> ErrorCode:
+        """Whether the sender may commit offsets for the group. It counts as a heartbeat."""
+        if epoch < 0 and not self.members:
+            return ErrorCode.NONE  # a client that assigns its partitions itself; it must not interfere with members
+        error = self._generation_error(member_id, instance_id, epoch)
+        if error is not ErrorCode.NONE:
+            return error
+        member = self.members[member_id]
+        member.renew_session(now_ms)
+        # It has joined the new generation, and commits what it read in the one before.
+        return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.COMPLETING_REBALANCE else ErrorCode.NONE
+
+    def txn_commit_error(
+        self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[tuple[bytes, int]] = ()
+    ) -> ErrorCode:
+        if epoch < 0 and not member_id and instance_id is None:
+            return ErrorCode.NONE
+        return self._generation_error(member_id, instance_id, epoch)
+
+    def _generation_error(self, member_id: str, instance_id: str | None, generation: int) -> ErrorCode:
+        error = self.member_error(member_id, instance_id)
+        if error is ErrorCode.NONE and generation not in (self.generation, self.members[member_id].former_epoch):
+            return ErrorCode.ILLEGAL_GENERATION
+        return error
+
+    def leave(self, identity: MemberIdentity, now_ms: int) -> ErrorCode:
+        if identity.member_id in self.pending:
+            del self.pending[identity.member_id]
+            self._complete_joins_if_all_are_here(now_ms)
+            return ErrorCode.NONE
+        static = self.static_member(identity.group_instance_id)
+        member_id = identity.member_id or (static.member_id if static is not None else "")
+        error = self.member_error(member_id, identity.group_instance_id)
+        if error is ErrorCode.NONE:
+            self._remove([self.members[member_id]], now_ms)
+        return error
+
+    def _remove(self, members: list[ClassicMember], now_ms: int) -> None:
+        for member in members:
+            self._end_waits(member, ErrorCode.UNKNOWN_MEMBER_ID)
+            del self.members[member.member_id]
+        if self.leader not in self.members:
+            self.leader = next(iter(self.members), None)
+        self._prepare_rebalance(now_ms)
+
+    def _end_waits(self, member: ClassicMember, error: ErrorCode) -> None:
+        if member.join is not None:
+            self._reject_join(member.join, error, member.member_id)
+            member.join = None
+        self._answer_sync(member, error)
+
+    def stand_down(self, error: ErrorCode) -> None:
+        for member in self.members.values():
+            self._end_waits(member, error)
+
+    # --- time
+
+    def tick(self, now_ms: int) -> None:
+        self.pending = {member_id: until_ms for member_id, until_ms in self.pending.items() if until_ms > now_ms}
+        silent = [m for m in self.members.values() if m.due_ms <= now_ms]
+        if silent:
+            self._remove(silent, now_ms)
+        else:
+            self._complete_joins_if_all_are_here(now_ms)
+        if self.rebalance_deadline_ms > now_ms:
+            return
+        if self.state is State.PREPARING_REBALANCE:
+            self._complete_joins(now_ms)
+        else:
+            self.rebalance_deadline_ms = NEVER_MS
+            owing = [member for member in self.members.values() if member.owes_sync]
+            if owing:
+                self._remove(owing, now_ms)
+
+    def next_deadline_ms(self) -> int:
+        sessions = (member.due_ms for member in self.members.values())
+        first_joins_ms = self.first_joins_until_ms if self._all_are_here else NEVER_MS
+        return min(self.rebalance_deadline_ms, first_joins_ms, *self.pending.values(), *sessions)
+
+    @property
+    def stands_still(self) -> bool:
+        if self.state not in (State.PREPARING_REBALANCE, State.COMPLETING_REBALANCE):
+            return False
+        parts = [member.partitions() for member in self.members.values()]
+        return not {part for given, _ in parts for part in given} <= {part for _, reads in parts for part in reads}
+
+    # --- what there is
+
+    def _changes(self, assignments: Mapping[str, bytes] | None = None) -> Changes:
+        members = self.members.values()
+        parts = {member.member_id: member.assignment for member in members} if assignments is None else assignments
+        value = GroupValue(
+            protocol_type=self.protocol_type,
+            generation=self.generation,
+            protocol=self.protocol,
+            leader=self.leader,
+            members=[member.value(self.protocol or "", parts.get(member.member_id, b"")) for member in members],
+        )
+        return [(GroupKey(group=self.group_id), value)]
+
+    @property
+    def state_name(self) -> str:
+        return self.state.value
+
+    @property
+    def is_stored(self) -> bool:
+        return self.generation > 0
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self.members or self.pending)
+
+    def keys(self) -> list[Key]:
+        return [GroupKey(group=self.group_id)]
+
+    def describe(self) -> DescribedGroup:
+        """The group as administrators see it."""
+        protocol = (self.protocol or "") if self.state is State.STABLE else None
+        return DescribedGroup(
+            group_id=self.group_id,
+            group_state=self.state.value,
+            protocol_type=self.protocol_type,
+            protocol_data=protocol or "",
+            members=[member.described(protocol) for member in self.members.values()],
+        )
+
+    def subscriptions(self) -> Iterator[str]:
+        """The topics that members read, as far as they say so in the way of Kafka's consumers."""
+        if self.protocol_type == "consumer":
+            for member in self.members.values():
+                for metadata in member.protocols.values():
+                    yield from subscribed_topics(metadata)

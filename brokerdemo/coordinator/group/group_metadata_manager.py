@@ -1,0 +1,156 @@
+"""The groups and committed offsets of one partition of __consumer_offsets, as its leader holds them in memory.
+
+Kafka counterpart: GroupMetadataManager, OffsetMetadataManager.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Any
+
+from brokerdemo.coordinator.group.classic_group import ClassicGroup
+from brokerdemo.coordinator.group.consumer_state import CoordinatorContext
+from brokerdemo.coordinator.group.group import Group
+from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.coordinator.group.records import GroupKey, Key, OffsetKey, OffsetValue, read
+from brokerdemo.coordinator.records import StoredState
+from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
+
+AnyGroup = Group[Any]
+GroupRecord = tuple[Key, Any, int]
+"""Key and value, and when it was written."""
+
+
+@dataclass(slots=True)
+class GroupMetadataManager(StoredState):
+    """Nothing may be asked before `load` was called."""
+
+    context: CoordinatorContext = field(kw_only=True)
+    groups: dict[str, AnyGroup] = field(default_factory=dict)
+    offsets: dict[str, dict[tuple[str, int], OffsetValue]] = field(default_factory=dict)
+    still_since_ms: dict[str, int] = field(default_factory=dict)  # groups with partitions that nobody reads
+    unheard: set[str] = field(default_factory=set)  # groups whose members have not found this coordinator yet
+
+    def load(self, now_ms: int) -> int:
+        """Take over what the log says. Returns how many records could not be read; they are left alone."""
+        unreadable = 0
+        groups: dict[str, list[GroupRecord]] = {}
+        for record in self.latest.values():
+            try:
+                key, value = read(record)
+            except ProtocolError:
+                unreadable += 1
+                continue
+            if isinstance(key, OffsetKey):
+                self.commit([(key, value)])
+            else:
+                groups.setdefault(key.group, []).append((key, value, record.timestamp_ms))
+        for group_id, records in groups.items():
+            self.groups[group_id] = self._load_group(group_id, records, now_ms)
+        self.unheard = {group_id for group_id, group in self.groups.items() if group.members}
+        return unreadable
+
+    def _load_group(self, group_id: str, records: list[GroupRecord], now_ms: int) -> AnyGroup:
+        key, value, _ = records[0]
+        if isinstance(key, GroupKey):
+            return ClassicGroup.load(group_id, value, now_ms)
+        group = MixedGroup(group_id, context=self.context, changed_ms=max(written_ms for _, _, written_ms in records))
+        group.read((key, value) for key, value, _ in records)
+        group.load(now_ms)
+        return group
+
+    def load_again(self, group_id: str, now_ms: int) -> None:
+        """A change of the group could not be stored. So the log says what it is."""
+        found: list[GroupRecord] = []
+        for record in self.latest.values():
+            if group_id.encode() in (record.key or b""):
+                with suppress(ProtocolError):
+                    key, value = read(record)
+                    if key.group == group_id and not isinstance(key, OffsetKey):
+                        found.append((key, value, record.timestamp_ms))
+        group = self.groups[group_id] = self._load_group(group_id, found, now_ms) if found else ClassicGroup(group_id)
+        if isinstance(group, MixedGroup):
+            group.store_again()
+
+    def known_group(self, group_id: str) -> AnyGroup:
+        """The group of this name. If there is none, it is an empty one, which is not kept."""
+        return self.groups.get(group_id) or ClassicGroup(group_id)
+
+    def group(self, group_id: str) -> AnyGroup:
+        """The group of this name, or a new one."""
+        return self.groups.setdefault(group_id, self.known_group(group_id))
+
+    def consumer_group(self, group_id: str, now_ms: int, *, joins: bool) -> MixedGroup:
+        """The group as one of the consumer protocol, which a member may join that speaks it.
+
+        Raises `KafkaError` if there is no such group.
+        """
+        group = self.groups.get(group_id)
+        if isinstance(group, MixedGroup):
+            return group
+        if not joins:
+            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id} of the consumer protocol")
+        assert group is None or isinstance(group, ClassicGroup)
+        mixed = MixedGroup.of_classic(group or ClassicGroup(group_id), self.context, now_ms)
+        self.groups[group_id] = mixed
+        return mixed
+
+    def classic_group(self, group: MixedGroup, now_ms: int) -> ClassicGroup:
+        """The same group, of which no member needs the consumer protocol any more."""
+        classic = self.groups[group.group_id] = group.to_classic(now_ms)
+        return classic
+
+    # --- changes: records to append, and what to do when they are committed
+
+    def commit(self, offsets: Iterable[tuple[Key, Any]]) -> None:
+        """These offsets are committed."""
+        for key, value in offsets:
+            assert isinstance(key, OffsetKey)
+            self.offsets.setdefault(key.group, {})[key.topic, key.partition] = value
+            self.group(key.group)
+
+    def unstable(self, group_id: str) -> set[tuple[str, int]]:
+        """The partitions whose offset an open transaction is about to commit for the group."""
+        written = chain(*self.undecided.values(), *self.decided.values())
+        keys = [read(record)[0] for record in written]
+        return {(key.topic, key.partition) for key in keys if isinstance(key, OffsetKey) and key.group == group_id}
+
+    def removed(self, keys: Iterable[Key]) -> None:
+        """The tombstones of these keys are committed."""
+        for key in keys:
+            offsets = self.offsets.get(key.group, {})
+            if isinstance(key, OffsetKey):
+                offsets.pop((key.topic, key.partition), None)
+            if not offsets:
+                self.offsets.pop(key.group, None)
+            # A member may have joined since the tombstone was appended, and a commit may stand after it.
+            if not isinstance(key, OffsetKey) and not offsets and self._is_idle(key.group):
+                self.groups.pop(key.group, None)
+
+    def keys_of_group(self, group_id: str) -> list[Key]:
+        """Everything that is stored of a group."""
+        offsets = self.offsets.get(group_id, {})
+        return [*(OffsetKey(group=group_id, topic=t, partition=p) for t, p in offsets), *self.group(group_id).keys()]
+
+    def dead_since(self, before_ms: int) -> list[Key]:
+        """Everything of the groups that had no member and committed nothing since this time of the wall clock."""
+        keys: list[Key] = []
+        for group_id, group in self.groups.items():
+            commits = (committed.commit_timestamp_ms for committed in self.offsets.get(group_id, {}).values())
+            if self._is_idle(group_id) and max([group.changed_ms, *commits]) < before_ms:
+                keys += self.keys_of_group(group_id)
+        return keys
+
+    def _is_idle(self, group_id: str) -> bool:
+        group = self.groups.get(group_id)
+        return group is None or group.is_idle
+
+    def keys_of_offsets(self, which: Callable[[str, OffsetValue], bool]) -> list[OffsetKey]:
+        """The committed offsets for which `which`, given the topic's name, is true."""
+        return [
+            OffsetKey(group=group_id, topic=topic, partition=partition)
+            for group_id, offsets in self.offsets.items()
+            for (topic, partition), committed in offsets.items()
+            if which(topic, committed)
+        ]

@@ -1,0 +1,253 @@
+"""The records of the topic __consumer_offsets, in the formats of Apache Kafka, whose tools can read them.
+
+A group of the classic protocol is one record. A group of the consumer protocol has a record of its own for everything
+that changes by itself: its epoch, its target assignment, and what each member wants and owns.
+
+Kafka counterpart: GroupCoordinatorRecordHelpers.
+"""
+
+from typing import Any
+
+from brokerdemo.coordinator.records import RecordFormat, RecordType
+from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.kafka.api.group_membership import TopicPartitions
+from brokerdemo.kafka.record_batch import Record
+from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, since, tagged, tagged_null
+
+# A record header that Kafka does not have: the id of the topic whose offset was committed. A topic that is deleted and
+# created again is another topic, and an offset in the old one means nothing there.
+TOPIC_ID = "topic.id"
+IN_NO_VERSION = LATEST + 1
+
+
+@message
+class OffsetKey:
+    group: str
+    topic: str
+    partition: Int32
+
+
+@message
+class OffsetValue:
+    """How far a group has read a partition of the topic that had this id at the time."""
+
+    offset: Int64
+    leader_epoch: Int32 = since(3, -1)
+    metadata: str
+    commit_timestamp_ms: Int64
+    topic_id: bytes = since(IN_NO_VERSION, b"")  # it has a record header
+
+
+# --- the classic protocol
+
+
+@message
+class GroupKey:
+    group: str
+
+
+@message
+class MemberValue:
+    member_id: str
+    group_instance_id: str | None = since(3, None)
+    client_id: str
+    client_host: str
+    rebalance_timeout_ms: Int32 = since(1, -1)
+    session_timeout_ms: Int32
+    subscription: bytes
+    assignment: bytes
+
+
+@message
+class GroupValue:
+    protocol_type: str
+    generation: Int32
+    protocol: str | None
+    leader: str | None
+    changed_ms: Int64 = since(2, -1)
+    members: list[MemberValue]
+
+
+# --- the consumer protocol (KIP-848)
+
+
+@message
+class ConsumerGroupMetadataKey:
+    group: str
+
+
+@message
+class ConsumerGroupMetadataValue:
+    """Apache Kafka 4.1 adds a hash of the partition metadata."""
+
+    epoch: Int32
+
+
+@message
+class ConsumerGroupPartitionMetadataKey:
+    group: str
+
+
+@message
+class PartitionRacks:
+    partition: Int32
+    racks: list[str]
+
+
+@message
+class TopicMetadata:
+    topic_id: Uuid
+    topic_name: str
+    num_partitions: Int32
+    partition_metadata: list[PartitionRacks]
+
+
+@message
+class ConsumerGroupPartitionMetadataValue:
+    """The topics that the target assignment was computed for."""
+
+    topics: list[TopicMetadata]
+
+
+@message
+class ConsumerGroupMemberMetadataKey:
+    group: str
+    member: str
+
+
+@message
+class ClassicProtocol:
+    name: str
+    metadata: bytes
+
+
+@message
+class ClassicMemberMetadata:
+    session_timeout_ms: Int32
+    supported_protocols: list[ClassicProtocol]
+
+
+@message
+class ConsumerGroupMemberMetadataValue:
+    instance_id: str | None
+    rack_id: str | None
+    client_id: str
+    client_host: str
+    subscribed_topic_names: list[str]
+    subscribed_topic_regex: str | None
+    rebalance_timeout_ms: Int32
+    server_assignor: str | None
+    classic_member_metadata: ClassicMemberMetadata | None = tagged_null(0)
+
+
+@message
+class ConsumerGroupTargetAssignmentMetadataKey:
+    group: str
+
+
+@message
+class ConsumerGroupTargetAssignmentMetadataValue:
+    assignment_epoch: Int32
+
+
+@message
+class ConsumerGroupTargetAssignmentMemberKey:
+    group: str
+    member: str
+
+
+@message
+class ConsumerGroupTargetAssignmentMemberValue:
+    topic_partitions: list[TopicPartitions]
+
+
+@message
+class ConsumerGroupCurrentMemberAssignmentKey:
+    group: str
+    member: str
+
+
+@message
+class OwnedPartitions:
+    topic_id: Uuid
+    partitions: list[Int32]
+    assignment_epochs: list[Int32] | None = tagged(0, 0, None)  # one for each partition; absent in older records
+
+
+@message
+class ConsumerGroupCurrentMemberAssignmentValue:
+    member_epoch: Int32
+    previous_member_epoch: Int32
+    state: Int8
+    assigned_partitions: list[OwnedPartitions]
+    partitions_pending_revocation: list[OwnedPartitions]
+
+
+@message
+class ConsumerGroupRegularExpressionKey:
+    group: str
+    regular_expression: str
+
+
+@message
+class ConsumerGroupRegularExpressionValue:
+    topics: list[str]
+    version: Int64
+    timestamp: Int64
+
+
+Key = (
+    OffsetKey
+    | GroupKey
+    | ConsumerGroupMetadataKey
+    | ConsumerGroupPartitionMetadataKey
+    | ConsumerGroupMemberMetadataKey
+    | ConsumerGroupTargetAssignmentMetadataKey
+    | ConsumerGroupTargetAssignmentMemberKey
+    | ConsumerGroupCurrentMemberAssignmentKey
+    | ConsumerGroupRegularExpressionKey
+)
+Changes = list[tuple[Key, Any]]
+"""Keys with their new values. None removes what the key names."""
+
+_FORMAT = RecordFormat(
+    OFFSETS_TOPIC,
+    {
+        1: RecordType(OffsetKey, OffsetValue, 3),
+        2: RecordType(GroupKey, GroupValue, 3),
+        3: RecordType(ConsumerGroupMetadataKey, ConsumerGroupMetadataValue, 0, flexible=True),
+        4: RecordType(ConsumerGroupPartitionMetadataKey, ConsumerGroupPartitionMetadataValue, 0, flexible=True),
+        5: RecordType(ConsumerGroupMemberMetadataKey, ConsumerGroupMemberMetadataValue, 0, flexible=True),
+        6: RecordType(
+            ConsumerGroupTargetAssignmentMetadataKey, ConsumerGroupTargetAssignmentMetadataValue, 0, flexible=True
+        ),
+        7: RecordType(
+            ConsumerGroupTargetAssignmentMemberKey, ConsumerGroupTargetAssignmentMemberValue, 0, flexible=True
+        ),
+        8: RecordType(
+            ConsumerGroupCurrentMemberAssignmentKey, ConsumerGroupCurrentMemberAssignmentValue, 0, flexible=True
+        ),
+        16: RecordType(ConsumerGroupRegularExpressionKey, ConsumerGroupRegularExpressionValue, 0, flexible=True),
+    },
+)
+
+
+def records_of(changes: Changes, timestamp_ms: int) -> list[Record]:
+    """The records that make these changes."""
+    return [
+        Record(
+            None if value is None else _FORMAT.encode(value),
+            _FORMAT.encode(key),
+            timestamp_ms,
+            ((TOPIC_ID, value.topic_id),) if isinstance(value, OffsetValue) else (),
+        )
+        for key, value in changes
+    ]
+
+
+def read(record: Record) -> tuple[Key, Any]:
+    """Raises `ProtocolError` for what this module does not write."""
+    key, value = _FORMAT.read(record)
+    if isinstance(value, OffsetValue):
+        value.topic_id = dict(record.headers).get(TOPIC_ID) or b""
+    return key, value

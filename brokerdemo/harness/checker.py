@@ -1,0 +1,84 @@
+"""Checker for any run: what must hold of a replicated log, whatever was killed meanwhile.
+
+The prober's own verdict covers what a client can see: acknowledged records are there, once and in order, and no offset
+ever shows two records. This module adds what only the brokers' events and disks tell. Jepsen counterpart: a checker.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from brokerdemo.harness.waiting import Event
+from brokerdemo.kafka import record_batch
+
+SHOWN_MAX = 5
+
+
+def problems_of(found: Mapping[str, Any], status: Mapping[str, Any], events: Iterable[Event]) -> list[str]:
+    """What is wrong, in sentences. `found` is the answer of the prober."""
+    problems = [*found.get("problems", ()), *leaders_of_one_epoch(events)]
+    if found["unreadable"]:
+        problems.append(f"{found['unreadable']} acknowledged records cannot be read")
+    rows = {row["id"]: row for row in status["brokers"]}
+    (topic,) = (topic for topic in status["internal_topics"] if topic["name"] == found["topic"])
+    for row, end_offset in zip(topic["partitions"], found["end_offsets"], strict=True):
+        name = f"{topic['name']}-{row['partition']}"
+        logs = {b: Path(rows[b]["data_dir"]) / name for b in row["isr"] if rows[b].get("data_dir")}
+        if logs:  # an external cluster does not show them
+            problems += differing_replicas(logs, end_offset)
+    return problems
+
+
+def leaders_of_one_epoch(events: Iterable[Event]) -> list[str]:
+    """A sentence for each leader epoch that two brokers led."""
+    leaders: dict[tuple[str, int, int], int] = {}
+    found = []
+    for event in events:
+        if event["event"] == "topic_deleted":
+            # A topic that is created again begins at epoch 0.
+            leaders = {key: broker for key, broker in leaders.items() if key[0] != event["topic"]}
+        elif event["event"] == "leader_started":
+            key = (event["topic"], event["partition"], event["leader_epoch"])
+            first = leaders.setdefault(key, event["broker"])
+            if first != event["broker"]:
+                found.append(f"{key[0]}/{key[1]}: brokers {first} and {event['broker']} both led at epoch {key[2]}")
+    return found
+
+
+def differing_replicas(logs: Mapping[int, Path], end_offset: int) -> list[str]:
+    """A sentence if the logs of these brokers differ before `end_offset`, which is at most the high watermark.
+
+    `logs` are the directories of one partition's replicas. They may be written to meanwhile. Compared are the bytes of
+    each batch; segments may begin at different offsets, and retention may have deleted more on one broker.
+    """
+    batches = {broker: _batches(directory) for broker, directory in logs.items()}
+    start = max((min(found, default=end_offset) for found in batches.values()), default=end_offset)
+    relevant = {b: {o: data for o, data in found.items() if start <= o < end_offset} for b, found in batches.items()}
+    first, *others = sorted(relevant)
+    problems = []
+    for other in others:
+        if relevant[other] != relevant[first]:
+            differing = sorted(o for o, _ in relevant[first].items() ^ relevant[other].items())
+            problems.append(
+                f"{logs[first].name}: brokers {first} and {other} differ at offset {differing[0]}, below {end_offset}"
+            )
+    return problems
+
+
+def _batches(directory: Path) -> dict[int, int]:
+    """A hash of each batch's bytes, by its base offset."""
+    found = {}
+    for segment in sorted(directory.glob("*.log")):
+        try:
+            data = segment.read_bytes()
+        except FileNotFoundError:
+            continue  # retention has just deleted it
+        for header, batch in record_batch.batches(data):
+            found[header.base_offset] = hash(bytes(batch))
+    return found
+
+
+def shown(problems: Sequence[str]) -> str:
+    """The first problems, one on a line."""
+    more = len(problems) - SHOWN_MAX
+    return "\n".join([*problems[:SHOWN_MAX], *([f"and {more} more"] if more > 0 else [])])

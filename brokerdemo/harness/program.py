@@ -1,0 +1,165 @@
+"""A user's program as a process group that can be started, stopped and killed."""
+
+import os
+import re
+import shlex
+import signal
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from subprocess import DEVNULL, STDOUT
+
+import trio
+
+from brokerdemo.cluster.processes import security_files
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.observer import ClusterObserver
+
+BOOTSTRAP = "{bootstrap}"
+BOOTSTRAP_VARIABLE = "KAFKA_BOOTSTRAP_SERVERS"
+STOP_WITHIN_S = 30.0
+"""The time between SIGTERM and SIGKILL, as in Kubernetes."""
+STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
+"""Exit codes of a program that ends because it is told to."""
+OUTPUT_LINES_SHOWN = 5
+_TAIL_BYTES = 1 << 14
+_POLL_S = 0.05
+
+
+class Program:
+    """A command that can be run again and again. Its output is appended to the file `output`.
+
+    `environment` is added to that of this process. Raises ClusterError (usage) if the command cannot be parsed.
+    """
+
+    def __init__(
+        self,
+        command: str,
+        bootstrap: str,
+        output: Path,
+        *,
+        directory: Path | None = None,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
+        self._line = command.replace(BOOTSTRAP, bootstrap)
+        self._arguments = parse_command(self._line)
+        self._environment = {**os.environ, BOOTSTRAP_VARIABLE: bootstrap, **(environment or {})}
+        self._directory = directory
+        self._output = output
+        self._output_start = 0
+        self._process: trio.Process | None = None
+        self._group: int | None = None
+        """None once the group is known to be empty, because the system may then reuse its id."""
+
+    @property
+    def pid(self) -> int:
+        """The id of the process that was started last, which is also the id of its process group."""
+        assert self._process is not None, "the program has not been started"
+        return self._process.pid
+
+    def runs(self) -> bool:
+        """Check whether the program runs. A wrapper that ends without an error leaves that to its children."""
+        if self._process is None:
+            return False
+        code = self._process.poll()
+        return code is None or (code in STOPPED and self._has_processes())
+
+    @property
+    def exit_code(self) -> int | None:
+        """None while the program runs; negative for the signal that ended it."""
+        return None if self._process is None or self.runs() else self._process.returncode
+
+    async def start(self) -> None:
+        """Start the program, after killing what is left of its last run. Raises ClusterError (usage) on failure."""
+        await self.kill()
+        with self._output.open("ab") as output:
+            self._output_start = output.tell()
+            try:
+                self._process = await trio.lowlevel.open_process(
+                    self._arguments, env=self._environment, cwd=self._directory, stdin=DEVNULL, stdout=output,
+                    stderr=STDOUT, start_new_session=True,
+                )  # fmt: skip
+            except OSError as error:
+                do = "check that the command runs in a shell in this directory"
+                raise ClusterError(Code.USAGE, f"{self._line!r} cannot be started", str(error), do) from None
+        self._group = self._process.pid
+
+    async def wait(self) -> None:
+        """Wait until the program has ended."""
+        if self._process is not None:
+            await self._process.wait()
+        while self.runs():  # noqa: ASYNC110 - only a parent can wait for a process
+            await trio.sleep(_POLL_S)
+
+    async def stop(self, within_s: float = STOP_WITHIN_S) -> bool:
+        """Send SIGTERM to the process group, and SIGKILL after `within_s`. Return False if SIGKILL was needed."""
+        self._signal(signal.SIGTERM)
+        with trio.move_on_after(within_s) as waiting:
+            await self.wait()
+        await self.kill()
+        return not waiting.cancelled_caught
+
+    async def kill(self) -> None:
+        """Send SIGKILL to the process group, and wait until it is empty. This cannot be cancelled."""
+        self._signal(signal.SIGKILL)
+        with trio.CancelScope(shield=True):
+            await self.wait()
+            while self._has_processes():  # noqa: ASYNC110
+                await trio.sleep(_POLL_S)
+
+    def last_output(self, lines: int = OUTPUT_LINES_SHOWN) -> str:
+        """Return the last lines that the program has printed since its last start."""
+        with suppress(OSError), self._output.open("rb") as file:
+            file.seek(max(self._output_start, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
+            return "\n".join(file.read().decode(errors="replace").splitlines()[-lines:])
+        return ""
+
+    def _signal(self, number: signal.Signals) -> None:
+        if self._group is not None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._group, number)
+
+    def _has_processes(self) -> bool:
+        if self._group is not None and not _is_alive(self._group):
+            self._group = None
+        return self._group is not None
+
+
+def client_access(cluster: ClusterObserver) -> tuple[str, dict[str, str]]:
+    """Return the bootstrap address for a program, and the environment variables that it needs for TLS and SASL."""
+    settings = cluster.secure_settings
+    environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    if "security.protocol" in settings:
+        environment["KAFKA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.CLIENT)
+        environment["KAFKA_JAVA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.JAVA_CLIENT)
+    return settings["bootstrap.servers"], environment
+
+
+def _is_alive(group: int) -> bool:
+    """Check whether a process group has a member that is not a zombie. In a container nobody may reap orphans."""
+    try:
+        os.killpg(group, 0)
+    except (ProcessLookupError, PermissionError):  # macOS raises the second for a group of zombies
+        return False
+    processes = list(Path("/proc").glob("[0-9]*"))
+    for process in processes:
+        with suppress(OSError):
+            state, _parent, its_group = (process / "stat").read_bytes().rpartition(b")")[2].split()[:3]
+            if int(its_group) == group and state != b"Z":
+                return True
+    return not processes
+
+
+def parse_command(line: str) -> list[str]:
+    """Return the arguments that run a command line. Raises ClusterError (usage) if it is empty or a quote is open."""
+    if re.search(r"[|&;<>()$`\\*?~\n]|^\s*\w+=", line):
+        # With a trap the shell outlives SIGTERM until its command has ended, and passes on that command's exit code.
+        return ["/bin/sh", "-c", f"trap 'exit $?' TERM; {line}"]
+    try:
+        if arguments := shlex.split(line):
+            return arguments
+        why = "it is empty"
+    except ValueError:
+        why = "it is split into words as by a shell, and a quote or an apostrophe is not closed"
+    do = """put a word with an apostrophe in double quotes: "python \\"bob's shop.py\\" {bootstrap}\""""
+    raise ClusterError(Code.USAGE, f"the command {line!r} cannot be run", why, do)

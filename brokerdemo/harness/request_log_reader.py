@@ -1,0 +1,96 @@
+"""Gives the judge its evidence: the request logs of the brokers as they grow, and the logs of the partitions."""
+
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.harness.observer import ClusterObserver
+from brokerdemo.harness.request_log_tail import RequestLogTail
+from brokerdemo.judge.expectations import Expectation, WrongExpectationError
+from brokerdemo.judge.findings import Findings, Judge
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import Log, SentBatch, TopicPartition
+
+POLL_S = 0.05
+OUTPUT_WITHIN_S = 1.5
+"""The output of a committed input is waited for this long, to tell a record that is gone from one that was at risk."""
+
+
+class RequestLogs:
+    """Follows the request logs of all brokers. `positions` and `copy` are those of `RequestLogTail`."""
+
+    def __init__(
+        self,
+        cluster: ClusterObserver,
+        expectations: Sequence[Expectation] = (),
+        *,
+        start_ns: int,
+        positions: Mapping[str, int] | None = None,
+        copy: Path | None = None,
+    ) -> None:
+        self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
+        self.judge = Judge(self.history, expectations)
+        self._cluster = cluster
+        self._tail = RequestLogTail(cluster.place, positions, copy)
+
+    def read(self) -> None:
+        """Add the new lines to the history."""
+        for line in self._tail.read():
+            self.history.add(line)
+
+    async def look(self) -> None:
+        """Wait a moment, and read."""
+        await trio.sleep(POLL_S)
+        self.read()
+
+    async def findings(self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True) -> Findings:
+        """Judge what clients have done since the last call. Raises ClusterError (usage) for a wrong expectation.
+
+        A batch that was never stored counts as given up, unless its client `may_retry` it. `runs` is false if the
+        program has ended, so that nothing more is waited for.
+        """
+        until_ns = time.monotonic_ns()
+        deadline = trio.current_time() + OUTPUT_WITHIN_S * runs
+        while True:
+            is_last = trio.current_time() >= deadline
+            findings = await self._findings(until_ns, may_retry)
+            if is_last or not any(comparison.gone for comparison in findings.comparisons):
+                break
+            await trio.sleep(OUTPUT_WITHIN_S / 5)
+        self.judge.mark_reported(findings)
+        self.history.note_open_waits(findings.given_up, until_ns, runs=runs)
+        return findings
+
+    async def _findings(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+        await self._cluster.refresh()
+        self.read()
+        logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
+        self.read()  # the requests that wrote the last batches of these logs
+        pending = [batch for batch in self.history.writes.unsettled(until_ns) if may_retry(batch)]
+        try:
+            return await trio.to_thread.run_sync(self.judge.findings, logs, until_ns, pending)
+        except WrongExpectationError as error:
+            do = "name the topic that the service writes, then the one that it reads: invoices=orders"
+            raise ClusterError(Code.USAGE, str(error), "", do) from None
+
+    def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
+        """Read each partition of these topics from the disk of its leader."""
+        view = self._cluster.view
+        return {
+            (name, row["partition"]): _log(Path(view.broker(row["leader"])["data_dir"], f"{name}-{row['partition']}"))
+            for topic in view.status["topics"]
+            if (name := topic["name"]) in topics
+            for row in topic["partitions"]
+            if row["leader"] >= 0
+        }
+
+
+def _log(directory: Path) -> Log:
+    while True:
+        paths = sorted(directory.glob("*.log"))
+        with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment
+            return Log([path.read_bytes() for path in paths], int(paths[-1].stem) if paths else 0)

@@ -1,0 +1,63 @@
+"""Reads the committed records of a topic and the committed offsets of a group from a running cluster.
+
+These functions wait through faults, so the caller sets the deadline.
+"""
+
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import asynccontextmanager, suppress
+
+import trio
+
+from brokerdemo.client.admin import AdminClient
+from brokerdemo.client.connection import Address, ConnectionEnded, Connections
+from brokerdemo.client.consumer import Begin, Consumer, Place
+from brokerdemo.client.event_loops import fetch_all
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.records import OWN_CLIENT_ID, TopicPartition
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.record_batch import Record
+
+RETRY_S = 0.05
+
+
+@asynccontextmanager
+async def connected(bootstrap: Iterable[Address]) -> AsyncIterator[tuple[Connections, trio.Nursery]]:
+    """Connect to the plain ports with a client id that the judge ignores. The nursery is cancelled at the end."""
+    async with trio.open_nursery() as nursery:
+        yield Connections(bootstrap, OWN_CLIENT_ID, nursery), nursery
+        nursery.cancel_scope.cancel()
+
+
+async def partition_count(connections: Connections, topic: str) -> int:
+    """Wait until a broker knows the topic, and return its number of partitions."""
+    while True:
+        with suppress(ConnectionEnded):
+            (metadata,) = (await connections.metadata(topic)).topics
+            if metadata.partitions:
+                return len(metadata.partitions)
+        await trio.sleep(RETRY_S)
+
+
+async def committed_records(bootstrap: Iterable[Address], topic: str) -> list[TopicRecord]:
+    """Return the records that a `read_committed` consumer gets now, ordered by partition and offset."""
+    records: list[TopicRecord] = []
+
+    def collect(_broker: int, fetched: Iterator[tuple[int, Record]]) -> None:
+        records.extend(TopicRecord.of(topic, partition, record) for partition, record in fetched)
+
+    async with connected(bootstrap) as (connections, _):
+        begins = dict.fromkeys(range(await partition_count(connections, topic)), Begin(Place.START))
+        await fetch_all(Consumer(topic, begins, to_end=True), connections, collect)
+    return sorted(records)
+
+
+async def committed_offsets(bootstrap: Iterable[Address], group: str) -> dict[TopicPartition, int]:
+    """Return the offsets that a group has committed. A group that does not exist has none."""
+    offsets: dict[TopicPartition, int] = {}
+    async with connected(bootstrap) as (connections, _):
+        try:
+            offsets = (await AdminClient(connections).group(group)).offsets
+        except KafkaError as error:
+            if error.code != ErrorCode.GROUP_ID_NOT_FOUND:
+                raise
+    return offsets

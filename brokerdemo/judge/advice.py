@@ -1,0 +1,285 @@
+"""What would have helped a program, each piece of advice with its evidence from the requests.
+
+Where the requests do not show the cause, there is no advice. Settings have the names of Kafka's Java client, which
+most other clients share; librdkafka gets its own names where they differ.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from math import inf
+from typing import Any, NamedTuple
+
+from brokerdemo.judge.expectations import Comparison, Violation
+from brokerdemo.judge.findings import Findings, records_were
+from brokerdemo.judge.history import ProgramHistory, Wait
+from brokerdemo.judge.reads import Group
+from brokerdemo.judge.records import NS_PER_MS, NS_PER_S, Line, SentBatch, partition_in
+from brokerdemo.kafka.errors import ErrorCode
+
+ACKS_ALL = -1
+AUTO_COMMIT_S = 5.0
+"""The default interval of most clients. Any other regular interval may be the program's own timer."""
+AT_ONCE_NS = NS_PER_S // 10
+CAUSED_WITHIN_NS = NS_PER_S // 2
+SILENCE_NS = NS_PER_S
+"""A client that asks the new leader within this time needs no advice."""
+IDLE_SCAN_NS = 300 * NS_PER_MS
+KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
+KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
+
+Event = Mapping[str, Any]
+
+
+class Advice(NamedTuple):
+    """`setting` is empty where no setting would have helped."""
+
+    setting: str
+    why: str
+
+    def __str__(self) -> str:
+        return f"{self.setting}: {self.why}" if self.setting else self.why
+
+
+def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
+    """Return what to change. `events` are those of the cluster since the fault."""
+    advice = [*_lost(findings.lost, history), *_given_up(findings.given_up, history), *_skipped(findings, history)]
+    for comparison in findings.comparisons:
+        advice += _commits(comparison, history, is_explained=bool(advice))
+    if twice := findings.stored_twice_by_retries:
+        advice.append(Advice("enable.idempotence=true", f"{records_were(twice)} sent again and stored twice"))
+    if findings.activity.read_twice:
+        advice += _read_again(findings.activity.read_twice, history)
+    if (wait := findings.activity.longest_wait) is not None:
+        advice += [*_dead_member(wait, history), *_late_failover(wait, history, list(events))][:1]
+    return advice
+
+
+def portability_warnings(history: ProgramHistory) -> list[Advice]:
+    """Return what the clients did that this cluster accepts and Apache Kafka rejects by default."""
+    warnings = {}
+    for line in history.requests:
+        if (timeout_ms := line.get("session_timeout_ms", inf)) < KAFKA_SESSION_TIMEOUT_MS_MIN:
+            why = f"the group {line['group']} uses {timeout_ms}; Apache Kafka rejects less than 6000 by default"
+            warnings[line["group"]] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")
+        for batch in line.get("batches", ()):
+            now_ms = (line["t_ns"] + history.wall_clock_ns) // NS_PER_MS
+            if batch["max_timestamp_ms"] > now_ms + KAFKA_TIMESTAMP_AFTER_MS_MAX:
+                why = f"records for {batch['topic']} have timestamps more than an hour ahead, which Apache Kafka 4"
+                warnings[batch["topic"], 0] = Advice("", f"{why} rejects by default (message.timestamp.after.max.ms)")
+    return list(warnings.values())
+
+
+# --- writes
+
+
+def _lost(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
+    if weak := [batch for batch in lost if batch.acks != ACKS_ALL]:
+        yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, and only their leader had them")
+    if reused := [batch for batch in lost if batch.acks == ACKS_ALL and _reuses_sequence(batch, history)]:
+        yield Advice(
+            "",
+            f"{_were(reused)} sent with the sequence number {reused[0].fields['sequence']} of an earlier batch, so the "
+            "broker took them for a retry, as Apache Kafka does. This is a bug of the client: librdkafka does it after "
+            "a transaction is aborted while a batch waits for its retry",
+        )
+
+
+def _reuses_sequence(lost: SentBatch, history: ProgramHistory) -> bool:
+    earlier = (one for one in history.writes.batches if one.partition == lost.partition and one.sent_ns < lost.sent_ns)
+    return lost.producer is not None and any(one.signature[:3] == lost.signature[:3] for one in earlier)
+
+
+def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
+    if not batches:
+        return
+    most = max(batches, key=lambda batch: len(batch.sent_ns))
+    error = ErrorCode(most.error)  # type: ignore[call-arg]
+    response = error.name if error else "no answer"
+    # After a late response, or none, there may have been no time left for a retry.
+    is_rejected_at_once = error and most.answered_ns - most.sent_ns[-1] < AT_ONCE_NS
+    if error and not error.retriable:
+        yield Advice("", f"{_were(batches)} rejected with {response}, which no retry fixes: handle delivery errors")
+    elif is_rejected_at_once and len(most.sent_ns) == 1 and not history.writes.retries:
+        yield Advice("retries", f"{_were(batches)} sent once, got {response}, and were not sent again")
+    elif not history.stopped_ns:  # else the program may have ended before its timeout
+        tried_s = (most.sent_ns[-1] - most.sent_ns[0]) / NS_PER_S
+        attempts = "1 attempt" if len(most.sent_ns) == 1 else f"{len(most.sent_ns)} attempts in {tried_s:.1f} s"
+        yield Advice("delivery.timeout.ms", f"{_were(batches)} given up after {attempts}, with {response}")
+
+
+# --- commits
+
+
+def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
+    latest = {(topic, number) for line in history.requests for topic, number in line.get("latest", ())}
+    for name, records in findings.skipped.items():
+        partition = records[0].topic, records[0].partition
+        where = "{}/{}".format(*partition)
+        if partition in latest and history.reads.groups[name].cursors[partition].had_no_offset:
+            why = f"the group {name} had no committed offset for {where}, and asked for the end of the log"
+            yield Advice("auto.offset.reset=earliest", why)
+        elif partition in latest:
+            why = f"the group {name} had a committed offset for {where}, but asked for the end of the log"
+            yield Advice("", f"{why}: do not seek to the end when partitions are assigned")
+    for comparison in findings.comparisons:
+        if comparison.group and (records := [one for one in comparison.before_start if one[:2] in latest]):
+            why = f"{records_were(len(records))} never read, beginning with {records[0]}: the group"
+            yield Advice("auto.offset.reset=earliest", f"{why} {comparison.group.name} began at the end of the log")
+
+
+def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: bool) -> Iterator[Advice]:
+    """Explain why inputs were committed without a safe output. `is_explained`: the missing ones have a known cause."""
+    violations = [*comparison.at_risk, *([] if is_explained else comparison.gone)]
+    if (group := comparison.group) is None or not violations or not violations[0].committed_ns:
+        return
+    times_ns = comparison.commits_ns
+    commits = "the one early commit" if len(times_ns) == 1 else f"all {len(times_ns)} early commits"
+    if all(_is_last_commit_before(group.leaves_ns, t_ns, group) or 0 < history.stopped_ns < t_ns for t_ns in times_ns):
+        why = f"{commits} came as a consumer shut down"
+        yield Advice("", f"{why}: finish or discard what was polled before the last commit, which close() may make")
+    elif all(_is_last_commit_before([*group.rebalances_ns, *group.leaves_ns], t_ns, group) for t_ns in times_ns):
+        why = f"{commits} came as a consumer gave up its partitions in a rebalance"
+        yield Advice("", f"{why}: when partitions are revoked, finish their pending records before committing")
+    elif comparison.at_risk:
+        yield _early_commit(comparison.at_risk, group)
+
+
+def _early_commit(violations: list[Violation], group: Group) -> Advice:
+    record, committed_ns, output = violations[0]
+    assert output is not None
+    assert output.batch is not None
+    evidence = f"{record} was committed before its output was acknowledged"
+    if (sent_ns := output.batch.sent_ns[0]) > committed_ns:
+        evidence = f"{record} was committed {(sent_ns - committed_ns) / NS_PER_MS:.0f} ms before its output was sent"
+    if output.batch.fields["transactional"] and not group.producer_ids:
+        why = f"{record} was committed outside the transaction of its output, and before it"
+        return Advice("", f"{why}: send the offsets to the transaction")
+    if _commits_automatically(group):
+        why = f"the group commits every {AUTO_COMMIT_S:.0f} s, whatever the producer has delivered"
+        return Advice("enable.auto.commit=false", f"{why}; {evidence}")
+    return Advice("", f"{evidence}: commit an offset only after the producer has reported its output as delivered")
+
+
+def _is_last_commit_before(changes_ns: Iterable[int], t_ns: int, group: Group) -> bool:
+    """Check whether one of these changes of the group followed a commit at once."""
+    next_ns = min((one for one in group.commits_ns if one > t_ns + AT_ONCE_NS), default=inf)
+    return any(t_ns <= change_ns <= min(t_ns + CAUSED_WITHIN_NS, next_ns) for change_ns in changes_ns)
+
+
+def _commits_automatically(group: Group) -> bool:
+    """Check whether most commits of a group come at the default interval of auto-commit."""
+    pauses_s = [(after - before) / NS_PER_S for before, after in pairwise(group.commits_ns)]
+    return 2 * sum(abs(pause_s - AUTO_COMMIT_S) < 0.2 for pause_s in pauses_s) >= max(1, len(pauses_s))
+
+
+def _read_again(records: int, history: ProgramHistory) -> Iterator[Advice]:
+    for group in history.reads.groups.values():
+        if not any(t_ns > history.fault_ns for cursor in group.cursors.values() for t_ns in cursor.rewinds_ns):
+            continue
+        again, lifetime_s = f"{records_were(records)} read again", (group.last_ns - group.first_ns) / NS_PER_S
+        if group.members and not group.commits_ns and not group.producer_ids and lifetime_s > 2 * AUTO_COMMIT_S:
+            yield Advice("enable.auto.commit", f"{again}: {group.name} committed nothing in {lifetime_s:.0f} s")
+        elif _commits_automatically(group):
+            yield Advice(
+                "auto.commit.interval.ms", f"{again}: the group {group.name} commits every {AUTO_COMMIT_S:.0f} s"
+            )
+
+
+# --- waits
+
+
+def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
+    """Check whether the wait ended when the session of a member that had not left its group timed out."""
+    for line in history.requests:
+        joining_ns = min(line["t_ns"], wait.end_ns) - max(_asked_ns(line), wait.begin_ns)
+        if line.get("step") != "join" or joining_ns < SILENCE_NS:
+            continue
+        for member in history.reads.groups[line["group"]].members.values():
+            expired_ns = member.last_ns + member.session_timeout_ns
+            if (
+                not member.has_left
+                and member.last_ns < line["asked_ns"]
+                and abs(line["t_ns"] - expired_ns) < SILENCE_NS
+            ):
+                yield Advice(
+                    "session.timeout.ms",
+                    f"the group {line['group']} waited {joining_ns / NS_PER_S:.1f} s for a member that had ended "
+                    f"without leaving it, until its session of {member.session_timeout_ns / NS_PER_S:g} s expired",
+                )
+
+
+def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Iterator[Advice]:
+    """Explain why a client with a waiting record did not ask the partition's new leader."""
+    faults = [event for event in events if event["event"] == "fault_injected" and "broker" in event]
+    elections = [
+        event
+        for event in events
+        if event["event"] == "leader_started" and partition_in(event) == wait.partition and event["t_ns"] < wait.end_ns
+    ]
+    if not faults or not elections or elections[-1]["t_ns"] < faults[0]["t_ns"] or wait.client_id is None:
+        return
+    leader, begin_ns = elections[-1]["broker"], max(elections[-1]["t_ns"], wait.begin_ns)
+    requests = [line for line in history.requests if line["client_id"] == wait.client_id]
+    for_partition = [line for line in requests if _concerns(line, wait)]
+    asked_ns = (_asked_ns(line) for line in for_partition if line["broker"] == leader and line["t_ns"] >= begin_ns)
+    end_ns = max(begin_ns, min(next(asked_ns, wait.end_ns), wait.end_ns))
+    during = [line for line in requests if begin_ns < _asked_ns(line) <= end_ns]
+    used = [line["broker"] for line in for_partition if line["t_ns"] < elections[-1]["t_ns"]][-1:]
+    fault = next((event for event in reversed(faults) if [event["broker"]] == used and event["t_ns"] < begin_ns), None)
+    if fault is None:
+        return  # the client was not using a broker that failed
+    is_librdkafka = any(name in history.software.get(wait.client_id, "") for name in ("rdkafka", "confluent"))
+    topic, number = wait.partition
+    late = f"{topic}/{number} had a new leader for {(end_ns - begin_ns) / NS_PER_S:.1f} s before the program asked it"
+    if fault["kind"] in ("pause", "cut"):
+        healed = (
+            event["t_ns"] for event in events if event["event"] == "fault_healed" and event["fault"] == fault["fault"]
+        )
+        if min(next(healed, end_ns), end_ns) - begin_ns > SILENCE_NS:
+            setting = "socket.timeout.ms" if is_librdkafka else "request.timeout.ms"
+            yield Advice(setting, f"{late}: it waited for a response from broker {fault['broker']}, which was silent")
+    elif wait.verb != "write":
+        return  # a consumer may have been busy
+    elif is_librdkafka and end_ns - begin_ns > IDLE_SCAN_NS and _had_one_connection(requests, fault, begin_ns):
+        why = f"its only connection was to broker {fault['broker']}, and librdkafka looks for another once a second"
+        yield Advice("enable.sparse.connections=false", f"{late}: {why}")
+    elif end_ns - begin_ns > SILENCE_NS:
+        rejected = [line for line in during if any(one["error"] for one in line.get("produced", ()))]
+        if rejected and all(line["api"] != "Metadata" or line["t_ns"] > end_ns - AT_ONCE_NS for line in during):
+            setting = "topic.metadata.refresh.interval.ms" if is_librdkafka else "metadata.max.age.ms"
+            yield Advice(setting, f"{late}: {len(rejected)} writes were rejected, and it did not ask for metadata")
+        connected_ns = min((_asked_ns(line) for line in during if line["broker"] == leader), default=end_ns)
+        was_down = any(event["broker"] == leader and event["kind"] not in ("pause", "cut") for event in faults)
+        if was_down and connected_ns - begin_ns > SILENCE_NS:
+            yield Advice("reconnect.backoff.max.ms", f"{late}: it had not reconnected since broker {leader} was down")
+
+
+def _had_one_connection(requests: Sequence[Line], fault: Event, since_ns: int) -> bool:
+    """Check that a client used only the failed broker, and was then silent until it opened a new connection."""
+    before = [
+        line for line in requests if line["t_ns"] < fault["t_ns"] and line["api"] not in ("ApiVersions", "Metadata")
+    ]
+    after = next(
+        (line for line in requests if line["t_ns"] > fault["t_ns"] and line["broker"] != fault["broker"]), None
+    )
+    return (
+        {line["broker"] for line in before if line["api"] != "InitProducerId"} == {fault["broker"]}
+        and after is not None
+        and after["api"] == "ApiVersions"
+        and after["t_ns"] - since_ns > IDLE_SCAN_NS
+    )
+
+
+def _asked_ns(line: Line) -> int:
+    asked_ns: int = line.get("asked_ns", line["t_ns"])
+    return asked_ns
+
+
+def _concerns(line: Line, wait: Wait) -> bool:
+    """Check whether a request is for the partition that was waited for."""
+    asked = line.get("batches" if wait.verb == "write" else "fetched", ())
+    return any(partition_in(one) == wait.partition for one in asked)
+
+
+def _were(batches: list[SentBatch]) -> str:
+    return records_were(sum(batch.records for batch in batches))

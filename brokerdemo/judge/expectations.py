@@ -1,0 +1,199 @@
+"""Checks that a service writes an output for each input record, and commits the input only when that output is safe.
+
+An output is safe when it is acknowledged, or when its transaction is committed. An input that was committed is *gone*
+if it has no output, and was *at risk* if its output became safe only later: a crash in between would have lost it.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import zip_longest
+from math import inf
+from typing import NamedTuple
+
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.matching import Matching, TopicRecord, UnknownFieldError, match
+from brokerdemo.judge.reads import Group
+from brokerdemo.judge.records import RETRY_NS, Log, SentBatch, TopicPartition
+from brokerdemo.kafka import record_batch
+
+
+class WrongExpectationError(ValueError):
+    """An expectation cannot be checked, or cannot be what the user meant."""
+
+
+@dataclass(frozen=True, slots=True)
+class Expectation:
+    """Each record of the topic `inputs` has an output in the topic `outputs`.
+
+    `id_field` is the JSON field that connects them, and `group` the service's group. By default both are inferred.
+    """
+
+    outputs: str
+    inputs: str
+    id_field: str | None = None
+    group: str | None = None
+
+    def __str__(self) -> str:
+        return f"{self.outputs}={self.inputs}"
+
+
+class Output(NamedTuple):
+    """When an output became safe, and its batch. An output that no judged client wrote has neither."""
+
+    safe_ns: float = 0
+    batch: SentBatch | None = None
+
+
+class Violation(NamedTuple):
+    """An input that was committed at `committed_ns` with no output or before it. The time is 0 without commits."""
+
+    record: TopicRecord
+    committed_ns: int
+    output: Output | None
+
+
+@dataclass(slots=True)
+class Comparison:
+    """The result of checking one expectation. `group` is None if the service has no consumer group."""
+
+    expectation: Expectation
+    method: str
+    group: Group | None
+    is_one_to_one: bool
+    rivals: list[str] = field(default_factory=list)
+    """Other groups that might have been the service."""
+    safe: int = 0
+    gone: list[Violation] = field(default_factory=list)
+    at_risk: list[Violation] = field(default_factory=list)
+    commits_ns: set[int] = field(default_factory=set)
+    """The times of all commits that caused a violation, including violations that were reported earlier."""
+    before_start: list[TopicRecord] = field(default_factory=list)
+    """Inputs without an output that were written during the history, but before the offset at which the group began."""
+
+    def __str__(self) -> str:
+        text = f"{self.expectation.outputs} was matched to {self.expectation.inputs} {self.method}"
+        if self.group is not None and self.rivals:
+            text += f"; the service was taken to be the group {self.group.name}, and not {' or '.join(self.rivals)}"
+        return text
+
+
+def compare(
+    expectation: Expectation, history: ProgramHistory, logs: Mapping[TopicPartition, Log], until_ns: int
+) -> Comparison:
+    """Check the inputs that were committed by `until_ns`. Raises `WrongExpectationError` if that makes no sense."""
+    for topic in (expectation.inputs, expectation.outputs):
+        if all(name != topic for name, _ in logs):
+            raise WrongExpectationError(f"expect {expectation}: there is no topic {topic!r}")
+    if expectation.inputs not in history.reads.topics:
+        read = ", ".join(sorted(history.reads.topics)) or "nothing"
+        raise WrongExpectationError(
+            f"expect {expectation}: nobody read a record of {expectation.inputs} (read: {read})"
+        )
+    inputs = [one for key, log in sorted(logs.items()) if key[0] == expectation.inputs for one in log.records(key)]
+    outputs = dict(_outputs(expectation.outputs, history, logs))
+    try:
+        matching = match(inputs, list(outputs), expectation.id_field)
+    except UnknownFieldError as error:
+        raise WrongExpectationError(f"expect {expectation}: {error}") from None
+    if _is_swapped(matching, history):
+        outputs_first = f"the records of {expectation.outputs} were written before those of {expectation.inputs}"
+        raise WrongExpectationError(f"expect {expectation} is the wrong way round: {outputs_first}")
+
+    groups = _service_groups(expectation, history, [one.batch for one in outputs.values() if one.batch])
+    candidates: list[Group | None] = [*groups] or [None]
+    comparisons = [_compare_group(expectation, group, matching, outputs, until_ns) for group in candidates]
+    # The service is the group whose commits follow the outputs. If there is none, a violation must not be overlooked.
+    best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
+    best.rivals = [group.name for group in groups if group is not best.group]
+    if best.group is not None and not matching.only_counted:
+        for record in matching.missing:
+            cursor = best.group.cursors.get((record.topic, record.partition))
+            is_new = history.reads.written_ns((record.topic, record.partition), record.offset) > history.fault_ns
+            if is_new and cursor and cursor.had_no_offset and record.offset < (cursor.start or 0):
+                best.before_start.append(record)
+    return best
+
+
+def _outputs(
+    topic: str, history: ProgramHistory, logs: Mapping[TopicPartition, Log]
+) -> Iterator[tuple[TopicRecord, Output]]:
+    for partition, log in sorted(logs.items()):
+        for header, data, is_open in log.data_batches if partition[0] == topic else ():
+            output = Output()
+            if (batch := history.writes.origin(partition, header)) is not None:
+                # Without an acknowledgement, the client may have found out in another way that the batch was stored.
+                output = Output(batch.committed_ns or (inf if is_open else batch.acked_ns or batch.sent_ns[0]), batch)
+            yield from ((TopicRecord.of(*partition, record), output) for record in record_batch.records(data))
+
+
+def _is_swapped(matching: Matching, history: ProgramHistory) -> bool:
+    """Check whether nearly all outputs were written before their inputs."""
+
+    def written_ns(record: TopicRecord) -> int:
+        return history.reads.written_ns((record.topic, record.partition), record.offset)
+
+    pairs = [(inputs, outputs) for inputs, outputs in matching.matches if outputs and not matching.only_counted]
+    earlier = sum(max(map(written_ns, outputs)) < min(map(written_ns, inputs)) for inputs, outputs in pairs)
+    return earlier > 0.9 * len(pairs)
+
+
+def _service_groups(expectation: Expectation, history: ProgramHistory, batches: list[SentBatch]) -> list[Group]:
+    """Return the groups that may have written the outputs, as opposed to others that only read the same topic."""
+    groups = [
+        group
+        for group in history.reads.groups.values()
+        if any(topic == expectation.inputs and cursor.start is not None for (topic, _), cursor in group.cursors.items())
+    ]
+    if expectation.group is not None:
+        if named := [group for group in groups if group.name == expectation.group]:
+            return named
+        readers = ", ".join(group.name for group in groups) or "none"
+        raise WrongExpectationError(f"no group {expectation.group!r} read {expectation.inputs} (groups: {readers})")
+    producers = {batch.producer[0] for batch in batches if batch.producer}
+    client_ids = {batch.client_id for batch in batches}
+    groups = [group for group in groups if group.producer_ids & producers] or groups
+    present = [sum(group.first_ns <= batch.sent_ns[0] <= group.last_ns for batch in batches) for group in groups]
+    groups = [group for group, count in zip(groups, present, strict=True) if 2 * count >= max(present)]
+    return [group for group in groups if group.client_ids & client_ids] or groups
+
+
+def _compare_group(
+    expectation: Expectation,
+    group: Group | None,
+    matching: Matching,
+    outputs: Mapping[TopicRecord, Output],
+    until_ns: int,
+) -> Comparison:
+    processed = [one for one in matching.matches if one.outputs]
+    is_one_to_one = 2 * sum(len(one.outputs) >= 2 * len(one.inputs) for one in processed) <= len(processed)
+    comparison = Comparison(expectation, matching.method, group, is_one_to_one)
+    if group is None or expectation.inputs not in group.committed_topics:
+        comparison.gone = [Violation(record, 0, None) for record in _left_out(matching, outputs, until_ns)]
+        return comparison
+    for inputs, its_outputs in matching.matches:
+        committed = []
+        for record in inputs:
+            cursor = group.cursors.get((record.topic, record.partition))
+            if cursor and (commit := cursor.commit_of(record.offset)) and commit.t_ns <= until_ns:
+                committed.append((commit.t_ns, record))
+        # Where inputs share an identifier, there must be as many safe outputs as commits at any time.
+        safe = sorted((outputs[one] for one in its_outputs), key=lambda output: output.safe_ns)[: len(committed)]
+        for (committed_ns, record), output in zip_longest(sorted(committed), safe):
+            if output is None:
+                comparison.gone.append(Violation(record, committed_ns, None))
+            elif output.safe_ns > committed_ns:
+                comparison.at_risk.append(Violation(record, committed_ns, output))
+            else:
+                comparison.safe += 1
+    comparison.commits_ns = {one.committed_ns for one in [*comparison.gone, *comparison.at_risk]}
+    return comparison
+
+
+def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_ns: int) -> list[TopicRecord]:
+    """Return the inputs that a service without commits has left out between others that it processed a while ago."""
+    done: dict[int, tuple[int, int]] = {}  # the first and the last offset in each partition
+    for inputs, its_outputs in matching.matches:
+        if len(inputs) == 1 and any(outputs[one].safe_ns < until_ns - RETRY_NS for one in its_outputs):
+            first, last = done.get(inputs[0].partition, (inputs[0].offset, 0))
+            done[inputs[0].partition] = min(first, inputs[0].offset), max(last, inputs[0].offset)
+    return [one for one in matching.missing if one.offset in range(*done.get(one.partition, (0, 0)))]

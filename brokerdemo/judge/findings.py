@@ -1,0 +1,175 @@
+"""The judge: compares the history of the clients with the logs of the partitions.
+
+`certify`, `watch()` and the report of a failed test all get their findings here.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from brokerdemo.judge.expectations import Comparison, Expectation, compare
+from brokerdemo.judge.history import Activity, ProgramHistory
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.records import Log, SentBatch, TopicPartition
+
+RECORDS_SHOWN = 3
+RECORDS_IN_JSON = 10
+
+
+@dataclass(slots=True)
+class Findings:
+    """What went wrong since the last report. One record may appear in several lists, but only once in `gone`."""
+
+    activity: Activity = field(default_factory=Activity)
+    lost: list[SentBatch] = field(default_factory=list)
+    given_up: list[SentBatch] = field(default_factory=list)
+    redone: list[SentBatch] = field(default_factory=list)
+    """Batches that were given up without harm, because the service processes their inputs again."""
+    skipped: dict[str, list[TopicRecord]] = field(default_factory=dict)
+    """The records that a group has passed without fetching them, by the name of the group."""
+    comparisons: list[Comparison] = field(default_factory=list)
+    stored_twice: int = 0
+    stored_twice_by_retries: int = 0
+    """Those that a producer without idempotence stored twice."""
+
+    @property
+    def gone(self) -> list[TopicRecord]:
+        """The records that are provably missing. A lost output and the input that now lacks it count as one."""
+        inputs = {record for records in self.skipped.values() for record in records}
+        without_output: Counter[str] = Counter()
+        for comparison in self.comparisons:
+            inputs.update(one.record for one in comparison.gone)
+            without_output[comparison.expectation.outputs] += len(comparison.gone)
+        outputs = []
+        for record in (record for batch in [*self.lost, *self.given_up] for record in batch.named_records()):
+            without_output[record.topic] -= 1
+            if without_output[record.topic] < 0:
+                outputs.append(record)
+        return [*sorted(inputs), *outputs]
+
+    @property
+    def at_risk(self) -> list[TopicRecord]:
+        """The inputs that were committed before their output was safe."""
+        return sorted({one.record for comparison in self.comparisons for one in comparison.at_risk} - set(self.gone))
+
+    @property
+    def lost_records(self) -> int:
+        return len(self.gone) + len(self.at_risk)
+
+    def lines(self) -> list[str]:
+        """State what happened to records, and name the first few."""
+        lines: list[str] = []
+        for batches, what in ((self.lost, "acknowledged and then lost"), (self.given_up, "given up by the producer")):
+            lines += _finding([record for batch in batches for record in batch.named_records()], what)
+        for group, records in self.skipped.items():
+            lines += _finding(records, f"passed by the group {group} and never fetched")
+        for comparison in self.comparisons:
+            topic = comparison.expectation.outputs
+            verb = "committed" if any(one.committed_ns for one in comparison.gone) else "left out"
+            lines += _finding(sorted(one.record for one in comparison.gone), f"{verb} with no output in {topic}")
+            early = f"committed before the copy in {topic} was acknowledged"
+            lines += _finding(sorted(one.record for one in comparison.at_risk), early)
+        return lines
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the fields that the JSON of `certify` and of a watch have in common."""
+        wait = self.activity.longest_wait
+        return {
+            "written": self.activity.acked,
+            "read": self.activity.read,
+            "gone": len(self.gone),
+            "at_risk": len(self.at_risk),
+            "gone_records": [record.as_json() for record in self.gone[:RECORDS_IN_JSON]],
+            "at_risk_records": [record.as_json() for record in self.at_risk[:RECORDS_IN_JSON]],
+            "matched": [str(comparison) for comparison in self.comparisons],
+            "stored_twice": self.stored_twice,
+            "read_twice": self.activity.read_twice,
+            "longest_wait_ms": 0.0 if wait is None else wait.ms,
+            "still_waits": wait is not None and not wait.is_over,
+        }
+
+
+def records_were(count: int) -> str:
+    return "1 record was" if count == 1 else f"{count} records were"
+
+
+def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
+    if records:
+        names = list(dict.fromkeys(map(str, records[:RECORDS_SHOWN])))
+        yield f"{records_were(len(records))} {what}: {', '.join(names)}{', ...' * (len(records) > RECORDS_SHOWN)}"
+
+
+class Judge:
+    """Judges one history. `findings` changes nothing, and leaves out what was passed to `mark_reported`."""
+
+    def __init__(self, history: ProgramHistory, expectations: Sequence[Expectation] = ()) -> None:
+        self.history = history
+        self.expectations = expectations
+        self._reported: set[object] = set()
+        self._stored_twice = self._stored_twice_by_retries = 0
+
+    @property
+    def topics(self) -> set[str]:
+        """The topics whose logs `findings` needs."""
+        expected = {topic for one in self.expectations for topic in (one.inputs, one.outputs)}
+        written = {batch.partition[0] for batch in self.history.writes.batches}
+        return expected | written | {key[0] for group in self.history.reads.groups.values() for key in group.cursors}
+
+    def findings(
+        self, logs: Mapping[TopicPartition, Log], until_ns: int, pending: Sequence[SentBatch] = ()
+    ) -> Findings:
+        """Judge what clients had done by `until_ns`. The logs must have been read after that time.
+
+        The batches in `pending` may still be retried. Raises `WrongExpectationError`.
+        """
+        writes, reads = self.history.writes, self.history.reads
+        findings = Findings(self.history.activity)
+        for expectation in self.expectations if reads.topics or writes.batches else ():
+            comparison = compare(expectation, self.history, logs, until_ns)
+            gone = [one for one in comparison.gone if (expectation, one.record) not in self._reported]
+            at_risk = [one for one in comparison.at_risk if (expectation, one.record) not in self._reported]
+            findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
+        findings.lost = [batch for batch in writes.lost(logs, until_ns) if _identity(batch) not in self._reported]
+        for batch in writes.given_up(logs, pending):
+            if batch.sent_ns[0] <= until_ns and _identity(batch) not in self._reported:
+                (findings.given_up if self._matters(batch, findings) else findings.redone).append(batch)
+        for group in reads.groups.values():
+            skipped = [
+                record
+                for partition in sorted(group.cursors.keys() & logs.keys())
+                for gap in reads.skipped(group, partition)
+                for record in logs[partition].records(partition, *gap)
+                if (group.name, record) not in self._reported
+            ]
+            if skipped:
+                findings.skipped[group.name] = skipped
+        twice = [pair for partition, log in logs.items() for pair in writes.stored_twice(partition, log)]
+        findings.stored_twice = max(0, sum(count for _, count in twice) - self._stored_twice)
+        by_retries = sum(count for batch, count in twice if batch.producer is None)
+        findings.stored_twice_by_retries = max(0, by_retries - self._stored_twice_by_retries)
+        return findings
+
+    def _matters(self, failed: SentBatch, findings: Findings) -> bool:
+        """Check whether a write that was given up is a loss. It is none if the service processes its input again."""
+        reads, topic = self.history.reads, failed.partition[0]
+        is_aborted = failed.fields["transactional"] and not failed.committed_ns
+        if is_aborted and any(failed.fields["producer_id"] in group.producer_ids for group in reads.groups.values()):
+            return False
+        for comparison in findings.comparisons:
+            if comparison.expectation.outputs == topic and comparison.group and comparison.is_one_to_one:
+                return bool(comparison.gone)
+        return not reads.is_redone(topic, failed.sent_ns[-1])
+
+    def mark_reported(self, findings: Findings) -> None:
+        self._reported.update(map(_identity, [*findings.lost, *findings.given_up, *findings.redone]))
+        self._reported.update((group, record) for group, records in findings.skipped.items() for record in records)
+        for comparison in findings.comparisons:
+            expectation = comparison.expectation
+            self._reported.update((expectation, one.record) for one in [*comparison.gone, *comparison.at_risk])
+        self._stored_twice += findings.stored_twice
+        self._stored_twice_by_retries += findings.stored_twice_by_retries
+
+
+def _identity(batch: SentBatch) -> object:
+    return batch.partition, batch.fields["crc"], batch.sent_ns[0]

@@ -1,0 +1,308 @@
+"""What each consumer group has fetched and committed.
+
+A commit names its group, but a fetch does not, and it uses another connection. A consumer asks for its group's offsets
+just before it starts to fetch, and after a failover it continues where it was. Fetches are attributed to groups by
+these two facts. Because that can go wrong, a record only counts as skipped if no client with that id has fetched it.
+"""
+
+from bisect import bisect_right, insort
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from brokerdemo.judge.records import NS_PER_MS, Line, ProducerEpoch, TopicPartition, partition_in
+
+Range = tuple[int, int]
+
+
+class OffsetRanges:
+    """A set of offsets. Ranges are half open: (5, 8) holds the offsets 5, 6 and 7."""
+
+    def __init__(self) -> None:
+        self._ranges: list[Range] = []
+
+    def __iter__(self) -> Iterator[Range]:
+        return iter(self._ranges)
+
+    def add(self, begin: int, end: int) -> None:
+        """Add the offsets from `begin` to before `end`."""
+        if begin >= end:
+            return
+        apart = [r for r in self._ranges if r[1] < begin or r[0] > end]
+        touching = [r for r in self._ranges if r[1] >= begin and r[0] <= end]
+        merged = (min([begin, *(r[0] for r in touching)]), max([end, *(r[1] for r in touching)]))
+        self._ranges = sorted([*apart, merged])
+
+    def common(self, begin: int, end: int) -> int:
+        """Count the offsets from `begin` to before `end` that are in the set."""
+        return sum(max(0, min(end, r[1]) - max(begin, r[0])) for r in self._ranges)
+
+    def missing(self, begin: int, end: int) -> list[Range]:
+        """Return the ranges from `begin` to before `end` that are not in the set."""
+        gaps = []
+        for first, last in self._ranges:
+            if first > begin and begin < end:
+                gaps.append((begin, min(first, end)))
+            begin = max(begin, last)
+        return [*gaps, (begin, end)] if begin < end else gaps
+
+
+class Commit(NamedTuple):
+    """A commit that advanced its group. `t_ns` is when it was asked for, or when its transaction was committed."""
+
+    offset: int
+    t_ns: int
+
+
+@dataclass(slots=True)
+class Cursor:
+    """The progress of one reader in one partition. The reader is a group, or all other consumers with one client id."""
+
+    start: int | None = None
+    """The first offset for which the reader is responsible."""
+    asked: int = 0
+    """The highest offset that it has asked for."""
+    end: int = 0
+    """The offset after the last record that it has fetched."""
+    fetched_ns: int = 0
+    delivered_ns: int = 0
+    """When a fetch last returned records, or when the reader began to fetch."""
+    passed: OffsetRanges = field(default_factory=OffsetRanges)
+    """Offsets that it has fetched before it asked for later ones."""
+    received: OffsetRanges = field(default_factory=OffsetRanges)
+    commits: list[Commit] = field(default_factory=list)
+    rewinds_ns: list[int] = field(default_factory=list)
+    had_no_offset: bool = False
+    """Whether it has started without a committed offset, so that `auto.offset.reset` applied."""
+
+    @property
+    def committed(self) -> int:
+        return self.commits[-1].offset if self.commits else 0
+
+    def commit_of(self, offset: int) -> Commit | None:
+        """Return the first commit that covered a record."""
+        if self.start is None or offset < self.start:
+            return None
+        index = bisect_right(self.commits, offset, key=lambda commit: commit.offset)
+        return self.commits[index] if index < len(self.commits) else None
+
+
+@dataclass(slots=True)
+class Member:
+    first_ns: int
+    last_ns: int = 0
+    assigned_ns: int = 0
+    session_timeout_ns: int = 0
+    has_committed: bool = False
+    has_left: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Group:
+    name: str
+    first_ns: int
+    last_ns: int = 0
+    coordinator: int = -1
+    has_joined: bool = False
+    client_ids: set[str] = field(default_factory=set)
+    producer_ids: set[int] = field(default_factory=set)
+    """The transactional producers that commit its offsets."""
+    members: dict[str, Member] = field(default_factory=dict)
+    cursors: defaultdict[TopicPartition, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
+    commits_ns: list[int] = field(default_factory=list)
+    """The times of all commit requests outside transactions."""
+    rebalances_ns: list[int] = field(default_factory=list)
+    """When a member rejoined, or confirmed that it had given up partitions."""
+    leaves_ns: list[int] = field(default_factory=list)
+
+    @property
+    def committed_topics(self) -> set[str]:
+        return {topic for (topic, _), cursor in self.cursors.items() if cursor.commits}
+
+
+class Fetched(NamedTuple):
+    """What a fetch returned. The first of its records had been waiting for the reader since `waited_since_ns`."""
+
+    records: int
+    again: int
+    waited_since_ns: int
+
+
+class Reads:
+    """The fetches, commits and group memberships of all judged clients."""
+
+    def __init__(self) -> None:
+        self.groups: dict[str, Group] = {}
+        self.topics: set[str] = set()
+        """The topics of which records were fetched or committed."""
+        self._ungrouped: defaultdict[tuple[str, TopicPartition], Cursor] = defaultdict(Cursor)
+        self._by_connection: dict[tuple[int, str, TopicPartition], Cursor] = {}
+        self._about_to_fetch: defaultdict[tuple[str, TopicPartition], dict[str, int]] = defaultdict(dict)
+        """For a client id and a partition: the groups that have asked for their offset, and the offset they got."""
+        self._received: defaultdict[tuple[str, TopicPartition], OffsetRanges] = defaultdict(OffsetRanges)
+        self._in_transaction: defaultdict[ProducerEpoch, list[Line]] = defaultdict(list)
+        self._written: defaultdict[TopicPartition, list[tuple[int, int]]] = defaultdict(list)
+        """The offset of each batch and the time of its acknowledgement, whoever wrote it."""
+
+    # --- what there is to read
+
+    def written(self, partition: TopicPartition, offset: int, t_ns: int) -> None:
+        insort(self._written[partition], (offset, t_ns))
+
+    def written_ns(self, partition: TopicPartition, offset: int) -> int:
+        """Return when the batch with this offset was acknowledged; 0 if that was before the history began."""
+        index = bisect_right(self._written[partition], offset, key=lambda batch: batch[0])
+        return self._written[partition][index - 1][1] if index else 0
+
+    def first_written_after(self, partition: TopicPartition, t_ns: int) -> int | None:
+        """Return the offset of the first batch that was acknowledged after this time."""
+        index = bisect_right(self._written[partition], t_ns, key=lambda batch: batch[1])
+        return self._written[partition][index][0] if index < len(self._written[partition]) else None
+
+    def waiting_since_ns(self, partition: TopicPartition, offset: int) -> int | None:
+        """Return when the first batch at or after this offset was acknowledged."""
+        index = bisect_right(self._written[partition], (offset, -1))
+        return self._written[partition][index][1] if index < len(self._written[partition]) else None
+
+    # --- requests
+
+    def _group(self, name: str, line: Line) -> Group:
+        group = self.groups.setdefault(name, Group(name, line["asked_ns"]))
+        group.last_ns = line["t_ns"]
+        group.client_ids.add(line["client_id"])
+        return group
+
+    def membership(self, line: Line) -> None:
+        """Add a request of the group protocol."""
+        group, step = self._group(line.get("group", ""), line), line["step"]
+        if "error" in line or not line["member"]:
+            return
+        member = group.members.setdefault(line["member"], Member(line["asked_ns"]))
+        member.last_ns, group.coordinator = line["t_ns"], line["broker"]
+        if step == "join":
+            group.has_joined = True
+            member.session_timeout_ns = line.get("session_timeout_ms", 0) * NS_PER_MS
+        if step in ("join", "revoked"):
+            group.rebalances_ns.append(line["asked_ns"])
+        elif step == "assigned":
+            member.assigned_ns = line["t_ns"]
+        elif step == "leave":
+            member.has_left = True
+            group.leaves_ns.append(line["asked_ns"])
+            if all(one.has_left for one in group.members.values()):
+                for cursor in group.cursors.values():
+                    cursor.delivered_ns = 0  # records do not wait for a group that has ended
+
+    def position(self, line: Line, position: Line) -> None:
+        """Add the offset that a consumer got for a partition."""
+        group, partition = self._group(position["group"], line), partition_in(position)
+        self._about_to_fetch[line["client_id"], partition][group.name] = position["offset"]
+        cursor = group.cursors[partition]
+        cursor.had_no_offset |= position["offset"] < 0
+        # Without a join this may be a consumer that had fetched further before the history began.
+        if cursor.start is None and group.has_joined and position["offset"] >= 0:
+            cursor.start = position["offset"]
+
+    def fetched(self, line: Line, fetched: Line) -> Fetched:
+        """Add the response to a fetch for one partition."""
+        partition, offset, t_ns = partition_in(fetched), fetched["offset"], line["t_ns"]
+        end, markers = fetched.get("next_offset", offset), fetched.get("markers", ())
+        cursor = self._cursor(line, partition, offset)
+        cursor.start = offset if cursor.start is None else min(offset, cursor.start)
+        for begin, received_end in cursor.received:
+            if begin < offset <= received_end:
+                cursor.passed.add(begin, offset)
+        again = cursor.passed.common(offset, end) - sum(cursor.passed.common(at, at + 1) for at in markers)
+        if offset < cursor.end and end > offset:
+            cursor.rewinds_ns.append(t_ns)
+        waited_since_ns = max(self.waiting_since_ns(partition, cursor.end) or t_ns, cursor.delivered_ns or t_ns)
+        if end > offset:
+            self.topics.add(partition[0])
+            self._received[line["client_id"], partition].add(offset, end)
+            cursor.received.add(offset, end)
+        if end > offset or not cursor.delivered_ns:
+            cursor.delivered_ns = t_ns
+        cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
+        return Fetched(end - offset - len(markers), again, waited_since_ns)
+
+    def _cursor(self, line: Line, partition: TopicPartition, offset: int) -> Cursor:
+        """Attribute a fetch to a reader."""
+        client_id, connection = line["client_id"], (line["broker"], line["client"], partition)
+        starting = self._about_to_fetch[client_id, partition]
+        if connection not in self._by_connection:
+            readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
+            readers.append(self._ungrouped.get((client_id, partition)))
+            continuing = [one for one in readers if one and one.fetched_ns and one.asked <= offset <= one.end]
+            if starting:
+                cursor = self.groups[max(starting, key=lambda name: starting[name] == offset)].cursors[partition]
+            else:
+                cursor = min(continuing, key=lambda one: one.fetched_ns, default=self._ungrouped[client_id, partition])
+            self._by_connection[connection] = cursor
+        cursor = self._by_connection[connection]
+        for name in [name for name in starting if self.groups[name].cursors[partition] is cursor]:
+            del starting[name]
+        return cursor
+
+    def commit_request(self, line: Line) -> None:
+        """Add a commit. One that is part of a transaction takes effect in `transaction_ended`."""
+        group = self._group(line.get("group", ""), line)
+        if "producer" in line:
+            group.producer_ids.add(line["producer"][0])
+            self._in_transaction[line["producer"][0], line["producer"][1]].append(line)
+        else:
+            group.commits_ns.append(line["asked_ns"])
+            self._commit(line, line["asked_ns"])
+
+    def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
+        """End a producer's transaction. `committed_ns` is 0 for an abort."""
+        for line in self._in_transaction.pop(producer, ()):
+            if committed_ns:
+                self._commit(line, committed_ns)
+
+    def _commit(self, line: Line, t_ns: int) -> None:
+        group = self.groups[line.get("group", "")]
+        for committed in line["committed"]:
+            if committed["error"]:
+                continue
+            partition, offset = partition_in(committed), committed["offset"]
+            cursor = group.cursors[partition]
+            if cursor.start is None:
+                # The consumer began before the history did, or somebody sets the offset at which it will begin.
+                earlier = self._ungrouped.get((line["client_id"], partition))
+                cursor.start = offset if earlier is None or earlier.start is None else min(offset, earlier.start)
+            group.coordinator = line["broker"]
+            if offset > cursor.committed:
+                cursor.commits.append(Commit(offset, t_ns))
+                self.topics.add(partition[0])
+            if line["member"] in group.members:
+                group.members[line["member"]].has_committed = True
+
+    # --- conclusions
+
+    def fetched_end(self, partition: TopicPartition) -> int:
+        """Return the offset after the last record that any reader has fetched."""
+        return max((cursor.end for key, cursor in self._by_connection.items() if key[2] == partition), default=0)
+
+    def skipped(self, group: Group, partition: TopicPartition) -> list[Range]:
+        """Return the offsets that a group has moved past although no fetch returned them."""
+        cursor = group.cursors[partition]
+        if cursor.start is None or not (group.members or cursor.commits):
+            return []
+        gaps = [(cursor.start, max(cursor.committed, cursor.asked))]
+        for client_id in group.client_ids:
+            gaps = [smaller for gap in gaps for smaller in self._received[client_id, partition].missing(*gap)]
+        return gaps
+
+    def is_redone(self, output_topic: str, failed_ns: int) -> bool:
+        """Check whether a failed write is harmless, because its service reads its input again before it commits."""
+        for group in self.groups.values():
+            if group.committed_topics - {output_topic}:
+                cursors = group.cursors.values()
+                commits = [commit.t_ns for cursor in cursors for commit in cursor.commits if commit.t_ns > failed_ns]
+                rewinds = [t_ns for cursor in cursors for t_ns in cursor.rewinds_ns if t_ns > failed_ns]
+                if not commits and any(cursor.end > cursor.committed for cursor in cursors):
+                    return True
+                if commits and rewinds and min(rewinds) < min(commits):
+                    return True
+        return False

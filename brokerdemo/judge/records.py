@@ -1,0 +1,331 @@
+"""The batches that clients have sent, and what became of them in the logs of the partitions.
+
+A client retries a batch byte for byte, or puts its records into another batch. So a batch is identified by its
+checksum, and a record by its timestamp and content (`ids` in the request log). Programs may write the same thing again
+and again: an equal batch is a new write if the client had been told that the previous one was stored.
+
+A batch is *lost* if a leader acknowledged it and the log no longer has it. It is *given up* if no broker stored it and
+the client stopped retrying. A record is *stored twice* if it was retried and is in the log twice.
+"""
+
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any
+
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.record_batch import BatchHeader, Buffer
+
+Line = Mapping[str, Any]
+TopicPartition = tuple[str, int]
+ProducerEpoch = tuple[int, int]
+Signature = tuple[int, int, int, int, int]
+"""The header fields that a broker never rewrites: producer id, epoch, sequence, number of offsets, base timestamp."""
+
+OWN_CLIENT_ID = "prober"
+"""The client id of the feed and of our own readers, whose requests are not judged."""
+NS_PER_MS = 1_000_000
+NS_PER_S = 1_000_000_000
+RETRY_NS = 2 * NS_PER_S
+"""Clients retry after at most one second (retry.backoff.max.ms)."""
+_COMMIT_MARKER = b"\0\1"
+
+
+def partition_in(fields: Line) -> TopicPartition:
+    return fields["topic"], fields["partition"]
+
+
+def _signature(header: BatchHeader) -> Signature:
+    producer = header.producer_id, header.producer_epoch
+    return *producer, header.base_sequence, header.last_offset_delta + 1, header.base_timestamp_ms
+
+
+@dataclass(slots=True, eq=False)
+class SentBatch:
+    """A batch that a client has sent once or several times."""
+
+    partition: TopicPartition
+    client_id: str
+    acks: int
+    fields: Line
+    """The description of the batch in the request log."""
+    indexes: list[int]
+    """Which of its records are meant. A finding may concern only some of them."""
+    sent_ns: list[int] = field(default_factory=list)
+    error: int = 0
+    answered_ns: int = 0
+    acked_ns: int = 0
+    acked_to: str = ""
+    """The address of the connection that got the last acknowledgement."""
+    offset: int = -1
+    committed_ns: int = 0
+    """When its transaction was committed."""
+    restamped: list["SentBatch"] = field(default_factory=list)
+    """Retries that have other timestamps. The log may have any one of them."""
+
+    @property
+    def records(self) -> int:
+        return len(self.indexes)
+
+    @property
+    def ids(self) -> Counter[int]:
+        return Counter(self.fields["ids"])
+
+    @property
+    def producer(self) -> ProducerEpoch | None:
+        """The id and epoch of an idempotent producer."""
+        return (self.fields["producer_id"], self.fields["producer_epoch"]) if self.fields["producer_id"] >= 0 else None
+
+    @property
+    def signature(self) -> Signature:
+        sent = self.fields
+        return (
+            sent["producer_id"],
+            sent["producer_epoch"],
+            sent["sequence"],
+            sent["records"],
+            sent["first_timestamp_ms"],
+        )
+
+    def is_stored_as(self, header: BatchHeader) -> bool:
+        """Compare with a stored batch, whose checksum changes with recompression, LogAppendTime and compaction."""
+        if any(retry.is_stored_as(header) for retry in self.restamped):
+            return True
+        is_rewritten = (header.attributes, header.record_count) != (self.fields["attributes"], self.fields["records"])
+        if is_rewritten and header.delete_horizon_ms is not None:
+            return _signature(header)[:-1] == self.signature[:-1]
+        return _signature(header) == self.signature and (is_rewritten or header.crc == self.fields["crc"])
+
+    def named_records(self) -> Iterator[TopicRecord]:
+        for index in self.indexes:
+            key = self.fields["keys"][index]
+            offset = self.offset + index if self.offset >= 0 else -1
+            yield TopicRecord(*self.partition, offset, None if key is None else key.encode("latin-1"))
+
+
+class Log:
+    """The content of a partition, from the bytes of its segments. Retention has deleted what is before `start`."""
+
+    def __init__(self, segments: Iterable[Buffer], start: int = 0) -> None:
+        self._batches = [batch for segment in segments for batch in record_batch.batches(segment)]
+        self._offsets = [header.base_offset for header, _ in self._batches]
+        self.end = self._batches[-1][0].last_offset + 1 if self._batches else start
+
+    def header_at(self, offset: int) -> BatchHeader | None:
+        """Return the header of the batch that has this offset."""
+        index = bisect_right(self._offsets, offset) - 1
+        return self._batches[index][0] if index >= 0 and offset <= self._batches[index][0].last_offset else None
+
+    def has_lost(self, batch: SentBatch) -> bool:
+        """Check whether an acknowledged batch is gone. A gap in the offsets is left by retention or compaction."""
+        header = self.header_at(batch.offset)
+        return batch.offset >= self.end if header is None else not batch.is_stored_as(header)
+
+    def has(self, batch: SentBatch) -> bool:
+        signatures = (one.signature for one in (batch, *batch.restamped))
+        return any(batch.is_stored_as(header) for one in signatures for header in self._by_signature.get(one, ()))
+
+    @cached_property
+    def _by_signature(self) -> Mapping[Signature, list[BatchHeader]]:
+        headers = defaultdict(list)
+        for header, _ in self._batches:
+            headers[_signature(header)].append(header)
+        return headers
+
+    @cached_property
+    def data_batches(self) -> list[tuple[BatchHeader, memoryview, bool]]:
+        """The batches without markers and aborted transactions, each with whether its transaction is still open."""
+        is_committed: dict[int, bool] = {}  # by producer id: the outcome of the next marker
+        batches = []
+        for header, batch in reversed(self._batches):
+            if header.is_control:
+                marker = next(iter(record_batch.records(batch)), None)
+                is_committed[header.producer_id] = marker is None or (marker.key or b"")[2:4] == _COMMIT_MARKER
+            elif not header.is_transactional or is_committed.get(header.producer_id, True):
+                batches.append((header, batch, header.is_transactional and header.producer_id not in is_committed))
+        return batches[::-1]
+
+    def records(self, partition: TopicPartition, begin: int = 0, end: int | None = None) -> Iterator[TopicRecord]:
+        """Yield the records of `data_batches` from `begin` to before `end`."""
+        end = self.end if end is None else end
+        for header, batch, _ in self.data_batches:
+            if header.last_offset >= begin and header.base_offset < end:
+                records = record_batch.records(batch)
+                yield from (TopicRecord.of(*partition, one) for one in records if begin <= one.offset < end)
+
+
+class Writes:
+    """The batches of all judged clients."""
+
+    def __init__(self) -> None:
+        self.batches: list[SentBatch] = []
+        self._by_signature: defaultdict[tuple[TopicPartition, Signature], list[SentBatch]] = defaultdict(list)
+        self._by_sequence: dict[tuple[object, ...], SentBatch] = {}
+        self._by_request: dict[tuple[int, str, int], list[SentBatch]] = {}
+        self._accepted: defaultdict[TopicPartition, list[SentBatch]] = defaultdict(list)
+        self._open: dict[SentBatch, None] = {}
+        """Batches that no broker has acknowledged, in the order in which they were sent."""
+        self._in_transaction: defaultdict[ProducerEpoch | None, list[SentBatch]] = defaultdict(list)
+
+    def sent(self, line: Line, fields: Line) -> SentBatch:
+        """Add a batch of a produce request."""
+        batch = SentBatch(
+            partition_in(fields), line["client_id"], line["acks"], fields, list(range(len(fields["ids"])))
+        )
+        similar = self._by_signature[batch.partition, batch.signature]
+        equal = next((one for one in reversed(similar) if one.fields["crc"] == fields["crc"]), None)
+        if equal is None and (original := self._restamped_original(batch)) is not None:
+            original.restamped.append(batch)
+            similar.append(original)
+            equal = original
+        if equal is not None and batch.acks and equal.acked_to != line["client"]:
+            batch = equal
+        else:
+            similar.append(batch)
+            self.batches.append(batch)
+            if batch.acks:
+                self._open[batch] = None
+            if fields["transactional"]:
+                self._in_transaction[batch.producer].append(batch)
+        batch.sent_ns.append(line["t_ns"])
+        if batch.acks:
+            self._by_request.setdefault(_request(line), []).append(batch)
+        return batch
+
+    def _restamped_original(self, batch: SentBatch) -> SentBatch | None:
+        """Return the batch of which this is a retry with new timestamps, as kafkajs sends them."""
+        if batch.producer is None:
+            return None
+        key = (batch.partition, batch.producer, batch.fields["sequence"], *batch.fields["contents"])
+        first = self._by_sequence.setdefault(key, batch)
+        if first is batch or (first.fields["transactional"] and first not in self._in_transaction[first.producer]):
+            return None
+        return first
+
+    def produced(self, line: Line, response: Line) -> SentBatch | None:
+        """Add a broker's response for one partition. Return the batch if this is its first acknowledgement."""
+        for batch in self._by_request.get(_request(line), ())[::-1]:
+            if batch.partition != partition_in(response):
+                continue
+            batch.error, batch.answered_ns = response["error"], line["t_ns"]
+            if batch.error:
+                return None
+            batch.acked_to, batch.offset = line["client"], response["offset"]
+            if batch.acked_ns:
+                return None
+            batch.acked_ns = line["t_ns"]
+            self._open.pop(batch, None)
+            self._accepted[batch.partition].append(batch)
+            return batch
+        return None
+
+    def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
+        """End a producer's transaction. `committed_ns` is 0 for an abort."""
+        for batch in self._in_transaction.pop(producer, ()):
+            batch.committed_ns = committed_ns
+
+    def forget_unsettled(self, now_ns: int) -> None:
+        """Forget the batches that were in flight when we killed their program, which did not give them up."""
+        for batch in self.unsettled(now_ns):
+            del self._open[batch]
+
+    def origin(self, partition: TopicPartition, header: BatchHeader) -> SentBatch | None:
+        """Return the batch that was stored with this header, if a judged client sent it."""
+        similar = [
+            one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)
+        ]
+        return max(similar, key=lambda one: one.offset == header.base_offset, default=None)
+
+    @property
+    def retries(self) -> bool:
+        """Whether any client is known to retry."""
+        return any(batch.producer or len(batch.sent_ns) > 1 for batch in self.batches)
+
+    def unsettled(self, now_ns: int) -> list[SentBatch]:
+        """Return the batches that their client may still retry."""
+        return [batch for batch in self._open if not self._is_left(batch, now_ns) and self._never_accepted(batch)]
+
+    def _is_left(self, batch: SentBatch, now_ns: int) -> bool:
+        """Check whether the client has written later records and left these behind."""
+        accepted = self._accepted[batch.partition]
+        return batch.sent_ns[-1] < now_ns - RETRY_NS and bool(accepted) and accepted[-1].acked_ns > batch.sent_ns[-1]
+
+    def _never_accepted(self, batch: SentBatch) -> Counter[int]:
+        """Return the ids of the records that no later batch has delivered. An idempotent producer never rebatches."""
+        missing = batch.ids
+        for later in reversed(self._accepted[batch.partition]):
+            if later.acked_ns < batch.sent_ns[0] or not missing:
+                break
+            if later.sent_ns[-1] >= batch.sent_ns[0] and (batch.producer is None or later.producer != batch.producer):
+                missing -= later.ids
+        return missing
+
+    # --- comparison with the logs
+
+    def lost(self, logs: Mapping[TopicPartition, Log], until_ns: int) -> Iterator[SentBatch]:
+        """Yield the batches that a leader had accepted by `until_ns` and that are gone."""
+        for batch in self.batches:
+            if (log := logs.get(batch.partition)) is None:
+                continue
+            if batch.acks:
+                if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
+                    yield batch
+            elif batch.sent_ns[0] < until_ns - NS_PER_S and not log.has(batch):  # the append may wait for an election
+                yield batch
+
+    def given_up(self, logs: Mapping[TopicPartition, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
+        """Yield the batches that were never stored, limited to the records that were not written again.
+
+        Each record is yielded once, however many batches it was sent in. The batches in `pending` may still succeed.
+        """
+        skipped = set(pending)
+        yielded: defaultdict[TopicPartition, Counter[int]] = defaultdict(Counter)
+        for batch in self._open:
+            if batch.partition not in logs or batch in skipped or logs[batch.partition].has(batch):
+                continue
+            missing = self._never_accepted(batch)
+            new = missing - yielded[batch.partition]
+            yielded[batch.partition] |= missing
+            rewritten = self._rewritten(batch) if new else set()
+            indexes = []
+            for index, (record_id, content) in enumerate(
+                zip(batch.fields["ids"], batch.fields["contents"], strict=True)
+            ):
+                if new[record_id] > 0 and content not in rewritten:
+                    new[record_id] -= 1
+                    indexes.append(index)
+            if indexes:
+                yield replace(batch, indexes=indexes)
+
+    def _rewritten(self, failed: SentBatch) -> set[int]:
+        """Return the contents that the application wrote again, unless it writes the same contents all the time."""
+        wanted, before, after = set(failed.fields["contents"]), set[int](), set[int]()
+        for batch in self.batches:
+            is_delivered = batch.committed_ns if batch.fields["transactional"] else batch.acked_ns
+            if is_delivered and batch.partition[0] == failed.partition[0]:
+                (after if batch.sent_ns[0] > failed.sent_ns[0] else before).update(wanted & {*batch.fields["contents"]})
+        return after - before
+
+    def stored_twice(self, partition: TopicPartition, log: Log) -> Iterator[tuple[SentBatch, int]]:
+        """Yield each batch that stored records a second time, and their number."""
+        unacknowledged, copies = Counter[int](), Counter[tuple[Signature, int]]()
+        for header, _, _ in log.data_batches:
+            signature = _signature(header)
+            sent = [one for one in self._by_signature.get((partition, signature), ()) if one.is_stored_as(header)]
+            if not sent:
+                continue
+            copies[signature, header.crc] += 1
+            if copies[signature, header.crc] > len(sent):
+                yield sent[0], header.record_count
+                continue
+            if unacknowledged and (repeated := (sent[0].ids & unacknowledged).total()):
+                yield sent[0], repeated
+            if sent[0].acks and not sent[0].acked_ns:
+                unacknowledged |= sent[0].ids
+
+
+def _request(line: Line) -> tuple[int, str, int]:
+    return line["broker"], line["client"], line["correlation_id"]

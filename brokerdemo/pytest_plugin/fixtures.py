@@ -1,0 +1,269 @@
+"""The pytest fixtures `brokers` and `zookeeper`, and the clusters that tests share.
+
+    def test_my_consumer_survives(brokers):
+        fault = brokers.kill("leader:demo/0")
+        assert brokers.recovered(fault, within="2s").serving_ms < 500
+
+(1) The cluster runs in processes of its own, so the fixtures serve synchronous, asyncio and trio tests.
+(2) Tests with the same marker arguments (`@pytest.mark.brokers(n=5, session_timeout="1s")`) share a cluster per worker
+    process. It starts with the first test that needs it and ends with the session, also after Ctrl-C.
+(3) After each test the cluster is healed, and what the test has changed is undone. If that fails, the test fails,
+    and the next one gets a new cluster. With `isolate=False` the cluster is healed, and keeps the changes.
+
+Pytest loads this module wherever brokerdemo is installed. So it imports only pytest and the standard library until a
+test uses a fixture, and `Brokers`, the class of the cluster that a test gets, is in `synchronous_cluster`.
+"""
+
+import inspect
+import itertools
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from brokerdemo.harness.zookeeper import ZooKeeper, zookeeper_server
+from brokerdemo.pytest_plugin.plugin import KEPT, external_options
+
+if TYPE_CHECKING:
+    from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.harness.observer import WITHIN
+    from brokerdemo.harness.synchronous_cluster import Brokers, ExternalBrokers
+
+__all__ = ["WITHIN", "Brokers", "Clusters", "ZooKeeper", "zookeeper_server"]
+
+
+def __getattr__(name: str) -> Any:
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from brokerdemo.harness import synchronous_cluster
+
+    return getattr(synchronous_cluster, name)
+
+
+@pytest.fixture
+def brokers(
+    request: pytest.FixtureRequest, _broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]
+) -> Iterator["Brokers"]:
+    """A running broker cluster in its steady state. What the test changes is undone after it."""
+    found = _cluster_of(request.node.get_closest_marker("brokers"), _broker_clusters, brokers_arguments)
+    if found.kept and "session_brokers" in request.fixturenames:
+        yield found
+    else:
+        yield from _one_test(found, _broker_clusters)
+
+
+@pytest.fixture(scope="session")
+def brokers_arguments() -> Mapping[str, Any]:
+    """The marker's arguments for `session_brokers`, and for tests whose marker does not name them. Define your own."""
+    return {}
+
+
+@pytest.fixture(scope="session")
+def session_brokers(_broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]) -> "Brokers":
+    """The cluster for fixtures that live as long as the session. It is healed after each test that uses one of them."""
+    found = _cluster_of(None, _broker_clusters, brokers_arguments)
+    found.keep()
+    return found
+
+
+@pytest.fixture(autouse=True)
+def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
+    # It is set up after the fixtures of the session, whose topics stay, and before those of the test.
+    if "session_brokers" not in request.fixturenames:
+        yield
+        return
+    clusters = request.getfixturevalue("_broker_clusters")
+    for _ in _one_test(request.getfixturevalue("session_brokers"), clusters):
+        yield
+
+
+@pytest.fixture(scope="session")
+def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
+    external = external_options(request.config, "brokers")
+    keep = request.config.getoption("--brokers-keep")
+    isolate = request.config.getini("brokers_isolate")
+    clusters = Clusters(keep=keep, isolate=isolate) if external is None else ExternalClusters(external)
+    try:
+        yield clusters
+    finally:
+        clusters.close()
+        request.config.stash[KEPT] = clusters.running
+
+
+def _cluster_of(marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapping[str, Any]) -> "Brokers":
+    """The cluster that a test asks for; a wrong marker fails the test with one line."""
+    from brokerdemo.errors import ClusterError
+
+    shape = {**defaults, **(marker.kwargs if marker else {})}
+    if marker and marker.args:
+        pytest.fail(f"@pytest.mark.brokers takes named arguments: brokers(n={marker.args[0]!r})", pytrace=False)
+    _self, *known = inspect.signature(Clusters.start).parameters
+    if wrong := [name for name in shape if name not in known]:
+        pytest.fail(f"@pytest.mark.brokers has no argument {wrong[0]!r}; it has {', '.join(known)}", pytrace=False)
+    try:
+        return clusters.get(**shape)
+    except (ClusterError, TypeError, ValueError) as error:
+        given = ", ".join(f"{name}={value!r}" for name, value in shape.items())
+        pytest.fail(f"@pytest.mark.brokers({given}): {error}", pytrace=False)
+
+
+def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
+    """Give a test its cluster, and undo afterwards what it has changed."""
+    found.begin_test()
+    yield found
+    if trouble := clusters.clean_up(found):
+        pytest.fail(f"the test left the cluster unable to recover:\n{trouble}", pytrace=False)
+
+
+class Clusters:
+    """The clusters of one pytest session, by the arguments of the `brokers` marker."""
+
+    def __init__(self, *, keep: bool = False, isolate: bool = True) -> None:
+        self._keep = keep
+        self._isolate = isolate
+        self._by_shape: dict[str, tuple[Brokers, ExitStack]] = {}
+        self._numbers = itertools.count(1)
+        self._has_failed = False
+        self.running: list[str] = []
+        """With `keep`: the clusters that stay."""
+
+    def get(self, **shape: Any) -> "Brokers":
+        """The cluster with these arguments, started if there is none."""
+        shape.setdefault("isolate", self._isolate)
+        key = repr(sorted(shape.items()))
+        if key not in self._by_shape:
+            self._by_shape[key] = self.start(**shape)
+        return self._by_shape[key][0]
+
+    def start(
+        self,
+        n: int = 5,
+        session_timeout: str = "1500ms",
+        topics: Mapping[str, tuple[int, int]] | None = None,
+        certificates: bool = True,
+        seed: int = 42,
+        tls: bool = False,
+        sasl: str = "",
+        settings: Mapping[str, str] | None = None,
+        isolate: bool = True,
+        host: str = "127.0.0.1",
+        advertise: str | None = None,
+    ) -> tuple["Brokers", ExitStack]:
+        """Start a cluster, and what ends it. These are the arguments of the marker."""
+        import trio
+
+        from brokerdemo.cluster.processes import launcher
+        from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+        from brokerdemo.durations import parse_ms
+        from brokerdemo.harness.fresh_cluster import fresh_cluster
+        from brokerdemo.harness.synchronous_cluster import Brokers
+
+        # The worker's name keeps xdist's processes apart in logs; the pid alone would do for safety.
+        worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
+        name = f"pytest-{worker}-{os.getpid()}-{next(self._numbers)}"
+        specs = None
+        if topics is not None:
+            specs = tuple(TopicSpec(name=t, partitions=p, rf=rf) for t, (p, rf) in topics.items())
+        options = UpOptions(
+            name=name, brokers=n, session_timeout_ms=parse_ms(session_timeout), topics=specs, base_port=0, seed=seed,
+            certificates=certificates, tls=tls, sasl=sasl, host=host, advertise=advertise, certifies=True,
+        )  # fmt: skip
+        with ExitStack() as stack:
+            if self._keep:
+                for _ in launcher.start(options):
+                    pass
+                self.running.append(name)
+            else:
+                stack.enter_context(fresh_cluster(options))
+            brokers = Brokers(name, seed)
+            brokers.isolate = isolate
+            if settings and (rejected := trio.run(brokers.aio.config.set, "cluster", settings).rejected):
+                raise ValueError(f"{rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
+            brokers.steady()  # `up` does not wait for full ISRs
+            return brokers, stack.pop_all()
+
+    def clean_up(self, brokers: "Brokers") -> str:
+        """Heal a cluster after a test. One that cannot be healed is removed, so that the next test gets a new one.
+
+        If a fixture of the whole session uses it, it stays. With `keep`, the cluster of the first test that failed
+        stays as it was then.
+        """
+        if self._keep and brokers.failed and not self._has_failed:
+            self._has_failed = True
+            self._forget(brokers)
+            return ""
+        trouble = brokers.clean_up()
+        if trouble and not brokers.kept:
+            self._forget(brokers)
+        return trouble
+
+    def _forget(self, brokers: "Brokers") -> None:
+        (shape,) = (shape for shape, (known, _) in self._by_shape.items() if known is brokers)
+        self._by_shape.pop(shape)[1].close()
+
+    def close(self) -> None:
+        while self._by_shape:
+            _, (_, stack) = self._by_shape.popitem()
+            stack.close()
+
+
+class ExternalClusters(Clusters):
+    """The same for a cluster that runs elsewhere: a user's own tests on Apache Kafka or Redpanda.
+
+    What a test needs and the cluster does not have is a reason to skip it.
+    """
+
+    def __init__(self, options: "ExternalOptions") -> None:
+        super().__init__()
+        self._options = options
+        self._stack = ExitStack()
+        self._brokers: ExternalBrokers | None = None
+
+    def get(self, **shape: Any) -> "Brokers":
+        if self._brokers is None:
+            self._brokers = self._supervise(shape.get("seed", 42))
+        here = len(self._brokers.view().brokers)
+        if (wanted := shape.get("n", 1)) > here:
+            pytest.skip(f"this test needs {wanted} brokers, and the cluster has {here}")
+        self._brokers.shape = shape
+        return self._brokers
+
+    def _supervise(self, seed: int) -> "ExternalBrokers":
+        from brokerdemo.external.supervisor import Needs, supervised
+        from brokerdemo.harness.synchronous_cluster import ExternalBrokers, one_at_a_time
+
+        name = f"pytest-external-{os.getpid()}"
+        with one_at_a_time(self._options):
+            self._stack.enter_context(supervised(self._options, Needs(), name, seed))
+        return ExternalBrokers(name, seed, self._options)
+
+    def clean_up(self, brokers: "Brokers") -> str:
+        return brokers.clean_up()
+
+    def close(self) -> None:
+        """Leave the cluster as it was; `NotRestored` if that is impossible."""
+        from brokerdemo.harness.synchronous_cluster import one_at_a_time
+
+        with one_at_a_time(self._options):
+            self._stack.close()
+
+
+# --- the coordination service alone
+
+
+@pytest.fixture(scope="session")
+def _zookeeper_server(request: pytest.FixtureRequest) -> Iterator[ZooKeeper]:
+    if given := request.config.getoption("--zookeeper"):
+        yield ZooKeeper(hosts=given, external=True)
+        return
+    with zookeeper_server() as server:
+        yield server
+
+
+@pytest.fixture
+def zookeeper(_zookeeper_server: ZooKeeper) -> Iterator[ZooKeeper]:
+    """A coordination service for any ZooKeeper client: `KazooClient(zookeeper.hosts)`. Each test has its own chroot."""
+    with _zookeeper_server.for_test() as own:
+        yield own

@@ -1,0 +1,197 @@
+"""The pytest plugin: its options, the files in `scenarios/` as tests, and what a failed test says of its cluster.
+
+The fixtures are in `brokers_fixture`. Pytest loads both modules wherever brokerdemo is installed, so they import only
+pytest and the standard library until a fixture or a scenario is used.
+"""
+
+from collections.abc import Generator, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.scenario.declare import Scenario
+
+pytest_plugins = ["brokerdemo.pytest_plugin.fixtures", "brokerdemo.pytest_plugin.explore_marker"]
+
+KEPT = pytest.StashKey[list[str]]()
+"""The clusters that `--brokers-keep` leaves running."""
+VARIANT = pytest.StashKey[str]()
+"""Tells apart the report folders of a test that is run several times."""
+_MARKER = (
+    "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
+    "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None): "
+    "the cluster the `brokers` fixture gives"
+)
+_COMMANDS = ("kill", "restart", "pause", "resume")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addini("brokers_isolate", "undo each test's topics, groups and settings", type="bool", default=True)
+    group = parser.getgroup("brokerdemo", "broker clusters and scenarios")
+    group.addoption("--brokers-keep", action="store_true", help="leave clusters running, the first failed one as it is")
+    group.addoption(
+        "--brokers-report", metavar="DIR", default="brokers-report", help="where failed tests leave logs and a report"
+    )
+    group.addoption("--brokers-client-config", metavar="FILE", default="", help="a client.properties, for TLS and SASL")
+    group.addoption("--zookeeper", metavar="HOSTS", help="run tests that use `zookeeper` against this ensemble")
+    group.addoption("--scenario-repeat", type=int, metavar="N", help="run each scenario N times")
+    group.addoption("--scenario-seed", type=int, metavar="N", help="seed of the scenarios' choices")
+    for prefix, what in (("brokers", "tests"), ("scenario", "scenarios")):
+        group.addoption(f"--{prefix}-bootstrap", metavar="HOST:PORT,...", help=f"run the {what} on this Kafka cluster")
+        for verb in _COMMANDS:
+            group.addoption(f"--{prefix}-{verb}", default="", metavar="CMD", help=f"{verb}s broker {{broker}} there")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", _MARKER)
+
+
+def external_options(config: pytest.Config, prefix: str) -> "ExternalOptions | None":
+    """The cluster that the options `--brokers-...` or `--scenario-...` name; None if they name none."""
+    if not (bootstrap := config.getoption(f"--{prefix}-bootstrap")):
+        return None
+    from brokerdemo.errors import ClusterError
+    from brokerdemo.external.commands import ExternalOptions
+
+    commands = {verb: config.getoption(f"--{prefix}-{verb}") for verb in _COMMANDS}
+    client_config = config.getoption("--brokers-client-config")
+    try:
+        return ExternalOptions(bootstrap=bootstrap, client_config=client_config, **commands)
+    except ClusterError as error:
+        raise pytest.UsageError(str(error)) from None
+
+
+# --- scenarios as tests
+
+
+def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> "ScenarioFile | None":
+    """Collect Python files in folders called `scenarios` that import `brokerdemo.scenario`."""
+    if file_path.suffix != ".py" or file_path.parent.name != "scenarios":
+        return None
+    if b"brokerdemo.scenario" not in file_path.read_bytes():
+        return None
+    from brokerdemo.scenario.declare import is_scenario_file
+
+    return ScenarioFile.from_parent(parent, path=file_path) if is_scenario_file(file_path) else None
+
+
+class ScenarioFile(pytest.File):
+    """A file of scenarios: one test each."""
+
+    def collect(self) -> Iterable["ScenarioItem"]:
+        from brokerdemo.errors import ClusterError
+        from brokerdemo.scenario.declare import load_file
+
+        try:
+            found = load_file(self.path)
+        except ClusterError as error:
+            raise self.CollectError(str(error)) from error
+        for scenario in found:
+            yield ScenarioItem.from_parent(self, name=scenario.name, scenario=scenario)
+
+
+class ScenarioItem(pytest.Item):
+    """A scenario as a test: it runs as often as it declares, and its thresholds are judged."""
+
+    def __init__(self, *, scenario: "Scenario", **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        self.scenario = scenario
+        # Other plugins inspect the function of every item: pytest-trio needs to see a synchronous one.
+        self.obj = self.runtest
+
+    def runtest(self) -> None:
+        from brokerdemo.scenario import report, runner
+
+        option = self.config.getoption
+        external = external_options(self.config, "scenario") or external_options(self.config, "brokers")
+        options = runner.RunOptions(
+            repeat=option("--scenario-repeat"), seed=option("--scenario-seed"), external=external
+        )
+        result = runner.run(self.scenario, options)
+        for metric, samples in result.samples().items():
+            self.user_properties.append((metric, [sample.value for sample in samples]))
+        self.user_properties.append(("brokerdemo_result", str(result.directory / "result.json")))
+        if result.trouble:
+            text = "\n".join(report.lines(result, lambda text, role: text))
+            raise ScenarioFailed(f"{self.name}: {result.trouble.kind}\n{text}\nresults {result.directory}")
+
+    def repr_failure(self, excinfo: pytest.ExceptionInfo[BaseException], style: Any = None) -> Any:
+        if isinstance(excinfo.value, ScenarioFailed):
+            return str(excinfo.value)  # the report, without a traceback through the runner
+        return super().repr_failure(excinfo, style)
+
+    def reportinfo(self) -> tuple[Path, int, str]:
+        return self.path, 0, f"scenario {self.name}"
+
+
+class ScenarioFailed(Exception):
+    """A scenario did not pass. Its text is the report."""
+
+
+# --- tests on a cluster that runs elsewhere
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
+    """Skip a test before its first fault if it needs what that cluster does not have."""
+    if "brokers" in getattr(item, "fixturenames", ()) and (external := external_options(item.config, "brokers")):
+        from brokerdemo.scenario.declare import why_impossible
+
+        if error := why_impossible(getattr(item, "function", None), external):
+            pytest.skip(error.what)
+    return (yield from _impossible_is_skipped(item))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    """Skip a test that has met something impossible there, which its code did not show."""
+    return (yield from _impossible_is_skipped(item))
+
+
+def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]:
+    try:
+        return (yield)
+    except Exception as error:
+        if item.config.getoption("--brokers-bootstrap"):
+            from brokerdemo.errors import Code, cause
+
+            if (found := cause(error)) is not None and found.code == Code.SCENARIO_BROKEN:
+                pytest.skip(found.what)
+        raise
+
+
+# --- failed tests
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the section `brokers` to the report of a failed test, while its cluster is as it was at the failure."""
+    report = yield
+    used = getattr(item, "funcargs", None) or {}
+    found = used.get("brokers") or used.get("session_brokers")
+    if not report.failed or call.when == "teardown" or found is None:
+        return report
+    try:
+        text = found.explain(
+            item.nodeid + item.stash.get(VARIANT, ""), item.config.rootpath / item.config.getoption("--brokers-report")
+        )
+    except Exception as error:
+        text = f"the cluster could not be asked: {error!r}"
+    if item.config.getoption("--brokers-keep"):
+        text += f"\n{_how_to_look_at(found.name)}"
+    report.sections.append(("brokers", text))
+    return report
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    for name in config.stash.get(KEPT, []):
+        terminalreporter.write_line(_how_to_look_at(name))
+
+
+def _how_to_look_at(name: str) -> str:
+    return f"kept: brokerdemo status --cluster {name}; to end it: brokerdemo down --cluster {name}"

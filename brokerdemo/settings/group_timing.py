@@ -1,0 +1,45 @@
+"""The timeouts of groups with `group.protocol=consumer`, from the settings of the cluster and of a single group.
+
+Kafka counterparts: GroupConfig, GroupConfigManager.
+"""
+
+from collections.abc import Collection, Mapping
+
+from brokerdemo.coordinator.group.consumer_state import GroupTiming
+from brokerdemo.settings.definitions import CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS, SETTINGS
+from brokerdemo.settings.model import CLUSTER, GROUP, Rejected, Settings, Values
+
+# Kafka's default session timeout. When a coordinator hangs, the Java client and franz-go wait 30 s for its response
+# before they look for the next one.
+FAILOVER_TIMEOUT_MS = 45_000
+
+
+def group_timing(settings: Settings, group_id: str) -> GroupTiming:
+    """Return the timeouts of a group. A session timeout that somebody has set also applies after a failover."""
+    interval_ms = settings.get(CONSUMER_HEARTBEAT_INTERVAL_MS, group_id)
+    session_ms, source = settings.find(CONSUMER_SESSION_TIMEOUT_MS, group_id)
+    if interval_ms >= session_ms:  # a znode was written by hand, or the cluster's value changed after the group's
+        interval_ms = max(session_ms // 3, 1)
+    return GroupTiming(interval_ms, session_ms, FAILOVER_TIMEOUT_MS if source == "default" else session_ms)
+
+
+def check_timing(scope: str, config: Mapping[str, str], changed: Collection[str], cluster: Values) -> list[Rejected]:
+    """Reject the changed settings with which members would send heartbeats too rarely to keep their sessions.
+
+    `config` is the znode of `scope` after the settings `changed` were set or removed. `cluster` has the values that a
+    group inherits.
+    """
+    interval, session = CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS
+    values = SETTINGS.check(scope, config)[0]
+    if scope == GROUP:
+        settings, names = Settings(cluster=cluster, groups={GROUP: values}), (interval.name, session.name)
+    else:
+        settings, names = Settings(cluster=values), (interval.broker_setting, session.broker_setting)
+    interval_ms, session_ms = settings.get(interval, GROUP), settings.get(session, GROUP)
+    if scope not in (CLUSTER, GROUP) or interval_ms < session_ms:
+        return []
+    reason = (
+        f"{names[0]} ({interval_ms}) must be below {names[1]} ({session_ms}), or healthy members would be expelled; "
+        "change both together"
+    )
+    return [Rejected(name, config.get(name, "its default"), reason, name) for name in names if name in changed]

@@ -1,0 +1,268 @@
+"""The rules of a consumer group one by one: requests and time go in, responses come out."""
+
+import struct
+
+import pytest
+
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.kafka.api.group_membership import encode_assignment
+from brokerdemo.kafka.errors import ErrorCode
+
+from .classic_members import REBALANCE_MS, SESSION_MS, Members
+
+
+def test_one_member_gets_what_the_leader_assigns() -> None:
+    members = Members()
+    members.join("a")
+    joined = members.last("a")
+    assert (joined.error_code, joined.generation_id, joined.leader) == (0, 1, joined.member_id)
+    members.sync("a")
+    assert members.last("a").assignment == joined.member_id.encode()
+    assert members.group.state is State.STABLE
+
+
+def test_a_second_member_makes_the_first_join_again() -> None:
+    members = Members()
+    first = members.stable("a")["a"]
+    members.join("b")
+    assert "b" not in members.responses, "the join waits for the others"
+    assert members.heartbeat(first, 1) is ErrorCode.REBALANCE_IN_PROGRESS
+    members.join("a", first)
+    assert [members.last(name).generation_id for name in "ab"] == [2, 2]
+    assert len(members.last("a").members) == 2
+    assert members.last("b").members == [], "only the leader sees the subscriptions"
+    members.sync("b")
+    assert not hasattr(members.last("b"), "assignment"), "the sync waits for the leader"
+    members.sync("a")
+    assert members.last("b").assignment == members.responses["b"][0].member_id.encode()
+
+
+def test_members_that_start_together_share_the_first_generation() -> None:
+    members = Members()
+    members.first_joins_wait_ms = 300
+    members.join("a")
+    members.pass_ms(200)
+    members.join("b")
+    members.pass_ms(99)
+    assert members.responses == {}
+    members.pass_ms(1)
+    assert [(members.last(name).generation_id, len(members.last(name).members)) for name in "ab"] == [(1, 2), (1, 0)]
+    members.sync("a")
+    members.join("c")
+    members.join("a", members.responses["a"][0].member_id)
+    members.join("b", members.responses["b"][0].member_id)
+    assert members.last("c").generation_id == 2, "a group that has members does not wait"
+
+
+def test_a_new_member_has_to_ask_for_its_id_first() -> None:
+    members = Members()
+    members.join("a", version=4)
+    rejected = members.last("a")
+    assert rejected.error_code == ErrorCode.MEMBER_ID_REQUIRED
+    members.join("a", rejected.member_id, version=4)
+    assert (members.last("a").error_code, members.last("a").member_id) == (0, rejected.member_id)
+
+
+def test_an_id_that_is_not_used_holds_a_rebalance_up_no_longer_than_a_session() -> None:
+    members = Members()
+    ids = members.stable("a")
+    members.join("b", version=4)
+    members.join("c")
+    members.join("a", ids["a"])
+    assert members.group.state is State.PREPARING_REBALANCE
+    members.pass_ms(SESSION_MS)
+    assert members.last("a").generation_id == 2
+
+
+def test_a_silent_member_is_removed() -> None:
+    members = Members()
+    ids = members.stable("a", "b")
+    members.pass_ms(SESSION_MS - 1)
+    assert members.heartbeat(ids["a"], 2) is ErrorCode.NONE
+    members.pass_ms(1)
+    assert list(members.group.members) == [ids["a"]]
+    assert members.heartbeat(ids["a"], 2) is ErrorCode.REBALANCE_IN_PROGRESS
+    assert members.heartbeat(ids["b"], 2) is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_a_rebalance_goes_on_without_members_that_are_late() -> None:
+    members = Members()
+    ids = members.stable("a", "b")
+    members.join("c")
+    for _ in range(REBALANCE_MS * 2 // SESSION_MS):
+        members.pass_ms(SESSION_MS // 2)
+        members.heartbeat(ids["a"], 2)
+        members.heartbeat(ids["b"], 2)
+    assert members.last("c").generation_id == 3
+    assert len(members.group.members) == 1
+
+
+def test_a_member_that_never_syncs_is_removed_after_the_rebalance_timeout() -> None:
+    members = Members()
+    members.join("a")
+    joined = members.last("a")
+    for _ in range(REBALANCE_MS * 2 // SESSION_MS):
+        members.heartbeat(joined.member_id, 1)
+        members.pass_ms(SESSION_MS // 2)
+    assert members.group.members == {}
+
+
+def test_the_leaders_departure_makes_another_member_lead() -> None:
+    members = Members()
+    ids = members.stable("a", "b")
+    assert members.leave(ids["a"]) is ErrorCode.NONE
+    members.join("b", ids["b"])
+    assert members.last("b").leader == ids["b"]
+    assert members.leave(ids["b"]) is ErrorCode.NONE
+    assert (members.group.state, members.stored.generation, members.stored.members) == (State.EMPTY, 4, [])
+
+
+def test_a_member_that_joins_again_without_news_gets_the_present_generation() -> None:
+    members = Members()
+    ids = members.stable("a", "b")
+    members.join("b", ids["b"])
+    assert (members.last("b").generation_id, members.group.state) == (2, State.STABLE)
+
+
+def test_a_member_that_gave_partitions_up_starts_a_rebalance() -> None:
+    """Cooperative rebalancing: the second generation hands on what members revoked after the first."""
+    members = Members()
+    ids = members.stable("a", "b")
+    members.join("b", ids["b"], protocols={"range": b"topics, and what it still owns"})
+    assert members.group.state is State.PREPARING_REBALANCE
+    members.join("a", ids["a"])
+    assert members.last("b").generation_id == 3
+
+
+def test_the_group_uses_the_protocol_that_all_support_and_most_prefer() -> None:
+    members = Members()
+    members.join("a", protocols={"sticky": b"", "range": b"", "old": b""})
+    members.join("b", protocols={"range": b"", "sticky": b""})
+    members.join("c", protocols={"range": b"", "sticky": b""})
+    members.join("a", members.last("a").member_id, protocols={"sticky": b"", "range": b"", "old": b""})
+    assert members.last("a").protocol_name == "range"
+    members.join("d", protocols={"old": b""})
+    assert members.last("d").error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+
+
+@pytest.mark.parametrize(("session_ms", "error"), [(0, 26), (-1, 26), (1_800_001, 26)])
+def test_a_session_timeout_out_of_range_is_rejected(
+    session_ms: int, error: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tests.brokerdemo.coordinator.group.classic_members.SESSION_MS", session_ms)
+    members = Members()
+    members.join("a")
+    assert members.last("a").error_code == ErrorCode.INVALID_SESSION_TIMEOUT
+
+
+@pytest.mark.parametrize("reads_on", [False, True])
+def test_when_a_group_stands_still(reads_on: bool) -> None:
+    """A member gives up its partitions before it joins again, or reads on with a cooperative assignor."""
+    members = Members()
+    a = members.stable("a")["a"]
+    members.group.members[a].assignment = encode_assignment({"t": [0]})
+    members.join("b")
+    assert not members.group.stands_still, "the first member has not heard of it"
+    owned = b"\0\0\0\1" + b"\0\1t" + b"\0\0\0\1\0\0\0\0" if reads_on else b"\0\0\0\0"
+    members.join("a", a, protocols={"range": b"\0\1" + b"\0\0\0\0" + b"\xff\xff\xff\xff" + owned})
+    assert members.group.state is State.COMPLETING_REBALANCE
+    assert members.group.stands_still is not reads_on
+    members.sync("a")
+    assert not members.group.stands_still
+
+
+# --- static members
+
+
+def static(members: Members, *names: str) -> dict[str, str]:
+    for name in names:
+        members.join(name, instance=name)
+    for name in names[:-1]:
+        members.join(name, members.last(name).member_id, instance=name)
+    for name in names:
+        members.sync(name, instance=name)
+    assert members.group.state is State.STABLE
+    return {name: members.last(name).assignment.decode() for name in names}
+
+
+@pytest.mark.parametrize("version", [5, 9])
+def test_a_static_member_that_restarts_keeps_its_partitions_without_a_rebalance(version: int) -> None:
+    members = Members()
+    ids = static(members, "a", "b")
+    for name in "ab":
+        members.join(name, instance=name, version=version)
+        joined = members.last(name)
+        assert joined.generation_id == 2
+        assert joined.member_id != ids[name]
+        assert members.group.state is State.STABLE
+        if version < 9:
+            assert joined.leader != joined.member_id, "an old client would assign partitions"
+        else:
+            assert joined.skip_assignment == (name == "a")
+        members.sync(name, instance=name)
+        assert members.last(name).assignment == ids[name].encode()
+        assert members.heartbeat(ids[name], 2, instance=name) is ErrorCode.FENCED_INSTANCE_ID
+
+
+def test_a_static_member_is_removed_by_its_instance_id() -> None:
+    members = Members()
+    static(members, "a", "b")
+    assert members.leave("", "b") is ErrorCode.NONE
+    assert len(members.group.members) == 1
+    assert members.leave("", "b") is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+# --- commits, and another coordinator
+
+
+def test_who_may_commit() -> None:
+    members = Members()
+    assert members.commit("", -1) is members.commit("left long ago", -1) is ErrorCode.NONE
+    ids = members.stable("a")
+    assert members.commit(ids["a"], 1) is ErrorCode.NONE
+    assert members.commit(ids["a"], 0) is ErrorCode.ILLEGAL_GENERATION
+    assert members.commit("stranger", 1) is ErrorCode.UNKNOWN_MEMBER_ID
+    assert members.commit("", -1) is ErrorCode.UNKNOWN_MEMBER_ID
+    members.join("b")
+    assert members.commit(ids["a"], 1) is ErrorCode.NONE, "it commits what it read, then joins again"
+    members.join("a", ids["a"])
+    assert members.commit(ids["a"], 2) is ErrorCode.REBALANCE_IN_PROGRESS
+
+
+def test_an_assignment_that_cannot_be_stored_is_given_to_no_member() -> None:
+    members = Members()
+    members.join("a")
+    members.store_error = ErrorCode.NOT_COORDINATOR
+    members.sync("a")
+    assert (members.last("a").error_code, members.last("a").assignment) == (ErrorCode.NOT_COORDINATOR, b"")
+    assert members.group.state is State.PREPARING_REBALANCE
+
+
+def test_the_next_coordinator_goes_on_with_the_same_generation() -> None:
+    members = Members()
+    ids = members.stable("a", "b")
+    successor = Members(ClassicGroup.load("g", members.stored, 0))
+    assert successor.heartbeat(ids["a"], 2) is ErrorCode.NONE
+    assert successor.commit(ids["b"], 2) is ErrorCode.NONE
+    described = successor.group.describe()
+    assert {m.member_id: m.member_assignment for m in described.members} == {i: i.encode() for i in ids.values()}
+    successor.pass_ms(SESSION_MS)
+    assert successor.group.members == {}
+
+
+def test_a_deposed_coordinator_answers_what_waits() -> None:
+    members = Members()
+    members.stable("a")
+    members.join("b")
+    members.group.stand_down(ErrorCode.NOT_COORDINATOR)
+    members.process_outputs()
+    assert members.last("b").error_code == ErrorCode.NOT_COORDINATOR
+
+
+def test_subscriptions_name_the_topics_of_consumers() -> None:
+    members = Members()
+    metadata = struct.pack(">hih6s", 1, 1, 6, b"orders") + struct.pack(">ii", -1, 0)
+    members.join("a", protocols={"range": metadata})
+    assert list(members.group.subscriptions()) == ["orders"]
+    members.join("a", members.last("a").member_id, protocols={"range": b"?"})
+    assert list(members.group.subscriptions()) == []

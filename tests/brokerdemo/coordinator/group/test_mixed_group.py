@@ -1,0 +1,245 @@
+"""An application changes from the classic protocol to the consumer protocol and back, one member after the other."""
+
+import pytest
+
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
+from brokerdemo.coordinator.group.group import Join
+from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup
+from brokerdemo.coordinator.group.mixed_group import MixedGroup
+from brokerdemo.kafka.api.group_membership import (
+    HeartbeatRequest,
+    JoinGroupRequest,
+    JoinGroupRequestProtocol,
+    JoinGroupResponse,
+    MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupRequestAssignment,
+    assigned_partitions,
+    encode_assignment,
+    encode_subscription,
+)
+from brokerdemo.kafka.errors import ErrorCode
+
+from .consumer_members import GROUP, REBALANCE_MS, SESSION_MS, Consumer, Coordinator, until_stable
+
+
+class ClassicConsumer:
+    """It gives up everything before it joins. As the leader, it gives all partitions to the first member."""
+
+    def __init__(self, coordinator: Coordinator, name: str) -> None:
+        self.coordinator, self.name = coordinator, name
+        self.member_id = ""
+        self.generation = -1
+        self.numbers: list[int] = []
+
+    @property
+    def group(self) -> AnyGroup:
+        return self.coordinator.shard.group(GROUP)
+
+    def response(self) -> object:
+        """The last one, if there is one."""
+        self.coordinator.commit()
+        found = [response for asked, response in self.coordinator.answers if asked is self]
+        self.coordinator.answers = [one for one in self.coordinator.answers if one[0] is not self]
+        return found[-1] if found else None
+
+    def join(self, *, protocol: str = "range") -> JoinGroupResponse | None:
+        self.numbers = []
+        request = JoinGroupRequest(
+            group_id=GROUP,
+            session_timeout_ms=SESSION_MS,
+            rebalance_timeout_ms=REBALANCE_MS,
+            member_id=self.member_id,
+            protocol_type="consumer",
+            protocols=[JoinGroupRequestProtocol(name=protocol, metadata=encode_subscription(["orders"]))],
+        )
+        group = self.group
+        group.join(Join(request, 3, self.name, "/127.0.0.1", f"{self.name}-id", self), self.coordinator.now_ms)
+        self.coordinator.process_outputs(group)
+        return self.joined()
+
+    def joined(self) -> JoinGroupResponse | None:
+        response = self.response()
+        assert response is None or isinstance(response, JoinGroupResponse)
+        if response is not None and not response.error_code:
+            self.member_id, self.generation = response.member_id, response.generation_id
+        return response
+
+    def sync(self, members: list[str] | None = None) -> ErrorCode | None:
+        """None while the leader's assignment is awaited."""
+        everything = encode_assignment({"orders": [0, 1, 2, 3]})
+        parts = [SyncGroupRequestAssignment(member_id=m, assignment=everything) for m in (members or [])[:1]]
+        request = SyncGroupRequest(
+            group_id=GROUP, generation_id=self.generation, member_id=self.member_id, assignments=parts
+        )
+        group = self.group
+        group.sync(request, self, self.coordinator.now_ms)
+        self.coordinator.process_outputs(group)
+        return self.synced()
+
+    def synced(self) -> ErrorCode | None:
+        response = self.response()
+        if response is None:
+            return None
+        self.numbers = [number for _, number in assigned_partitions(response.assignment)]  # type: ignore[attr-defined]
+        return ErrorCode(response.error_code)  # type: ignore[attr-defined, call-arg]
+
+    def heartbeat(self) -> ErrorCode:
+        request = HeartbeatRequest(group_id=GROUP, generation_id=self.generation, member_id=self.member_id)
+        return self.group.heartbeat(request, self.coordinator.now_ms)
+
+    def follow(self) -> None:
+        """Join and sync for as long as there is something new."""
+        for _ in range(10):
+            if self.heartbeat() is ErrorCode.NONE:
+                return
+            self.join()
+            self.sync()
+        raise AssertionError("the member has to join again and again")
+
+
+@pytest.fixture
+def coordinator() -> Coordinator:
+    return Coordinator(orders=4)
+
+
+@pytest.fixture
+def classic(coordinator: Coordinator) -> ClassicConsumer:
+    """A group of one member."""
+    member = ClassicConsumer(coordinator, "old")
+    joined = member.join()
+    assert joined is not None
+    assert member.sync([joined.member_id]) is ErrorCode.NONE
+    assert (member.generation, member.numbers) == (1, [0, 1, 2, 3])
+    return member
+
+
+def test_members_change_their_protocol_one_by_one(coordinator: Coordinator, classic: ClassicConsumer) -> None:
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    assert (new.epoch, new.numbers, classic.numbers) == (2, [], [0, 1, 2, 3]), "the other one still reads everything"
+    assert classic.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS
+    classic.follow()
+    new.beat()
+    assert sorted(new.numbers + classic.numbers) == [0, 1, 2, 3]
+    assert len(new.numbers) == 2
+    assert classic.group.commit_error(classic.member_id, None, classic.generation, 0) is ErrorCode.NONE
+
+    coordinator.die()
+    assert classic.heartbeat() is new.beat() is ErrorCode.NONE
+
+    assert classic.group.leave(MemberIdentity(member_id=classic.member_id), 0) is ErrorCode.NONE
+    coordinator.process_outputs(classic.group)
+    until_stable(new)
+    assert new.numbers == [0, 1, 2, 3]
+
+
+def test_the_last_member_of_the_consumer_protocol_leaves_a_classic_group(
+    coordinator: Coordinator, classic: ClassicConsumer
+) -> None:
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    classic.follow()
+    new.beat()
+    epoch = new.epoch
+    assert new.leave() is ErrorCode.NONE
+    assert isinstance(classic.group, ClassicGroup)
+    assert classic.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS
+    assert classic.group.commit_error(classic.member_id, None, classic.generation, 0) is ErrorCode.NONE
+    coordinator.die()
+    assert classic.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS, "the next coordinator knows of the rebalance"
+    joined = classic.join()
+    assert joined is not None
+    assert joined.leader == classic.member_id
+    assert joined.generation_id > epoch, "epochs and generations are one sequence"
+    assert classic.sync([classic.member_id]) is ErrorCode.NONE
+    assert classic.numbers == [0, 1, 2, 3]
+    coordinator.die()
+    assert isinstance(classic.group, ClassicGroup)
+    assert classic.heartbeat() is ErrorCode.NONE
+
+
+def test_going_back_fences_no_member_whatever_its_epoch(coordinator: Coordinator, classic: ClassicConsumer) -> None:
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    other = ClassicConsumer(coordinator, "other")
+    other.join()
+    assert classic.generation < other.generation
+    new.leave()
+    assert classic.heartbeat() is other.heartbeat() is ErrorCode.REBALANCE_IN_PROGRESS
+    former = classic.generation
+    classic.join()
+    other.join()
+    assert classic.group.txn_commit_error(classic.member_id, None, former) is ErrorCode.ILLEGAL_GENERATION
+
+
+def test_a_rebalance_in_progress_ends_with_the_classic_group(
+    coordinator: Coordinator, classic: ClassicConsumer
+) -> None:
+    other = ClassicConsumer(coordinator, "other")
+    assert other.join() is None, "it waits for the first member"
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    rejected = other.joined()
+    assert rejected is not None
+    assert rejected.error_code == ErrorCode.REBALANCE_IN_PROGRESS
+    other.join()
+    other.sync()
+    for _ in range(3):
+        classic.follow()
+        other.follow()
+        new.beat()
+    assert sorted(new.numbers + classic.numbers + other.numbers) == [0, 1, 2, 3]
+
+
+def test_an_empty_group_takes_either_protocol(coordinator: Coordinator, classic: ClassicConsumer) -> None:
+    classic.group.leave(MemberIdentity(member_id=classic.member_id), 0)
+    coordinator.process_outputs(classic.group)
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    assert (new.epoch, new.numbers) == (3, [0, 1, 2, 3])
+    new.leave()
+    assert isinstance(classic.group, MixedGroup)
+    coordinator.process_outputs(coordinator.shard.classic_group(coordinator.group, 0))
+    coordinator.commit()
+    coordinator.die()
+    assert isinstance(classic.group, ClassicGroup)
+    assert classic.group.state is State.EMPTY
+
+
+def test_a_group_that_is_no_group_of_consumers_stays_what_it_is(coordinator: Coordinator) -> None:
+    worker = ClassicConsumer(coordinator, "worker")
+    group = coordinator.shard.group(GROUP)
+    request = JoinGroupRequest(
+        group_id=GROUP,
+        session_timeout_ms=SESSION_MS,
+        member_id="",
+        protocol_type="connect",
+        protocols=[JoinGroupRequestProtocol(name="default", metadata=b"")],
+    )
+    group.join(Join(request, 3, "worker", "/127.0.0.1", "worker-id", worker), 0)
+    coordinator.process_outputs(group)
+    assert Consumer(coordinator, "new", "orders").beat() is ErrorCode.GROUP_ID_NOT_FOUND
+    assert list(group.members) == ["worker-id"]
+
+
+def test_a_classic_member_that_does_not_join_again_is_removed(
+    coordinator: Coordinator, classic: ClassicConsumer
+) -> None:
+    new = Consumer(coordinator, "new", "orders")
+    new.beat()
+    for _ in range(REBALANCE_MS * 2 // SESSION_MS):
+        classic.heartbeat()
+        coordinator.pass_ms(SESSION_MS // 2)
+        new.beat()
+    assert new.numbers == [0, 1, 2, 3]
+    assert classic.heartbeat() is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_a_classic_member_has_to_share_an_assignor_with_the_others(
+    coordinator: Coordinator, classic: ClassicConsumer
+) -> None:
+    Consumer(coordinator, "new", "orders").beat()
+    rejected = ClassicConsumer(coordinator, "other").join(protocol="sticky")
+    assert rejected is not None
+    assert rejected.error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL

@@ -1,0 +1,215 @@
+"""The rules of a transactional id one by one: requests and time go in, answers and stored changes come out."""
+
+import pytest
+
+from brokerdemo.coordinator.transaction import (
+    EPOCH_MAX,
+    NO_PRODUCER,
+    RETRY_MS,
+    WAIT_MS,
+    Producer,
+    State,
+    Stored,
+    Transaction,
+    TransactionStateManager,
+    read,
+    transaction_record,
+)
+from brokerdemo.internal_topics import TRANSACTIONS_TOPIC, partition_of
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.record_batch import Record
+
+TIMEOUT_MS = 60_000
+P0, P1 = ("t", 0), ("t", 1)
+
+
+class Coordinator:
+    """The shell, without I/O. `answers` are what each request got, by its name."""
+
+    def __init__(self, transaction: Transaction | None = None) -> None:
+        self.transaction = transaction or Transaction("id")
+        self.now_ms = 0
+        self.answers: dict[str, tuple[ErrorCode, Producer]] = {}
+        self.store_error = ErrorCode.NONE
+        self._unused_id = 100
+
+    @property
+    def stored(self) -> Stored:
+        assert self.transaction.stored is not None
+        return self.transaction.stored
+
+    def process_outputs(self) -> None:
+        transaction = self.transaction
+        while transaction.answers or transaction.writes:
+            for answer in transaction.answers:
+                self.answers[str(answer.respond)] = (answer.error, answer.producer)
+            transaction.answers = []
+            writes, transaction.writes = transaction.writes, []
+            for write in writes:
+                write.done(self.store_error, self.now_ms)
+
+    def init(self, name: str = "init", asked: Producer = NO_PRODUCER, timeout_ms: int = TIMEOUT_MS) -> Producer:
+        self._unused_id += 1
+        self.transaction.init_producer(asked, timeout_ms, self._unused_id, name, self.now_ms)
+        self.process_outputs()
+        return self.answers.get(name, (ErrorCode.NONE, NO_PRODUCER))[1]
+
+    def add(self, producer: Producer, *partitions: tuple[str, int], name: str = "add") -> ErrorCode | None:
+        self.transaction.add_partitions(producer, frozenset(partitions), name, self.now_ms)
+        return self._told(name)
+
+    def end(self, producer: Producer, committed: bool, name: str = "end") -> ErrorCode | None:
+        self.transaction.end(producer, committed, name, self.now_ms)
+        return self._told(name)
+
+    def _told(self, name: str) -> ErrorCode | None:
+        """None: it waits."""
+        self.process_outputs()
+        return self.answers.pop(name, (None, NO_PRODUCER))[0]
+
+    def mark(self) -> None:
+        """Every partition has its marker."""
+        assert self.transaction.decided
+        self.transaction.decided = False
+        self.transaction.marked(self.now_ms)
+        self.process_outputs()
+
+    def pass_ms(self, duration_ms: int) -> None:
+        until_ms = self.now_ms + duration_ms
+        while (due_ms := self.transaction.next_deadline_ms()) <= until_ms:
+            self.now_ms = max(self.now_ms, due_ms)
+            self.transaction.tick(self.now_ms)
+            self.process_outputs()
+        self.now_ms = until_ms
+
+
+def test_a_commit() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    assert producer == Producer(101, 0)
+    assert coordinator.add(producer, P0) is ErrorCode.NONE
+    assert coordinator.add(producer, P0, P1) is ErrorCode.NONE
+    assert coordinator.end(producer, committed=True) is ErrorCode.NONE
+    assert (coordinator.stored.state, coordinator.stored.partitions) == (State.PREPARE_COMMIT, {P0, P1})
+    coordinator.mark()
+    assert (coordinator.stored.state, coordinator.stored.partitions) == (State.COMPLETE_COMMIT, frozenset())
+    assert coordinator.end(producer, committed=True) is ErrorCode.NONE, "the first answer may have been lost"
+    assert coordinator.end(producer, committed=False) is ErrorCode.INVALID_TXN_STATE
+
+
+def test_the_next_transaction_waits_for_the_markers_of_the_last_one() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    coordinator.add(producer, P0)
+    coordinator.end(producer, committed=False)
+    assert coordinator.add(producer, P1) is None
+    coordinator.mark()
+    assert coordinator._told("add") is ErrorCode.NONE
+    assert (coordinator.stored.state, coordinator.stored.partitions) == (State.ONGOING, {P1})
+
+
+def test_markers_that_take_long_make_a_client_ask_again() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    coordinator.add(producer, P0)
+    coordinator.end(producer, committed=True)
+    assert coordinator.add(producer, P0) is None
+    coordinator.pass_ms(WAIT_MS)
+    assert coordinator._told("add") is ErrorCode.CONCURRENT_TRANSACTIONS
+
+
+def test_a_new_instance_aborts_the_transaction_of_the_last_one_and_fences_it() -> None:
+    coordinator = Coordinator()
+    first = coordinator.init()
+    coordinator.add(first, P0)
+    assert coordinator.init("second") == NO_PRODUCER, "it waits for the markers"
+    assert (coordinator.stored.state, coordinator.stored.producer.epoch) == (State.PREPARE_ABORT, 1)
+    assert coordinator.add(first, P1) is ErrorCode.PRODUCER_FENCED
+    assert coordinator.end(first, committed=True) is ErrorCode.PRODUCER_FENCED
+    coordinator.mark()
+    assert coordinator.answers["second"] == (ErrorCode.NONE, Producer(first.id, 2))
+
+
+def test_a_transaction_that_takes_too_long_is_aborted() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    coordinator.add(producer, P0)
+    coordinator.pass_ms(TIMEOUT_MS - 1)
+    assert coordinator.stored.state is State.ONGOING
+    coordinator.pass_ms(1)
+    assert coordinator.stored.state is State.PREPARE_ABORT
+    coordinator.mark()
+    assert coordinator.end(producer, committed=True) is ErrorCode.PRODUCER_FENCED
+
+
+@pytest.mark.parametrize("loaded", [False, True])
+def test_a_producer_goes_on_after_an_error_with_a_new_epoch(loaded: bool) -> None:
+    """It says what it was. The answer may be lost, and the coordinator may fail over meanwhile."""
+    coordinator = Coordinator()
+    first = coordinator.init()
+    second = coordinator.init("again", first)
+    assert second == Producer(first.id, 1)
+    if loaded:
+        record = transaction_record("id", coordinator.stored)
+        coordinator = Coordinator(Transaction.load(*read(record)))
+    assert coordinator.init("repeated", first) == second
+    assert coordinator.init("third", second) == Producer(first.id, 2)
+    coordinator.init("zombie", first)
+    assert coordinator.answers["zombie"] == (ErrorCode.PRODUCER_FENCED, NO_PRODUCER)
+
+
+def test_an_id_without_further_epochs_is_replaced() -> None:
+    last = Producer(7, EPOCH_MAX - 1)
+    coordinator = Coordinator(Transaction("id", Stored(last, TIMEOUT_MS)))
+    coordinator.add(last, P0)
+    coordinator.init("next")
+    assert coordinator.stored.producer == Producer(7, EPOCH_MAX), "there is one left for the abort"
+    coordinator.mark()
+    assert coordinator.answers["next"] == (ErrorCode.NONE, Producer(101, 0))
+
+
+@pytest.mark.parametrize("timeout_ms", [0, -1, 900_001])
+def test_a_timeout_out_of_range_is_rejected(timeout_ms: int) -> None:
+    coordinator = Coordinator()
+    coordinator.init(timeout_ms=timeout_ms)
+    assert coordinator.answers["init"][0] is ErrorCode.INVALID_TRANSACTION_TIMEOUT
+    assert coordinator.transaction.is_unused
+
+
+def test_nothing_is_decided_that_is_not_stored() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    coordinator.add(producer, P0)
+    coordinator.store_error = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert coordinator.end(producer, committed=True) is ErrorCode.COORDINATOR_NOT_AVAILABLE
+    coordinator.init("next")
+    assert coordinator.answers["next"][0] is ErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert not coordinator.transaction.decided
+    coordinator.pass_ms(TIMEOUT_MS)
+    coordinator.store_error = ErrorCode.NONE
+    coordinator.pass_ms(RETRY_MS)
+    assert coordinator.stored.state is State.PREPARE_ABORT
+    coordinator.store_error = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    coordinator.mark()
+    coordinator.store_error = ErrorCode.NONE
+    coordinator.pass_ms(RETRY_MS)
+    assert coordinator.stored.state is State.COMPLETE_ABORT
+
+
+def test_a_deposed_coordinator_answers_what_waits() -> None:
+    coordinator = Coordinator()
+    producer = coordinator.init()
+    coordinator.add(producer, P0)
+    coordinator.end(producer, committed=True)
+    assert coordinator.add(producer, P0) is None
+    coordinator.transaction.stand_down(ErrorCode.NOT_COORDINATOR)
+    assert coordinator._told("add") is ErrorCode.NOT_COORDINATOR
+
+
+def test_the_next_coordinator_goes_on_with_what_was_decided() -> None:
+    stored = Stored(Producer(7, 3), TIMEOUT_MS, State.PREPARE_COMMIT, frozenset({P0, P1}), 5, 4, Producer(7, 2))
+    shard = TransactionStateManager(partition_of("id", 8))
+    shard.note([transaction_record("id", stored), Record(b"\x00\x01", b"\x00\x09?")])
+    assert shard.load() == 1, f"a record of {TRANSACTIONS_TOPIC} in another version is left alone"
+    transaction = shard.transaction("id")
+    assert (transaction.stored, transaction.decided) == (stored, True)

@@ -1,0 +1,511 @@
+"""What the requests of clients say about them, and the advice that follows. No broker is needed for that."""
+
+from collections import defaultdict
+
+import pytest
+
+from brokerdemo.broker import request_log
+from brokerdemo.judge.advice import advise, portability_warnings
+from brokerdemo.judge.expectations import Expectation, WrongExpectationError
+from brokerdemo.judge.findings import Judge
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.reads import OffsetRanges
+from brokerdemo.judge.records import NS_PER_MS, Log
+from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.record_batch import Record
+
+NOT_LEADER, MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS = 6, 10, 19
+TRANSACTION = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
+
+
+class Clients:
+    """Writes the request log of imagined clients, and the logs of one-partition topics. Each request takes 1 ms."""
+
+    def __init__(self):
+        self.history = ProgramHistory(wall_clock_ns=0)
+        self.judge = Judge(self.history)
+        self.segments = defaultdict(list, orders=[], invoices=[])
+        self.events = []
+        self.now_ms = 1
+        self.software = ""
+
+    @property
+    def now_ns(self):
+        return self.now_ms * NS_PER_MS
+
+    def ask(self, api, *, broker=1, took_ms=0, connection="a", client_id="app", **fields):
+        asked_ns = self.now_ns
+        self.now_ms += 1 + took_ms
+        about = {"broker": broker, "client": connection, "client_id": client_id, "software": self.software, "api": api}
+        self.history.add({"t_ns": self.now_ns, "asked_ns": asked_ns, "correlation_id": 0, **about, **fields})
+
+    def write(self, topic, *values, acks=-1, error=0, stored=None, made_ms=None, header=None, **how):
+        """Send a batch. With `error` None there is no response."""
+        records = [Record(str(value).encode(), b"k", made_ms or self.now_ms) for value in values]
+        offset = Log(self.segments[topic]).end
+        batch = record_batch.build(records, base_offset=offset, **header or {})
+        where = {"topic": topic, "partition": 0}
+        fields = request_log._batch(record_batch.read_header(batch), records)
+        self.ask("Produce", acks=acks, batches=[{**where, **fields}], **how)
+        if error == 0 if stored is None else stored:
+            self.segments[topic].append(batch)
+        if error is not None and acks:
+            self.ask("Produce", produced=[{**where, "error": error, "offset": offset}], **how)
+
+    def end_transaction(self, *, commits):
+        self.ask("EndTxn", producer=[7, 0], commits=commits)
+        marker = Record(b"", bytes([0, 0, 0, commits]))
+        offset = Log(self.segments["invoices"]).end
+        self.segments["invoices"].append(
+            record_batch.build([marker], base_offset=offset, is_control=True, **TRANSACTION)
+        )
+
+    def feed(self, *values):
+        self.write("orders", *values, client_id="prober")
+
+    def step(self, step, group="billing", member="m1", **fields):
+        settings = {"instance": None, "session_timeout_ms": 6000} if step == "join" else {}
+        self.ask(step, step=step, group=group, member=member, **settings | fields)
+
+    def join(self, group="billing", offset=-1, **fields):
+        self.step("join", group, **fields)
+        self.ask("OffsetFetch", positions=[{"group": group, "topic": "orders", "partition": 0, "offset": offset}])
+
+    def read(self, begin, end, connection="billing", **fields):
+        records = {"next_offset": end, **fields} if end > begin else {}
+        fetched = {"topic": "orders", "partition": 0, "error": 0, "offset": begin, **records}
+        self.ask("Fetch", connection=connection, fetched=[fetched])
+
+    def commit(self, offset, group="billing", **fields):
+        committed = [{"topic": "orders", "partition": 0, "error": 0, "offset": offset}]
+        self.ask("OffsetCommit", group=group, member="m1", committed=committed, **fields)
+
+    def fail_over(self, kind="kill"):
+        """Broker 1 fails, and broker 2 leads `invoices`."""
+        self.now_ms += 1
+        self.events.append({"event": "fault_injected", "fault": "f1", "kind": kind, "broker": 1, "t_ns": self.now_ns})
+        self.now_ms += 1
+        self.events.append(
+            {"event": "leader_started", "t_ns": self.now_ns, "broker": 2, "topic": "invoices", "partition": 0}
+        )
+
+    def expect(self, outputs="invoices", inputs="orders", **options):
+        self.judge.expectations = [Expectation(outputs, inputs, **options)]
+
+    def findings(self):
+        """Judge, and keep the advice in `advice` and `settings`."""
+        self.now_ms += 3000
+        findings = self.judge.findings({(name, 0): Log(log) for name, log in self.segments.items()}, self.now_ns)
+        self.judge.mark_reported(findings)
+        advice = advise(findings, self.history, self.events)
+        self.advice, self.settings = "\n".join(map(str, advice)), [one.setting for one in advice]
+        return findings
+
+    def unfinished(self, since_ms):
+        return self.history.unfinished(since_ms * NS_PER_MS, self.now_ns)
+
+
+@pytest.fixture
+def clients():
+    return Clients()
+
+
+@pytest.fixture
+def billing(clients):
+    """A service that has fetched the orders 100 to 109, and is expected to write their invoices."""
+    clients.expect()
+    clients.feed(*range(100, 110))
+    clients.join()
+    clients.read(0, 10)
+    return clients
+
+
+def invoices(numbers):
+    return [f"invoice {100 + number}" for number in numbers]
+
+
+def offsets(records):
+    return [record.offset for record in records]
+
+
+# --- writes
+
+
+@pytest.mark.parametrize(("acks", "settings"), [(1, ["acks=all"]), (0, ["acks=all"]), (-1, [])])
+def test_a_lost_record_is_reported_once(clients, acks, settings):
+    clients.write("invoices", "a", acks=acks, stored=False)
+    clients.write("invoices", "b")
+    assert [record.key for record in clients.findings().gone] == [b"k"]
+    assert clients.settings == settings
+    assert clients.findings().gone == []
+
+
+def test_a_reused_sequence_number_is_blamed_on_the_client(clients):
+    clients.write("invoices", "aborted", header=TRANSACTION)
+    clients.write("invoices", "committed", header=TRANSACTION, stored=False)
+    assert len(clients.findings().gone) == 1
+    assert "bug of the client" in clients.advice
+
+
+@pytest.mark.parametrize("is_first_stored", [True, False])
+def test_an_idempotent_retry_with_new_timestamps_is_the_same_batch(clients, is_first_stored):
+    idempotent = {**TRANSACTION, "is_transactional": False}
+    clients.write("invoices", "a", header=idempotent, error=None, stored=is_first_stored)
+    stored, clients.segments["invoices"] = clients.segments["invoices"], []
+    clients.write("invoices", "a", header=idempotent, connection="b")
+    clients.segments["invoices"] = stored or clients.segments["invoices"]
+    assert clients.findings().lost_records == 0
+
+
+def test_a_batch_that_the_broker_rewrote_or_compacted_is_not_lost(clients):
+    for value in "abc":
+        clients.write("invoices", value)
+    first, _compacted, third = clients.segments["invoices"]
+    clients.segments["invoices"] = [record_batch.with_append_time(*next(record_batch.batches(first)), 99), third]
+    assert clients.findings().gone == []
+
+
+@pytest.mark.parametrize(
+    ("errors", "setting"),
+    [
+        ([NOT_ENOUGH_REPLICAS], "retries"),
+        ([NOT_ENOUGH_REPLICAS] * 3, "delivery.timeout.ms"),
+        ([None], "delivery.timeout.ms"),
+        ([MESSAGE_TOO_LARGE], ""),
+    ],
+)
+def test_a_record_that_was_given_up(clients, errors, setting):
+    for error in errors:
+        clients.write("invoices", "a", made_ms=1, error=error)
+    assert (clients.findings().lost_records, clients.settings) == (1, [setting])
+
+
+def test_a_record_that_was_given_up_in_several_batches_counts_once(clients):
+    for values in ("a", "ab", "abc"):
+        clients.write("invoices", *values, made_ms=1, error=NOT_ENOUGH_REPLICAS)
+    clients.write("invoices", "c", made_ms=1)
+    assert clients.findings().lost_records == 2
+
+
+def test_records_of_an_aborted_transaction_that_are_written_again_are_not_given_up(clients):
+    clients.write("invoices", "a", "b", header=TRANSACTION, error=NOT_ENOUGH_REPLICAS)
+    clients.end_transaction(commits=False)
+    clients.write("invoices", "a", header=TRANSACTION)
+    clients.end_transaction(commits=True)
+    assert clients.findings().lost_records == 1
+
+
+def test_a_write_in_flight_when_we_kill_the_program_is_not_given_up(clients):
+    clients.write("invoices", "a", error=None)
+    clients.history.killed(clients.now_ns)
+    assert clients.findings().lost_records == 0
+
+
+def test_equal_records_are_several_unless_one_is_a_retry(clients):
+    for _ in range(3):
+        clients.write("invoices", "a", made_ms=7)
+    findings = clients.findings()
+    assert (findings.activity.acked, findings.stored_twice) == (3, 0)
+    clients.write("invoices", "b", made_ms=8, error=None, stored=True)
+    clients.write("invoices", "b", made_ms=8)
+    assert (clients.findings().stored_twice, clients.settings) == (1, ["enable.idempotence=true"])
+
+
+# --- inputs and their outputs
+
+
+def test_a_healthy_service_has_no_findings(billing):
+    billing.write("invoices", *invoices(range(8)))
+    billing.commit(8)
+    findings = billing.findings()
+    assert (findings.lost_records, findings.lines(), billing.advice) == (0, [], "")
+
+
+def test_gone_and_at_risk_are_told_apart_and_named(billing):
+    billing.write("invoices", *invoices([0, 1, 1, 1]))
+    billing.commit(5)
+    billing.write("invoices", *invoices([2, 4]))
+    findings = billing.findings()
+    assert (offsets(findings.gone), offsets(findings.at_risk)) == ([3], [2, 4])
+    assert findings.lines()[0] == "1 record was committed with no output in invoices: orders/0 offset 3 key 'k'"
+    assert "orders/0 offset 2 key 'k' was committed 2 ms before its output was sent" in billing.advice
+    assert billing.findings().lost_records == 0, "each is reported once"
+
+
+def test_a_lost_output_and_its_input_count_once(billing):
+    billing.write("invoices", *invoices(range(10)), acks=1, stored=False)
+    billing.commit(10)
+    assert (billing.findings().lost_records, billing.settings) == (10, ["acks=all"])
+
+
+def test_missing_outputs_without_a_visible_cause_get_no_advice(billing):
+    billing.write("invoices", *invoices([0, 2]))
+    billing.commit(3)
+    assert (billing.findings().lost_records, billing.advice) == (1, "")
+
+
+@pytest.mark.parametrize(("step", "cause"), [("join", "in a rebalance"), ("leave", "shut down")])
+def test_the_occasion_of_an_early_commit_is_named(billing, step, cause):
+    billing.write("invoices", *invoices(range(5)))
+    billing.commit(10)
+    billing.step(step)
+    assert billing.findings().lost_records == 5
+    assert cause in billing.advice
+
+
+def test_auto_commit_is_recognised_by_its_interval(billing):
+    for offset in (1, 2, 3):
+        billing.commit(offset)
+        billing.write("invoices", *invoices([offset - 1]))
+        billing.now_ms += 5000
+    assert (billing.findings().lost_records, billing.settings) == (3, ["enable.auto.commit=false"])
+
+
+def test_a_service_that_never_committed_has_lost_nothing(billing):
+    billing.read(10, 10)
+    assert billing.findings().lost_records == 0
+
+
+def test_a_service_without_commits_is_judged_by_the_gaps_in_its_outputs(billing):
+    billing.write("invoices", *invoices([0, 1, 3]))
+    assert offsets(billing.findings().gone) == [2]
+
+
+@pytest.mark.parametrize("has_expectation", [True, False])
+def test_a_failed_write_whose_input_is_processed_again_is_no_loss(billing, has_expectation):
+    billing.judge.expectations *= has_expectation
+    billing.write("invoices", "invoice 100 at noon", error=NOT_ENOUGH_REPLICAS)
+    billing.read(0, 10)
+    billing.write("invoices", "invoice 100 at night")
+    billing.commit(1)
+    assert billing.findings().lost_records == 0
+
+
+def test_offsets_in_a_transaction_count_when_it_commits(billing):
+    for commits, numbers in ((False, range(10)), (True, [0, 1, 3])):
+        billing.commit(max(numbers) + 1, producer=[7, 0])
+        billing.write("invoices", *invoices(numbers), header=TRANSACTION)
+        billing.end_transaction(commits=commits)
+    findings = billing.findings()
+    assert (offsets(findings.gone), findings.at_risk) == ([2], [])
+
+
+def test_an_output_is_not_safe_before_its_transaction_commits(billing):
+    billing.write("invoices", *invoices([0]), header=TRANSACTION)
+    billing.commit(1)
+    billing.end_transaction(commits=True)
+    assert offsets(billing.findings().at_risk) == [0]
+    assert "send the offsets to the transaction" in billing.advice
+
+
+@pytest.mark.parametrize(("billed", "gone"), [(range(8), []), ([0, 1, 2, 3, 4, 5, 7], [6])])
+def test_another_group_neither_fails_nor_excuses_the_service(billing, billed, gone):
+    billing.join("audit")
+    billing.read(0, 10, "audit")
+    billing.commit(10, "audit")
+    billing.write("invoices", *invoices(billed))
+    billing.commit(8)
+    billing.step("heartbeat", "audit")
+    findings = billing.findings()
+    assert (offsets(findings.gone), findings.at_risk, findings.activity.read_twice) == (gone, [], 0)
+    assert "the group billing, and not audit" in str(findings.comparisons[0])
+
+
+def test_a_reader_that_comes_after_the_outputs_is_not_the_service(billing):
+    billing.commit(10)
+    billing.write("invoices", *invoices(range(10)))
+    billing.step("leave")
+    billing.join("audit")
+    billing.read(0, 10, "audit")
+    billing.commit(10, "audit")
+    assert len(billing.findings().at_risk) == 10
+
+
+@pytest.mark.parametrize(
+    ("expectation", "error"),
+    [
+        ({"inputs": "order"}, "there is no topic 'order'"),
+        ({"outputs": "orders", "inputs": "invoices"}, "nobody read a record of invoices"),
+        ({"group": "biling"}, "no group 'biling' read orders"),
+        ({"id_field": "id"}, "no JSON field 'id'"),
+    ],
+)
+def test_a_wrong_expectation_is_rejected(billing, expectation, error):
+    billing.write("invoices", *invoices([0]))
+    billing.expect(**expectation)
+    with pytest.raises(WrongExpectationError, match=error):
+        billing.findings()
+
+
+def test_a_swapped_expectation_is_rejected_although_both_topics_are_read(billing):
+    billing.write("invoices", *invoices([0, 1]))
+    billing.history.reads.topics.add("invoices")
+    billing.expect("orders", "invoices")
+    with pytest.raises(WrongExpectationError, match="the wrong way round"):
+        billing.findings()
+
+
+# --- reads
+
+
+@pytest.mark.parametrize(("committed", "advice"), [(-1, "auto.offset.reset=earliest"), (2, "do not seek to the end")])
+def test_skipped_records(clients, committed, advice):
+    clients.feed(*range(6))
+    clients.join(offset=min(committed, 0))
+    clients.read(0, 2)
+    clients.join(offset=committed)
+    clients.ask("ListOffsets", latest=[["orders", 0]])
+    clients.read(5, 6, "restarted")
+    assert offsets(clients.findings().gone) == [2, 3, 4]
+    assert advice in clients.advice
+
+
+def test_each_group_has_its_own_start(clients):
+    clients.feed(*range(6))
+    for group, begin, end in (("billing", 0, 2), ("audit", 5, 6)):
+        clients.join(group)
+        clients.read(begin, end, group)
+        clients.commit(end, group)
+    assert clients.findings().gone == []
+
+
+def test_markers_are_not_records_and_a_lost_response_is_not_read_twice(clients):
+    clients.read(0, 3, markers=[2])
+    clients.read(0, 3, markers=[2])
+    assert clients.history.activity.read_twice == 0
+    clients.read(3, 3)
+    clients.read(0, 3, markers=[2])
+    assert (clients.history.activity.read, clients.history.activity.read_twice) == (6, 2)
+
+
+def test_offset_ranges():
+    ranges = OffsetRanges()
+    for begin, end in [(5, 8), (0, 2), (8, 9), (12, 12)]:
+        ranges.add(begin, end)
+    assert list(ranges) == [(0, 2), (5, 9)]
+    assert ranges.common(1, 6) == 2
+    assert ranges.missing(0, 12) == [(2, 5), (9, 12)]
+
+
+# --- resuming after a fault
+
+
+@pytest.fixture
+def producer(clients):
+    """A producer that wrote every 100 ms until a fault began."""
+    for value in "abc":
+        clients.now_ms += 98
+        clients.write("invoices", value)
+    clients.history.begin(clients.now_ns)
+    return clients
+
+
+def test_one_more_record_is_not_a_resumed_producer(producer):
+    since_ms = producer.now_ms
+    producer.write("invoices", "d")
+    producer.write("invoices", "e")
+    producer.now_ms += 8000
+    assert producer.unfinished(since_ms) == ["to write a record"]
+    producer.history.note_open_waits([], producer.now_ns, runs=True)
+    wait = producer.history.activity.longest_wait
+    assert (wait.is_over, wait.ms) == (False, 7900)
+    producer.write("invoices", "f")
+    assert producer.unfinished(since_ms) == []
+
+
+def test_a_consumer_has_resumed_when_it_commits_a_new_record_or_keeps_working(billing):
+    billing.commit(1)
+    billing.history.begin(billing.now_ns)
+    since_ms = billing.now_ms
+    billing.feed(110)
+    billing.read(10, 11)  # librdkafka fetches while the application hangs
+    billing.commit(2)
+    assert billing.unfinished(since_ms) == ["to commit what it reads"]
+    billing.now_ms += 3000
+    billing.commit(3)
+    assert billing.unfinished(since_ms) == [], "it is slower than its input"
+    since_ms = billing.now_ms
+    billing.feed(111)
+    billing.commit(12)
+    assert billing.unfinished(since_ms) == []
+
+
+def test_a_response_to_a_killed_program_is_no_progress(billing):
+    billing.history.killed(killed_ns := billing.now_ns)
+    billing.read(10, 11)
+    assert not billing.history.has_worked_since(killed_ns)
+
+
+# --- waits
+
+
+def test_idle_time_is_no_wait_and_a_new_topic_no_failover(clients):
+    clients.fail_over()
+    del clients.events[0]
+    for made_ms in (None, None, 5, 5):
+        clients.now_ms += 4000
+        clients.write("invoices", "a", made_ms=made_ms)
+    clients.feed(1)
+    clients.now_ms += 4000
+    clients.read(0, 1)
+    assert clients.findings().activity.longest_wait.ms < 10
+    assert clients.advice == ""
+
+
+def late_write(producer, after_ms, *requests):
+    made_ms = producer.now_ms
+    producer.now_ms += after_ms
+    for api in requests:
+        producer.ask(api, broker=2)
+    producer.write("invoices", "late", made_ms=made_ms, broker=2)
+    producer.findings()
+    return producer.settings
+
+
+@pytest.mark.parametrize(
+    ("kind", "software", "after_ms", "settings"),
+    [
+        ("pause", "", 5000, ["request.timeout.ms"]),
+        ("cut", "librdkafka 2.16", 5000, ["socket.timeout.ms"]),
+        ("kill", "librdkafka 2.16", 900, ["enable.sparse.connections=false"]),
+        ("kill", "librdkafka 2.16", 100, []),
+        ("kill", "", 5000, []),
+    ],
+)
+def test_a_late_failover(producer, kind, software, after_ms, settings):
+    producer.software = software
+    producer.fail_over(kind)
+    assert late_write(producer, after_ms, "ApiVersions", "Metadata") == settings
+
+
+def test_sparse_connections_are_not_blamed_if_there_was_another_connection(producer):
+    producer.software = "librdkafka 2.16"
+    producer.fail_over()
+    assert late_write(producer, 900, "Metadata") == []
+
+
+def test_a_client_that_keeps_writing_to_the_old_leader(producer):
+    producer.fail_over()
+    made_ms = producer.now_ms
+    producer.write("invoices", "late", made_ms=made_ms, error=NOT_LEADER)
+    producer.now_ms += 4000
+    producer.write("invoices", "late", made_ms=made_ms, broker=2)
+    producer.findings()
+    assert producer.settings == ["metadata.max.age.ms"]
+
+
+@pytest.mark.parametrize(("took_ms", "settings"), [(6000, ["session.timeout.ms"]), (3000, [])])
+def test_a_slow_rebalance_is_blamed_on_the_session_timeout_only_if_one_expired(billing, took_ms, settings):
+    billing.feed(110)
+    billing.join(member="m2", took_ms=took_ms)
+    billing.read(10, 11)
+    billing.findings()
+    assert billing.settings == settings
+
+
+def test_what_apache_kafka_would_reject(clients):
+    clients.join()
+    assert portability_warnings(clients.history) == []
+    clients.join(session_timeout_ms=2000)
+    clients.write("invoices", "a", made_ms=4_000_000)
+    assert [warning.setting for warning in portability_warnings(clients.history)] == ["session.timeout.ms", ""]

@@ -1,0 +1,89 @@
+"""Outputs are matched to their inputs by whatever identifies them, and by nothing that agrees only by chance."""
+
+import json
+import random
+import uuid
+
+import pytest
+
+from brokerdemo.judge.matching import TopicRecord, UnknownFieldError, match
+
+LOST, TWICE = [7, 8, 40], [3, 20, 21, 22]
+PROCESSED = [n for n in range(60) if n not in LOST for _ in range(1 + (n in TWICE))]
+
+
+def topic(name, rows):
+    """A row is a value, or a key and a value. Values that are not text become JSON."""
+    rows = [row if isinstance(row, tuple) else (None, row) for row in rows]
+    return [
+        TopicRecord(
+            name, 0, offset, key and key.encode(), (text if isinstance(text, str) else json.dumps(text)).encode()
+        )
+        for offset, (key, text) in enumerate(rows)
+    ]
+
+
+def noise():
+    return {"at": 1.8e9 + random.random(), "id": str(uuid.uuid4()), "price": random.randrange(60)}
+
+
+@pytest.mark.parametrize(
+    ("order", "invoice", "method"),
+    [
+        (str, str, "by the value"),
+        (str, "invoice {} of 2".format, "word 2 in the value of the output"),
+        (str, "INV-{:05}".format, "number 1 in the value of the output"),
+        ("order-{}".format, "ORDER-{} is paid".format, "word 1 in the value of the output"),
+        ("order-{}".format, lambda n: "1 " * (n % 5) + f"order-{n}", "any word in the value"),
+        (str, lambda n: {"for": n, **noise()}, "the JSON field 'for' of the output"),
+        (lambda n: {"id": n, "count": 2}, lambda n: {"order": n, "count": 2}, "the JSON field 'order' of the output"),
+        (lambda n: {"id": n}, lambda n: {"for": {"id": n}, **noise()}, "the JSON field 'for.id' of the output"),
+        (lambda n: {"id": n}, lambda n: f'billed {{"id": {n}}}', "the JSON field 'id' of the input"),
+        (lambda n: (f"c{n % 3}", {"id": n}), lambda n: (f"c{n % 3}", {"id": n}), "by the JSON field 'id'"),
+        (lambda n: (f"k{n}", "paid"), lambda n: (f"k{n}", noise()), "by the key"),
+    ],
+)
+def test_lost_and_repeated_inputs_are_named(order, invoice, method):
+    random.seed(1)
+    matching = match(topic("orders", map(order, range(60))), topic("invoices", map(invoice, PROCESSED)))
+    assert [record.offset for record in matching.missing] == LOST
+    assert [record.offset for record in matching.repeated] == TWICE
+    assert method in matching.method
+
+
+def test_a_counter_is_not_mistaken_for_the_identifier():
+    orders = topic("orders", ({"id": n} for n in range(60)))
+    invoices = topic("invoices", ({"id": number, "order_id": n} for number, n in enumerate(PROCESSED)))
+    assert [record.offset for record in match(orders, invoices).missing] == LOST
+
+
+def test_the_user_names_the_field():
+    orders = topic("orders", ({"id": n} for n in range(60)))
+    invoices = topic("invoices", ({"id": number, "ref": {"to": n}} for number, n in enumerate(PROCESSED)))
+    assert [record.offset for record in match(orders, invoices, "ref.to").missing] == LOST
+    with pytest.raises(UnknownFieldError, match="no JSON field 'reff'"):
+        match(orders, invoices, "reff")
+
+
+def test_one_output_may_cover_several_inputs():
+    matching = match(
+        topic("orders", map(str, range(6))), topic("invoices", [{"orders": [0, 1, 2]}, {"orders": [4, 5]}])
+    )
+    assert [str(record) for record in matching.missing] == ["orders/0 offset 3"]
+
+
+def test_repeated_keys_are_counted_for_each_key():
+    matching = match(topic("orders", [(key, "x") for key in "abab"]), topic("invoices", [(key, "y") for key in "aaab"]))
+    assert [str(record) for record in matching.missing] == ["orders/0 offset 3 key 'b'"]
+
+
+def test_unrelated_outputs_are_counted_and_the_method_says_so():
+    random.seed(1)
+    matching = match(topic("orders", map(str, range(60))), topic("invoices", (noise() for _ in range(58))))
+    assert (matching.only_counted, len(matching.missing)) == (True, 2)
+    assert "counting" in matching.method
+
+
+def test_without_outputs_every_input_is_missing():
+    orders = topic("orders", "abc")
+    assert match(orders, []).missing == orders
