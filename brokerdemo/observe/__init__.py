@@ -1,6 +1,8 @@
 """Observability: what the events of a cluster are, and what follows from them.
 
-    events.py, fault_kinds.py   the catalogues of events and of faults
+    event_types.py, events.py   the type of each event, and the catalogue derived from the types
+    fault_kinds.py              the catalogue of faults
+    fault_report.py             the type of a fault's report
     timeline.py                 a fault from its signal to its recovery
     recovery_stages.py          its stages, for brokers and for coordination servers
     client_impact.py            how long clients waited, and whether they lost records

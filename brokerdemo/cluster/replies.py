@@ -1,0 +1,420 @@
+"""The types of the supervisor's replies on the control socket. Most commands print them with `--json`.
+
+Commands should import this module under `TYPE_CHECKING`, to keep their start-up short.
+"""
+
+from typing import Any, Literal, NotRequired, TypeAlias, TypedDict
+
+from brokerdemo.observe.event_types import Ack, Controller, FaultDetails
+from brokerdemo.observe.fault_report import FaultReport
+
+# --- status
+
+BrokerState: TypeAlias = Literal["live", "suspect", "paused", "dead"]
+
+
+class PartitionStatus(TypedDict):
+    """The replicas and the state of a partition."""
+
+    partition: int
+    leader: int
+    """-1 if the partition is offline."""
+    leader_epoch: int
+    replicas: list[int]
+    isr: list[int]
+    adding: list[int]
+    """The replicas that a running reassignment adds."""
+    removing: list[int]
+    """The replicas that a running reassignment removes."""
+    waiting_for: list[int]
+    """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
+
+
+class TopicStatus(TypedDict):
+    """A topic and its partitions."""
+
+    name: str
+    partitions: list[PartitionStatus]
+
+
+class BrokerProcess(TypedDict):
+    """The address and the process of a broker."""
+
+    id: int
+    host: str
+    port: int
+    pid: int | None
+    """Null if the broker has no process on this host."""
+
+
+class BrokerSummary(BrokerProcess):
+    """What is known of a broker in any cluster, including an external one."""
+
+    state: BrokerState
+    """`suspect` means that process and registration disagree: the broker is starting or fenced, or it is dead and its
+    session has not expired yet."""
+
+
+class BrokerStatus(BrokerSummary):
+    """A broker in `status`."""
+
+    epoch: int | None
+    """The broker epoch; null if the broker is not registered."""
+    rack: str
+    leads: int
+    """The number of user partitions that it leads."""
+    follows: int
+    """The number of user partitions in which it is an in-sync follower."""
+    out_of_sync: list[str]
+    """The partitions in which it is a replica outside the ISR."""
+    local: bool
+    """Whether this supervisor runs it."""
+    data_dir: str | None
+    uptime_ms: NotRequired[float]
+    rss_mib: NotRequired[float | None]
+
+
+class MemberStatus(TypedDict):
+    """A member of the ensemble of coordination servers."""
+
+    state: Literal["live", "paused", "dead"]
+    pid: int | None
+    role: NotRequired[str]
+    """`leader`, `follower`, `observer` or `looking`."""
+    epoch: NotRequired[int]
+
+
+class CoordinationStatus(TypedDict):
+    """The coordination service, as the supervisor sees it."""
+
+    connect: str
+    mode: Literal["embedded", "external"]
+    state: Literal["connected", "unreachable"]
+    pid: int | None
+    """The pid of the first running server."""
+    members: dict[str, MemberStatus]
+    """By name; empty unless the service is an embedded ensemble."""
+
+
+class ControllerStatus(TypedDict):
+    """The broker id and epoch of the controller. Both are null if there is no controller."""
+
+    id: int | None
+    epoch: int | None
+
+
+class ProberStatus(TypedDict):
+    """The prober, which writes to the cluster continuously."""
+
+    topic: str
+    rate_per_s: float
+    reached_per_s: float | None
+    """The actual rate while the prober cannot keep up; otherwise null."""
+    pid: int
+    rss_mib: float | None
+
+
+class SupervisorStatus(TypedDict):
+    """The supervisor, and the zygote from which the other processes are forked."""
+
+    pid: int
+    zygote_pid: int
+    rss_mib: float | None
+
+
+class ScheduledMove(TypedDict):
+    """Replica moves that begin in `in_ms`, away from a lost broker or onto a new one."""
+
+    broker: int
+    in_ms: int
+    reason: str
+    """`broker_lost` or `broker_joined`."""
+
+
+class ActiveFault(FaultDetails):
+    """A network or disk fault that has not been healed, or an armed request fault."""
+
+    fault: str
+    kind: str
+    target: int | str
+    left_ms: NotRequired[int]
+    """The time until it is healed automatically."""
+    tally: NotRequired[str]
+    """From `on` only: the file in which brokers record each time that the request fault is triggered."""
+
+
+class RejectedSetting(TypedDict):
+    """An invalid value that a broker has rejected."""
+
+    broker: int
+    key: str
+    value: Any
+    reason: str
+    znode: NotRequired[str]
+    """From `status` only."""
+    delay_ms: NotRequired[float]
+    """From `config set` only: the time from the write to the rejection."""
+
+
+class Status(TypedDict):
+    """The state of a cluster: `brokerdemo.status/1`."""
+
+    schema: str
+    cluster: str
+    uptime_ms: float
+    coordination: CoordinationStatus
+    controller: ControllerStatus
+    brokers: list[BrokerStatus]
+    topics: list[TopicStatus]
+    replica_moves_due: list[ScheduledMove]
+    internal_topics: list[TopicStatus]
+    prober: ProberStatus | None
+    session_timeout_ms: int
+    """The longest session timeout that was granted to a broker."""
+    certificates: bool
+    """Whether the supervisor closes the session of a dead broker at once (death certificates)."""
+    last_seq: int
+    """The `seq` of the last event before this state was read."""
+    last_fault: str | None
+    supervisor: SupervisorStatus
+    faults: list[ActiveFault]
+    problems: list[str]
+    """A message for each znode that cannot be parsed."""
+    unsafe: list[str]
+    """A warning for each safety mechanism that is disabled."""
+    config_rejected: list[RejectedSetting]
+    as_of_ms: float
+    """The age of this state if the coordination service is unreachable; otherwise 0."""
+
+
+class ExternalStatus(TypedDict):
+    """The state of an external cluster, as far as Kafka's protocol reveals it."""
+
+    controller: Controller | None
+    external: Literal[True]
+    brokers: list[BrokerSummary]
+    topics: list[TopicStatus]
+    internal_topics: list[TopicStatus]
+
+
+class PingReply(TypedDict):
+    """The reply to `ping`."""
+
+    cluster: str
+    pid: int
+    uptime_ms: float
+    zygote_pid: int
+
+
+# --- starting and stopping
+
+
+class InitialTopic(TypedDict):
+    """A topic that `up` created or found."""
+
+    name: str
+    partitions: int
+    rf: NotRequired[int]
+    """The replication factor, if the topic was created."""
+    existed: NotRequired[bool]
+
+
+class UpReply(TypedDict):
+    """A cluster that has started."""
+
+    cluster: str
+    socket: str
+    """The path of the control socket."""
+    state_dir: str
+    connect: str
+    """The connect string of the coordination service."""
+    mode: Literal["embedded", "external"]
+    brokers: list[BrokerProcess]
+    controller: Controller
+    client_settings: str | None
+    """With TLS or SASL: the path of a `client.properties` for the secure ports."""
+    session_timeout_ms: int
+    seed: int
+    data_reused: bool
+    warnings: list[str]
+    where_ms: dict[str, float]
+    """When each step of the start finished, counted from the command."""
+    topics: list[InitialTopic]
+    ms: float
+
+
+class DownReply(TypedDict):
+    """A cluster that was stopped."""
+
+    cluster: str
+    ms: float
+    killed: list[int]
+    """The brokers that did not stop in time and were killed."""
+
+
+class RestartedBroker(TypedDict):
+    """A restarted broker. Its times count from the request, and are null if that step timed out."""
+
+    broker: int
+    pid: NotRequired[int]
+    """Absent in an external cluster."""
+    registered_ms: float | None
+    in_sync_ms: float | None
+
+
+class RestartedServer(TypedDict):
+    """A restarted coordination server."""
+
+    process: str
+    ready_ms: float | None
+    fault: NotRequired[str]
+    """The id of the fault, if the server was running and had to be killed."""
+    pid: int
+
+
+class RestartReply(TypedDict):
+    """The reply to `restart`."""
+
+    restarted: list[RestartedBroker | RestartedServer]
+
+
+class AddedBroker(TypedDict):
+    """A broker that `add` has started."""
+
+    broker: int
+    port: int
+    pid: int
+    registered_ms: float
+
+
+class AddReply(TypedDict):
+    """The reply to `add`."""
+
+    added: list[AddedBroker]
+
+
+class RemoveReply(TypedDict):
+    """The reply to `remove`."""
+
+    removed: list[int]
+
+
+# --- faults
+
+
+class FaultsReply(TypedDict):
+    """The reply to `kill`, `pause`, `cut`, `slow`, `disk` and `strikes`: one report for each fault."""
+
+    faults: list[FaultReport]
+
+
+class Reregistered(TypedDict):
+    """A resumed broker that had to register again."""
+
+    registered_ms: float
+
+
+class ResumeReply(TypedDict):
+    """The reply to `resume`."""
+
+    resumed: list[int | str]
+    faults: NotRequired[list[str]]
+    """The ids of the pauses during which a broker was fenced or lost. Absent in an external cluster."""
+    fenced: NotRequired[dict[str, Reregistered]]
+    """By broker id. Absent in an external cluster."""
+
+
+class HealReply(TypedDict):
+    """The reply to `heal`: the ids of the faults that were still active."""
+
+    healed: list[str]
+
+
+class AcksReply(TypedDict):
+    """The reply to `acks`: for each of the prober's partitions, the batches acknowledged since `since_ns`."""
+
+    since_ns: int
+    partitions: list[list[Ack]]
+
+
+# --- settings
+
+
+class SettingValue(TypedDict):
+    """A setting and its effective value."""
+
+    name: str
+    value: str
+    default: str
+    source: str
+    """`default`, `brokerdemo up`, or the znode that sets it."""
+    does: str
+    """The description of the setting."""
+
+
+class ConfigGetReply(TypedDict):
+    """The reply to `config_get`."""
+
+    scope: str
+    znode: str
+    version: int | None
+    config: dict[str, str]
+    """The contents of the znode."""
+    settings: list[SettingValue]
+
+
+class AppliedSetting(TypedDict):
+    """A broker that applied a change `delay_ms` after it was written."""
+
+    broker: int
+    delay_ms: float
+
+
+class ConfigSetReply(TypedDict):
+    """The reply to `config_set`."""
+
+    scope: str
+    znode: str
+    version: int
+    settings: dict[str, str | None]
+    """The values that were written. Null removes a setting."""
+    applied: list[AppliedSetting]
+    rejected: list[RejectedSetting]
+
+
+# --- topics
+
+
+class CreatedTopic(TopicStatus):
+    """The reply to `topics_create`."""
+
+    ms: float
+    """The time until every partition had a leader."""
+
+
+class DescribedTopic(TopicStatus):
+    """The reply to `topics_describe`."""
+
+    config: dict[str, str]
+
+
+class TopicsReply(TypedDict):
+    """The reply to `topics_list`."""
+
+    topics: list[TopicStatus]
+
+
+class DeletedTopic(TypedDict):
+    """The reply to `topics_delete`."""
+
+    name: str
+    ms: float
+
+
+class RebalanceReply(TypedDict):
+    """The reply to `topics_rebalance`."""
+
+    moves: int
+    partitions: dict[str, list[int]]
+    """The new replicas of each partition that changed."""
+    ms: float

@@ -1,0 +1,852 @@
+"""The type of every event in a cluster's event stream. `events.CATALOGUE` is derived from these types.
+
+An event is a JSON object, and its field `event` says which type it has. Comparing that field narrows an `Event`:
+
+    if event["event"] == "broker_lost":
+        print(event["broker"], event["by"])
+
+Each event is emitted by the process that knows the fact: signals and exits by the supervisor, plans by the active
+controller, role changes by the broker that takes the role. A partition in a list or key is written `topic/number`.
+Readers must ignore events and fields that they do not know.
+"""
+
+from typing import Any, Final, Literal, NotRequired, TypeAlias, TypedDict, get_args
+
+
+class Stamped(TypedDict):
+    """The fields of every event in the stream. They are absent only until the event has been emitted."""
+
+    t_ns: NotRequired[int]
+    """When it happened, on the monotonic clock. All processes of a host share that clock."""
+    source: NotRequired[str]
+    """The process that emitted the event, such as `supervisor`, `broker 3` or `prober`."""
+    seq: NotRequired[int]
+    """The position in the stream. The supervisor numbers events in the order in which it receives them."""
+
+
+class Attributable(Stamped):
+    """An event that the supervisor may attribute to a fault."""
+
+    fault: NotRequired[str]
+    """The id of the fault whose recovery this event advanced, such as `f3`."""
+
+
+# --- values in events
+
+
+class Controller(TypedDict):
+    """A controller: its broker id and its controller epoch."""
+
+    id: int
+    epoch: int
+
+
+class CoordinationLeader(TypedDict):
+    """The leader of the ensemble of coordination servers."""
+
+    process: str
+    """Its name, such as `coordination:2`."""
+    epoch: int
+    ms: NotRequired[float]
+    """For a leader that was elected after a fault: the time from the fault to its election."""
+
+
+class Conditions(TypedDict):
+    """The circumstances that influence the times measured for a fault."""
+
+    cpus: int | None
+    machine_load: float
+    """The load average of the last minute."""
+    writes_per_s: float
+    """The prober's write rate during the fault, which limits the resolution of its measurements."""
+
+
+class DiskFault(TypedDict):
+    """An injected disk fault."""
+
+    kind: str
+    """`slow`, `full` or `failing`."""
+    delay_ms: int
+    """The delay of every write on a slow disk; otherwise 0."""
+
+
+class ExitCause(TypedDict):
+    """Why a broker stopped itself."""
+
+    kind: Literal["disk"]
+    reason: str
+    """The I/O error."""
+
+
+class FaultDetails(TypedDict, total=False):
+    """What exactly a fault breaks. Each field is present only for the kinds of faults that it applies to."""
+
+    peers: list[int | str]
+    """The other ends of the links that are cut or slow: broker ids, coordination servers or `clients`."""
+    direction: str
+    """The affected traffic, seen from the target: `both`, `out` or `in`."""
+    delay_ms: int
+    """The latency added to a slow link."""
+    jitter_ms: int
+    """The random variation of `delay_ms`."""
+    disk: DiskFault
+    rule: str
+    """The id of the request fault that was triggered, such as `r1`."""
+    at: str
+    """The point at which the request fault is triggered."""
+    strike: str
+    """A sentence that says what the request fault does."""
+    damage: str
+    """What a kill does to the broker's data: `lose-disk` or `power-cut`."""
+    exit: ExitCause
+    """Present if the broker stopped itself because its disk really failed."""
+
+
+class TargetRoles(TypedDict, total=False):
+    """The state of the cluster just before a fault, as far as it concerns the fault's target."""
+
+    broker: int
+    """The same as `target`, if the target is a broker."""
+    roles: list[str]
+    """Any of `controller`, `leader` and `follower`; or `coordination`."""
+    led: dict[str, int]
+    """The partitions that the target led, with their leader epochs."""
+    follows: list[str]
+    """The partitions in which the target was an in-sync follower."""
+    probed: dict[str, int]
+    """Like `led`, for the prober's own topic. Absent if no prober runs."""
+    together: list[int]
+    """All brokers that the same command hit."""
+    registered: bool
+    """False if the target's registration had already been deleted."""
+    controller: Controller
+    coordination_leader: CoordinationLeader
+
+
+Ack: TypeAlias = tuple[float, float, int]
+"""An acknowledged batch: when its first record was due (ms), when it was acknowledged (ms), and its record count."""
+
+
+# --- the supervisor: the cluster and its processes
+
+
+class ClusterStarting(Attributable):
+    """The supervisor has locked the cluster and begins to start it."""
+
+    event: Literal["cluster_starting"]
+    cluster: str
+    wall_time: str
+    """The time of day in ISO 8601, which relates `t_ns` to the calendar."""
+    connect: str
+    """The connect string of an external coordination service, or `embedded`."""
+    session_timeout_ms: int
+    seed: NotRequired[int]
+    """The seed for random targets."""
+    brokers: NotRequired[list[int]]
+    certificates: NotRequired[bool]
+    """Whether the supervisor closes the session of a dead broker at once (death certificates)."""
+    version: NotRequired[str]
+    unsafe: NotRequired[str | None]
+    """The safety mechanism that `up --unsafe` has disabled."""
+
+
+class ClusterReady(Attributable):
+    """All brokers are registered, and all partitions have a leader."""
+
+    event: Literal["cluster_ready"]
+    ms: float
+    """The time since `up` was run."""
+    brokers: NotRequired[list[int]]
+
+
+class ClusterStopping(Attributable):
+    """The supervisor begins to stop the cluster."""
+
+    event: Literal["cluster_stopping"]
+    reason: str
+    """`down`, `signal`, or why the supervisor cannot continue."""
+
+
+class ProcessStarted(Attributable):
+    """A process of the cluster was forked."""
+
+    event: Literal["process_started"]
+    process: str
+    """Its name, such as `broker 3`, `coordination` or `prober`."""
+    pid: int
+    broker: NotRequired[int]
+    port: NotRequired[int]
+
+
+class ProcessExited(Attributable):
+    """A process of the cluster has exited."""
+
+    event: Literal["process_exited"]
+    process: str
+    pid: int
+    certainty: Literal["proven"]
+    """The kernel has confirmed the exit: through a pidfd, or because the parent reaped the process."""
+    broker: NotRequired[int]
+    code: NotRequired[int | None]
+    """The exit code; null if it is unknown. Absent if a signal killed the process."""
+    signal: NotRequired[str]
+    """The signal that killed the process, such as `SIGKILL`."""
+    expected: NotRequired[bool]
+    """Whether the supervisor was stopping the process, so that the exit is not a fault."""
+    reason: NotRequired[str]
+    """For an unexpected exit of the prober: the end of its log."""
+
+
+class BrokerRemoved(Attributable):
+    """`brokerdemo remove` has stopped a broker and deleted its data."""
+
+    event: Literal["broker_removed"]
+    broker: int
+
+
+class CoordinationStarted(Attributable):
+    """The coordination service, or one of its servers, accepts clients."""
+
+    event: Literal["coordination_started"]
+    connect: str
+    mode: Literal["embedded", "external"]
+    ms: NotRequired[float]
+    """How long the server took to start."""
+    restart: NotRequired[bool]
+    """True if this is not the server's first start."""
+    process: NotRequired[str]
+    """The server's name, if it is a member of an ensemble."""
+
+
+class CoordinationSuspended(Attributable):
+    """The supervisor's own session has lost its connection to the coordination service."""
+
+    event: Literal["coordination_suspended"]
+    reason: NotRequired[str]
+
+
+class CoordinationResumed(Attributable):
+    """The supervisor is connected to the coordination service again."""
+
+    event: Literal["coordination_resumed"]
+    session: NotRequired[str]
+    """The session id, in hexadecimal."""
+
+
+class CoordinationTakenOver(Stamped):
+    """The other members of the ensemble form a quorum and serve the brokers of a paused member."""
+
+    event: Literal["coordination_taken_over"]
+    process: str
+    """The paused member."""
+    fault: str
+
+
+# --- the supervisor: faults
+
+
+class FaultInjected(Stamped, TargetRoles, FaultDetails):
+    """A fault begins. `t_ns` is the instant just before the signal was sent."""
+
+    event: Literal["fault_injected"]
+    fault: str
+    """The id of the fault, such as `f3`."""
+    kind: str
+    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` if no command caused it."""
+    target: int | str
+    """A broker id, or the name of a coordination server."""
+    signal: NotRequired[str]
+    """`KILL`, `TERM`, `INT` or `STOP`."""
+    pid: NotRequired[int]
+    for_ms: NotRequired[int]
+    """The time after which the fault is healed automatically."""
+    session_timeout_ms: NotRequired[int]
+    conditions: NotRequired[Conditions]
+
+
+class RequestFaultArmed(Attributable):
+    """`brokerdemo on` has armed a request fault."""
+
+    event: Literal["request_fault_armed"]
+    rule: str
+    """The id of the request fault, such as `r1`."""
+    at: str
+    """The point at which it is triggered, with its filters."""
+
+
+class RequestFaultDisarmed(Attributable):
+    """A request fault was triggered as often as requested, or was healed."""
+
+    event: Literal["request_fault_disarmed"]
+    rule: str
+    at: str
+    strikes: int
+    """How often it was triggered."""
+
+
+class FaultHealed(Stamped):
+    """A fault has ended: a paused process was resumed, or a link or disk works normally again."""
+
+    event: Literal["fault_healed"]
+    fault: str
+    kind: str
+    target: int | str
+    broker: NotRequired[int]
+
+
+class FaultUnnoticed(Stamped):
+    """A fault caused no failover: half a session timeout after `fault_healed`, the broker was still not replaced."""
+
+    event: Literal["fault_unnoticed"]
+    fault: str
+
+
+class FaultRecovered(Stamped):
+    """Every partition that a fault affected has a leader again."""
+
+    event: Literal["fault_recovered"]
+    fault: str
+    ms: NotRequired[float | None]
+    """The time from the fault to the stage `serving`; null if there was no failover."""
+    detected_by: NotRequired[str | None]
+    """The same as in the fault's report."""
+    checking: NotRequired[bool]
+    """Whether a `records_checked` event for this fault will follow."""
+
+
+class SessionClosed(Attributable):
+    """The supervisor has tried to close the session of a dead broker (a death certificate)."""
+
+    event: Literal["session_closed"]
+    broker: int
+    certainty: Literal["proven"]
+    outcome: str
+    """`closed`, `already_expired` or `unreachable`."""
+    ms: NotRequired[float]
+    """How long it took to close the session."""
+    reason: NotRequired[str]
+
+
+# --- the supervisor: settings and topics
+
+
+class ConfigWritten(Attributable):
+    """`brokerdemo config set` has written a znode. `t_ns` is the instant just before the write."""
+
+    event: Literal["config_written"]
+    znode: str
+    settings: dict[str, str | None]
+    """The new values. Null removes a setting."""
+    mzxid: NotRequired[int]
+    version: NotRequired[int]
+    scope: NotRequired[str]
+    """Such as `cluster`, `broker:3` or `topic:orders`."""
+
+
+class TopicCreated(Attributable):
+    """The znode of a new topic was written. Its partitions have no leaders yet."""
+
+    event: Literal["topic_created"]
+    topic: str
+    partitions: int
+    rf: int
+    """The replication factor."""
+
+
+# --- the members of an ensemble of coordination servers
+
+
+class CoordinationLooking(Attributable):
+    """A member of the ensemble has no leader and starts an election."""
+
+    event: Literal["coordination_looking"]
+    process: str
+    reason: NotRequired[str]
+
+
+class CoordinationVoted(Attributable):
+    """A member of the ensemble votes for a leader.
+
+    The highest epoch wins, then the highest zxid, then the highest server id. In each round a member first votes for
+    itself, so that vote shows its own history.
+    """
+
+    event: Literal["coordination_voted"]
+    process: str
+    leader: str
+    """The candidate."""
+    epoch: int
+    zxid: int
+    """The last zxid in the candidate's history."""
+    round: int
+
+
+class CoordinationLeading(Attributable):
+    """A member of the ensemble leads: a quorum follows it in this epoch."""
+
+    event: Literal["coordination_leading"]
+    process: str
+    epoch: int
+
+
+class CoordinationFollowing(Attributable):
+    """A member of the ensemble has synchronised with the leader and serves clients."""
+
+    event: Literal["coordination_following"]
+    process: str
+    leader: str
+    epoch: int
+
+
+class CoordinationObserving(Attributable):
+    """An observer, which has no vote, has synchronised with the leader and serves clients."""
+
+    event: Literal["coordination_observing"]
+    process: str
+    leader: str
+    epoch: int
+
+
+# --- brokers
+
+
+class BrokerRegistered(Attributable):
+    """A broker has created its ephemeral znode `/workers/<id>`."""
+
+    event: Literal["broker_registered"]
+    broker: int
+    zxid: int
+    """The czxid of that znode, which is the broker epoch."""
+    incarnation: str
+    """An id that differs for every process of this broker."""
+    host: NotRequired[str]
+    port: NotRequired[int]
+    secure_port: NotRequired[int]
+    replaced: NotRequired[bool]
+    """Whether it replaced the registration of an earlier incarnation."""
+    session_timeout_ms: NotRequired[int]
+    """The timeout that the coordination service granted."""
+
+
+class SessionTimeoutChanged(Attributable):
+    """A broker's session continues with a new timeout, as granted by the coordination service."""
+
+    event: Literal["session_timeout_changed"]
+    broker: int
+    session_timeout_ms: int
+
+
+class BrokerFenced(Attributable):
+    """A broker has stopped serving, because its session or its registration may have ended."""
+
+    event: Literal["broker_fenced"]
+    broker: int
+    reason: str
+
+
+class BrokerUnfenced(Attributable):
+    """A fenced broker has confirmed that its session and its registration still exist, and serves again."""
+
+    event: Literal["broker_unfenced"]
+    broker: int
+    zxid: int
+    """The broker epoch, which has not changed."""
+
+
+class SessionExpired(Attributable):
+    """A broker has learned that its session expired. It opens a new one."""
+
+    event: Literal["session_expired"]
+    broker: int
+
+
+class DiskFailed(Attributable):
+    """A read or write failed. The broker hands over its leaderships and exits."""
+
+    event: Literal["disk_failed"]
+    broker: int
+    reason: str
+
+
+class BrokerStopping(Attributable):
+    """A broker begins a controlled shutdown, because it was asked to stop or its disk failed."""
+
+    event: Literal["broker_stopping"]
+    broker: int
+
+
+class ControllerElected(Attributable):
+    """A broker has created `/master` and is the controller."""
+
+    event: Literal["controller_elected"]
+    broker: int
+    controller_epoch: int
+    vacant_ms: NotRequired[float]
+    """The time since this broker saw that there was no controller."""
+
+
+class ControllerResigned(Attributable):
+    """A broker has given up or lost `/master`."""
+
+    event: Literal["controller_resigned"]
+    broker: int
+    controller_epoch: int
+    reason: str
+
+
+class LeaderStarted(Attributable):
+    """A broker serves a partition as its leader."""
+
+    event: Literal["leader_started"]
+    broker: int
+    topic: str
+    partition: int
+    leader_epoch: int
+
+
+class FollowerStarted(Attributable):
+    """A broker follows the leader of a partition."""
+
+    event: Literal["follower_started"]
+    broker: int
+    topic: str
+    partition: int
+    leader_epoch: int
+    leader: NotRequired[int]
+
+
+class IsrChanged(Attributable):
+    """The ISR of a partition has changed. The controller removes lost brokers; the leader adds those that caught up."""
+
+    event: Literal["isr_changed"]
+    topic: str
+    partition: int
+    isr: list[int]
+    leader_epoch: NotRequired[int]
+    leader: NotRequired[int]
+    broker: NotRequired[int]
+    """The broker that wrote the change."""
+
+
+class GroupResumed(Attributable):
+    """The first member of a consumer group has reached the group's new coordinator and can commit offsets again."""
+
+    event: Literal["group_resumed"]
+    broker: int
+    group: str
+    protocol: str
+    """`classic` or `consumer`."""
+    members: int
+
+
+class GroupStoodStill(Attributable):
+    """A rebalance has finished, during which some partitions of a consumer group had no consumer."""
+
+    event: Literal["group_stood_still"]
+    broker: int
+    group: str
+    protocol: str
+    ms: int
+    """How long those partitions had no consumer."""
+
+
+class ConfigApplied(Attributable):
+    """A broker has applied the settings in a znode."""
+
+    event: Literal["config_applied"]
+    broker: int
+    znode: str
+    version: int
+    """The version of the znode; -1 if the znode was deleted."""
+    changed: NotRequired[dict[str, Any]]
+    """The settings that changed, with their new values. Null means that a setting was removed."""
+    mzxid: NotRequired[int]
+    delay_ms: NotRequired[float]
+
+
+class ConfigRejected(Attributable):
+    """A broker has rejected an invalid value in a znode. A setting keeps its last valid value."""
+
+    event: Literal["config_rejected"]
+    broker: int
+    znode: str
+    key: str
+    """Empty if the whole value of the znode is invalid."""
+    value: Any
+    reason: str
+    version: NotRequired[int]
+    mzxid: NotRequired[int]
+
+
+class RequestFaultStruck(Attributable):
+    """A client's request has triggered a request fault. The supervisor's `fault_injected` follows."""
+
+    event: Literal["request_fault_struck"]
+    broker: int
+    rule: str
+    at: str
+    client_id: str
+    topics: list[str]
+    """The topics that the request names."""
+    groups: list[str]
+    """The consumer groups that the request names."""
+
+
+# --- the active controller
+
+
+LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
+
+
+class FromController(Attributable):
+    """An event of the controller that is not about one broker."""
+
+    broker: NotRequired[int]
+    """The controller's broker id."""
+
+
+class BrokerLost(Attributable):
+    """The controller has seen that `/workers/<id>` was deleted or replaced."""
+
+    event: Literal["broker_lost"]
+    broker: int
+    """The broker that was lost."""
+    by: LostBy
+    """What ended the registration. `certificate`: the supervisor closed the session of a dead process. `goodbye`: a
+    controlled shutdown. `bounced`: the broker has registered again already."""
+    controller_epoch: NotRequired[int]
+    zxid: NotRequired[int]
+    certainty: NotRequired[str]
+
+
+class AssignmentPlanned(FromController):
+    """The controller has planned changes of leaders, ISRs or replicas."""
+
+    event: Literal["assignment_planned"]
+    controller_epoch: int
+    moves: int
+    """The number of replicas that move to another broker."""
+    lower_bound: int
+    """The fewest moves that any plan would need."""
+    partitions: list[str]
+    """The partitions that the plan changes."""
+    reason: NotRequired[str]
+    """Why replicas move: `broker_lost`, `broker_joined` or `requested`."""
+    brokers: NotRequired[list[int]]
+    """The brokers that were lost or have joined."""
+    moving: NotRequired[list[str]]
+    """The partitions whose replicas move."""
+
+
+class AssignmentWritten(FromController):
+    """The controller has committed one `multi` of its plan."""
+
+    event: Literal["assignment_written"]
+    controller_epoch: int
+    partitions: list[str]
+    """The partitions that the `multi` changed."""
+    zxid: NotRequired[int]
+    changes: NotRequired[list[tuple[str, int, int, int]]]
+    """The new states, as `[topic, partition, leader, leader_epoch]`."""
+    replicas: NotRequired[list[tuple[str, int, list[int]]]]
+    """The new assignments, as `[topic, partition, replicas]`."""
+
+
+class ReplicaMovesScheduled(Attributable):
+    """The controller has scheduled replica moves."""
+
+    event: Literal["replica_moves_scheduled"]
+    broker: int
+    in_ms: int
+    """The time until the moves begin."""
+    reason: str
+    """`broker_lost`: the broker's replicas move to other brokers, unless it returns first. `broker_joined`: the broker
+    receives its share of the replicas."""
+
+
+class ReplicaMovesFinished(FromController):
+    """The moved replicas are in sync, and the old replicas were removed."""
+
+    event: Literal["replica_moves_finished"]
+    partitions: list[str]
+    """Empty if nothing had to move."""
+
+
+class PartitionOffline(FromController):
+    """A partition has no leader, because no member of its ISR is alive with an intact log. The ISR is kept."""
+
+    event: Literal["partition_offline"]
+    topic: str
+    partition: int
+    isr: NotRequired[list[int]]
+    leader_epoch: NotRequired[int]
+
+
+class TopicDeleted(FromController):
+    """The controller has deleted the znodes of a topic."""
+
+    event: Literal["topic_deleted"]
+    topic: str
+
+
+# --- the prober, which measures the cluster as a Kafka client
+
+
+class FirstAck(Attributable):
+    """The prober has received its first acknowledgement from a new leader, or the first after a failed write."""
+
+    event: Literal["first_ack"]
+    topic: str
+    partition: int
+    broker: int
+    leader_epoch: int
+    waited_ms: NotRequired[float]
+    """The time since the write was due."""
+
+
+class WritesRefused(Attributable):
+    """A leader rejects writes with `acks=all`, because too few replicas are in sync. The prober keeps retrying."""
+
+    event: Literal["writes_refused"]
+    topic: str
+    partition: int
+    error: str
+    """The name of Kafka's error code."""
+    broker: NotRequired[int]
+    leader_epoch: NotRequired[int]
+
+
+class WriteFailed(Attributable):
+    """A write of the prober has failed with an error that is not retriable."""
+
+    event: Literal["write_failed"]
+    topic: str
+    partition: int
+    error: str
+    """The name of Kafka's error code."""
+    records: int
+    broker: NotRequired[int]
+    leader_epoch: NotRequired[int]
+
+
+class LoadLimited(Attributable):
+    """The prober cannot keep up with the requested write rate, or has caught up again."""
+
+    event: Literal["load_limited"]
+    rate_per_s: float
+    reached_per_s: int
+    skipped: int
+    """The writes skipped since the previous such event because the backlog was full; 0 once it has caught up."""
+
+
+class RecordsChecked(Attributable):
+    """The prober has read its records back and compared them with the acknowledgements."""
+
+    event: Literal["records_checked"]
+    topic: str
+    acked: int
+    """Acknowledged records that retention has not deleted."""
+    lost: int
+    """Acknowledged records that are no longer at their offsets."""
+    unreadable: int
+    """Acknowledged records that cannot be read at the moment, and so were not checked."""
+    duplicates: int
+    reordered: int
+    changed: int
+    """Records that were replaced after a consumer had read them."""
+    unavailable_ms: float
+    """The longest time that a write has waited since the fault."""
+    check: NotRequired[int]
+    """The number of the supervisor's request that this event answers."""
+    problems: NotRequired[list[str]]
+    """Descriptions of the first few problems."""
+    end_offsets: NotRequired[list[int]]
+    """For each partition, the offset after the last acknowledged record."""
+    acks: NotRequired[list[list[Ack]]]
+    """For each partition, the batches acknowledged since the fault, as `[due_ms, acked_ms, records]`."""
+    waiting_ms: NotRequired[float | None]
+    """How long the oldest unacknowledged write has waited. If it is not null, another such event follows."""
+    prober_ns: NotRequired[int]
+    """When this prober process started."""
+
+
+# --- the scenario runner
+
+
+class ScenarioStarted(Attributable):
+    """The body of a scenario begins."""
+
+    event: Literal["scenario_started"]
+    scenario: str
+    seed: NotRequired[int]
+    run: NotRequired[int]
+
+
+class ThresholdJudged(Attributable):
+    """The result of one threshold of a scenario. The runner does not currently emit this event."""
+
+    event: Literal["threshold_judged"]
+    metric: str
+    expr: str
+    value: float
+    passed: bool
+
+
+class ScenarioEnded(Attributable):
+    """A run of a scenario has finished."""
+
+    event: Literal["scenario_ended"]
+    scenario: str
+    status: str
+    """`passed` or `failed`."""
+    run: NotRequired[int]
+
+
+class Mark(Attributable):
+    """A scenario or a test has called `mark()`."""
+
+    event: Literal["mark"]
+    label: str
+
+
+SupervisorEvent: TypeAlias = (
+    ClusterStarting | ClusterReady | ClusterStopping | ProcessStarted | ProcessExited | BrokerRemoved
+    | CoordinationStarted | CoordinationSuspended | CoordinationResumed | CoordinationTakenOver
+    | FaultInjected | RequestFaultArmed | RequestFaultDisarmed | FaultHealed | FaultUnnoticed | FaultRecovered
+    | SessionClosed | ConfigWritten | TopicCreated
+)  # fmt: skip
+ElectionEvent: TypeAlias = (
+    CoordinationLooking | CoordinationVoted | CoordinationLeading | CoordinationFollowing | CoordinationObserving
+)
+BrokerEvent: TypeAlias = (
+    BrokerRegistered | SessionTimeoutChanged | BrokerFenced | BrokerUnfenced | SessionExpired | DiskFailed
+    | BrokerStopping | ControllerElected | ControllerResigned | LeaderStarted | FollowerStarted | IsrChanged
+    | GroupResumed | GroupStoodStill | ConfigApplied | ConfigRejected | RequestFaultStruck
+)  # fmt: skip
+ControllerEvent: TypeAlias = (
+    BrokerLost | AssignmentPlanned | AssignmentWritten | ReplicaMovesScheduled | ReplicaMovesFinished
+    | PartitionOffline | TopicDeleted
+)  # fmt: skip
+ProberEvent: TypeAlias = FirstAck | WritesRefused | WriteFailed | LoadLimited | RecordsChecked
+RunnerEvent: TypeAlias = ScenarioStarted | ThresholdJudged | ScenarioEnded | Mark
+
+Event: TypeAlias = SupervisorEvent | ElectionEvent | BrokerEvent | ControllerEvent | ProberEvent | RunnerEvent
+
+BY_SOURCE: Final[dict[str, object]] = {
+    "supervisor": SupervisorEvent,
+    "coordination server": ElectionEvent,
+    "broker": BrokerEvent,
+    "controller": ControllerEvent,
+    "prober": ProberEvent,
+    "runner": RunnerEvent,
+}
+"""The union of the event types that each kind of process emits."""
+
+
+def name_of(event_type: type) -> str:
+    """Return the value of the field `event` in events of this type."""
+    return str(get_args(event_type.__annotations__["event"])[0])
+
+
+ELECTION_EVENTS: Final = frozenset(map(name_of, get_args(ElectionEvent)))
+LOST_BY: Final = get_args(LostBy)

@@ -1,0 +1,124 @@
+"""The type of a fault report, the JSON object `brokerdemo.fault/1`. `FaultTimeline.report` builds it.
+
+Unless a field says otherwise, a time in milliseconds counts from just before the fault's signal was sent.
+"""
+
+from typing import NotRequired, TypedDict
+
+from brokerdemo.observe.event_types import Conditions, Controller, CoordinationLeader, Event, FaultDetails
+
+MovedLeader = TypedDict(
+    "MovedLeader", {"topic": str, "partition": int, "from": int | str, "to": int, "leader_epoch": int, "ms": float}
+)
+MovedLeader.__doc__ = "A partition whose leadership moved `from` the target `to` a broker that served it after `ms`."
+
+
+class GroupImpact(TypedDict):
+    """How a fault disturbed a consumer group."""
+
+    resumed_ms: float | None
+    """When the first member could commit offsets again; null if the group kept its coordinator."""
+    still_ms: int | None
+    """The longest time for which some of the group's partitions had no consumer."""
+    group: str
+    protocol: str
+    """`classic` or `consumer`."""
+
+
+class ReplicaMovesReport(TypedDict):
+    """The reassignment of a lost broker's replicas, which begins after `reassign.delay.ms`."""
+
+    moves: int
+    due_ms: float | None
+    returned_ms: float | None
+    """When the broker registered again, if it did so before the moves began."""
+    started_ms: float | None
+    finished_ms: float | None
+
+
+class Degraded(TypedDict):
+    """The number of user partitions, and how many of them lack an in-sync replica or a leader."""
+
+    partitions: int
+    under_replicated: int
+    offline: int
+
+
+class ClientReport(TypedDict):
+    """What clients experienced. A value is null if no prober runs, or if the value is not certain yet."""
+
+    unavailable_ms: float | None
+    """The longest time that a client had to wait."""
+    waiting_ms: float | None
+    """If a client is still waiting: for how long so far."""
+    acked: int | None
+    """The prober's acknowledged records."""
+    acked_lost: int | None
+    """Acknowledged records that were lost."""
+    unreadable: int | None
+    """Acknowledged records that cannot be read at the moment."""
+    duplicates: int | None
+    groups: list[GroupImpact]
+
+
+class FaultReport(ClientReport, FaultDetails):
+    """A fault, and the cluster's recovery from it so far."""
+
+    schema: str
+    fault: str
+    """The id of the fault, such as `f3`."""
+    kind: str
+    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` if no command caused it."""
+    signal: str | None
+    target: int | str
+    """A broker id, or the name of a coordination server."""
+    roles: list[str]
+    """The target's roles before the fault: any of `controller`, `leader` and `follower`; or `coordination`."""
+    pid: int | None
+    t_ns: int
+    """The instant of the fault, on the monotonic clock."""
+    detected_by: str | None
+    """`certificate`, `session_timeout`, `goodbye` (a controlled shutdown), or `exit` for a coordination server."""
+    stages_ms: dict[str, float | None]
+    """When `detected`, `controller`, `reassigned`, `serving` and `first_ack` were reached; null if they were not."""
+    recovered: bool
+    """Whether every affected partition has a leader again."""
+    settled: bool
+    """Whether there is nothing left to wait for: the cluster has recovered, or the remaining partitions are offline."""
+    exited_ms: float | None
+    """When the target's process exited."""
+    certificate_ms: float | None
+    """When the supervisor closed the target's session."""
+    healed_ms: float | None
+    led: list[str]
+    """The partitions that the target led."""
+    follows: list[str]
+    """The partitions in which the target was an in-sync follower."""
+    moved: list[MovedLeader]
+    offline: list[str]
+    """The affected partitions that no live broker can lead."""
+    refused: list[str]
+    """The prober's partitions whose new leader rejects writes, because too few replicas are in sync."""
+    probed: list[str]
+    """The prober's partitions that the target led."""
+    handed_over: bool
+    """Whether the target was the controller and elected the new leaders itself before it shut down."""
+    controller_before: Controller | None
+    new_controller: Controller | None
+    """The same as `controller_before` if the controller did not change."""
+    coordination_leader_before: CoordinationLeader | None
+    new_coordination_leader: CoordinationLeader | None
+    replica_moves: ReplicaMovesReport | None
+    """Null if no replica move was scheduled."""
+    session_timeout_ms: int | None
+    conditions: Conditions | None
+    notes: list[str]
+    """Sentences about anything else that is notable."""
+    for_ms: NotRequired[int]
+    """The time after which the fault is healed automatically."""
+    degraded: NotRequired[Degraded | None]
+    """The state after the recovery, if `kill` or `pause` waited for it; null if the znodes could not be read."""
+    events: NotRequired[list[Event]]
+    """From `timeline` only: the events from the fault to its recovery."""
+    seq: NotRequired[int]
+    """For a triggered request fault only: the `seq` of the last event before the fault."""
