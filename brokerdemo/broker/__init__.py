@@ -1,11 +1,11 @@
-"""One broker process: a trio shell around the cores in `controller`, `replication` and `kafka`.
+"""The broker process: a trio shell around the sans-IO packages `controller`, `replication` and `kafka`.
 
-    main.py                           wires and starts everything; membership.py registers the broker
-    listener.py, connection.py        the ports, and one client's requests and responses
-    request_handlers/                 what each request does, with the parts in kafka_apis.py
-    replica_*.py, log_cleaner.py      keep, copy and compact records
-    metadata_*.py, settings_watch.py  follow the znodes
-    *coordinator*.py                  keep the state of groups and transactions
+    main.py                           builds and starts the components; membership.py registers the broker
+    listener.py, connection.py        listening sockets and client connections
+    request_handlers/                 one handler per Kafka API; kafka_apis.py holds their shared state
+    replica_*.py, log_cleaner.py      store, replicate and compact records
+    metadata_*.py, settings_watch.py  watch and cache the znodes
+    *coordinator*.py                  the group and transaction coordinators
     controller_*.py                   run while this broker is the controller
 
 The settings are in `brokerdemo.settings`.

@@ -1,9 +1,9 @@
-"""One client's connection: requests in, responses out in the order of the requests.
+"""A client connection: reads requests, dispatches them to handlers, and sends the responses in request order.
 
-A handler answers at once or later, from any task. A response is sent by the task that completes it, without a change of
-tasks: an acknowledgement waits for nothing but the follower's request that allows it. Only a socket that takes no more
-gets a task of its own. A request that has to wait (acks=all, a fetch at the end of a log) keeps no other from being
-read and worked on.
+A handler may respond immediately or later, from any task. The task that completes a response also sends it, so an
+acks=all response leaves as soon as the follower's fetch allows it, without a task switch. A separate sending task runs
+only while the socket buffer is full. A delayed request (acks=all, or a fetch at the log end) does not keep later
+requests from being read and handled.
 
 Kafka counterpart: KafkaChannel, RequestChannel.
 """
@@ -26,20 +26,20 @@ from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerCon
 from brokerdemo.storage.segment import LogSlice
 from coordination.faults.sockets import TcpSocket, network
 
-# A client that sends this many requests without reading responses is not read from until it does.
+# Reading from a client pauses while it has more than this many pending responses.
 UNANSWERED_MAX = 1000
-# A short slice is copied: one system call instead of three.
+# Log slices up to this size are copied instead of sent with sendfile: one system call instead of three.
 COPIED_BYTES_MAX = 32 * 1024
-# What one system call sends of a file, so that other clients get their turn.
+# The most that one sendfile call sends, so that other clients get their turn.
 SENDFILE_BYTES_MAX = 1 << 20
-# Sockets of other brokers get numbers from here on, those of clients are usually below.
+# Connections from other brokers get file descriptors from this number up; see `Connection.mark_as_broker`.
 BROKER_FDS_FROM = 512
 # Tells the kernel that more bytes of the same response follow (Linux).
 _MORE = getattr(socket, "MSG_MORE", 0)
 
 
 class PendingResponse:
-    """The place of one request's response in the order of a connection."""
+    """A slot in a connection's response queue. The request's handler fills it, immediately or later."""
 
     __slots__ = ("connection", "end_wait", "frame", "intercept", "request")
 
@@ -48,16 +48,16 @@ class PendingResponse:
         self.request = request
         self.frame: list[Chunk] | None = None
         self.end_wait: Callable[[], None] | None = None
-        """Ends a wait because another request arrived after it."""
+        """If set, called when a later request arrives on the connection, to end this request's wait early."""
         self.intercept: Callable[[Any], None] | None = None
-        """A request fault that gets the response instead of the client, once."""
+        """If set by an injected request fault, called once with the response instead of sending it to the client."""
 
     @property
     def client_host(self) -> str:
         return self.connection.client_host
 
     def answer(self, response: Any) -> None:
-        """Send the response when its turn comes."""
+        """Encode the response, and send it once all earlier responses on the connection have been sent."""
         assert self.request is not None
         if self.intercept is None:
             self.complete(self.request.frame(response))
@@ -66,26 +66,26 @@ class PendingResponse:
             intercept(response)
 
     def complete(self, frame: list[Chunk]) -> None:
-        """The frame of the response; an empty one for a request that gets none."""
+        """Fill the slot with an encoded frame. Pass an empty list for a request that gets no response."""
         assert self.frame is None, "a request has one response"
         self.frame = frame
         self.end_wait = None
         self.connection.send_ready()
 
     def disconnect(self, reason: str) -> None:
-        """End the connection, as Kafka does where no response can say what is wrong."""
+        """Close the connection, as Kafka does when it cannot report an error in a response."""
         self.connection.end(reason)
 
 
 Handler = Callable[[Any, Request, PendingResponse], Awaitable[None] | None]
-"""Answers through the `PendingResponse`, now or later. What it returns is awaited beside the connection."""
+"""A request handler. It responds through the `PendingResponse`; an awaitable that it returns runs in its own task."""
 H = TypeVar("H", bound=Handler)
 HANDLERS: dict[Api[Any, Any], Handler] = {}
-"""The function in `request_handlers` that is marked `@handles(PRODUCE)`, and so on for every API."""
+"""The handler of each API, as registered with `@handles`."""
 
 
 def handles(api: Api[Any, Any]) -> Callable[[H], H]:
-    """Decorates the function that answers the requests of an API. `listener` imports all of them."""
+    """Register the decorated function as the handler of `api`. `listener` imports all handler modules."""
 
     def register(handler: H) -> H:
         HANDLERS[api] = handler
@@ -95,7 +95,10 @@ def handles(api: Api[Any, Any]) -> Callable[[H], H]:
 
 
 class RequestFaultHook:
-    """`serve` is set by `request_faults.py` while a fault is armed. It decides whether and when the handler runs."""
+    """The hook through which request faults intercept requests.
+
+    `request_faults.py` sets `serve` while a fault is armed. It then decides whether and when each handler runs.
+    """
 
     serve: Callable[[Any, Request, PendingResponse, Callable[[], None]], None] | None = None
 
@@ -111,7 +114,7 @@ class Apis(Protocol):
 
 
 class Connection:
-    """Made for each accepted socket, which it owns."""
+    """Serves the Kafka protocol on one accepted socket, which it owns."""
 
     def __init__(
         self, client: TcpSocket, address: str, apis: Apis, protocol: ServerConnection, nursery: trio.Nursery
@@ -145,7 +148,7 @@ class Connection:
         return self._protocol.client_software
 
     async def run(self) -> None:
-        """Serves the client until it leaves."""
+        """Serve requests until the client disconnects or `end` is called, then close the socket."""
         try:
             with self._scope:
                 await self._read()
@@ -165,7 +168,7 @@ class Connection:
         self._scope.cancel()
 
     def discard_requests(self) -> None:
-        """Serve no further request, including those that have been received already."""
+        """Ignore all further requests, including those already received."""
         self._discards_requests = True
 
     def mute(self, seconds: float) -> None:
@@ -178,7 +181,7 @@ class Connection:
             if self._muted_until_s:
                 await trio.sleep_until(self._muted_until_s)
                 self._muted_until_s = 0.0
-            # The rest of a large frame is there already, as a rule.
+            # The rest of a large frame has usually arrived already, so try a second read.
             self._serve(self._receive() or self._receive())
             while len(self._pending_responses) > UNANSWERED_MAX:
                 self._room = trio.Event()
@@ -242,12 +245,12 @@ class Connection:
             self._failed(request)
 
     def _failed(self, request: Request) -> None:
-        """A mistake of ours ends this connection, and no other."""
+        """Log an unexpected exception from a handler, and close only this connection."""
         self._apis.channel.log("error", "request_failed", request=str(request.api), traceback=traceback.format_exc())
         self.end()
 
     def mark_as_broker(self) -> None:
-        """Have the other side, a broker, hear of this one's death before clients do.
+        """Mark the peer as a broker, so that it notices this process's death before clients do.
 
         Linux closes the files of a killed process from the highest number down, and this takes some milliseconds. A
         client would use them to ask another broker for the new leader. If that broker does not know of the death yet,
@@ -257,14 +260,14 @@ class Connection:
             try:
                 higher = fcntl.fcntl(self._socket, fcntl.F_DUPFD_CLOEXEC, BROKER_FDS_FROM)
             except OSError:
-                return  # the limit of open files is below that
+                return  # the open file limit is too low
             with self._socket as before:
                 self._socket = network.add(TcpSocket(fileno=higher), before.peer)
 
     # --- sending
 
     def send_ready(self) -> None:
-        """Send the responses that are complete and next."""
+        """Send the completed responses at the head of the queue."""
         replies = self._pending_responses
         while replies and replies[0].frame is not None:
             self._unsent.extend(replies.popleft().frame or ())
@@ -315,4 +318,4 @@ class Connection:
 
 
 class TruncatedError(OSError, EOFError):
-    """A file ended before the slice that was to be sent from it."""
+    """A log file was truncated while a response was being sent from it."""

@@ -1,14 +1,13 @@
-"""Reads the cluster's znodes for the controller, and keeps them between two plans and two controllers.
+"""The controller's cache of the cluster's znodes.
+
+* `read_everything` loads all znodes. The other methods reload what a watch has reported as changed.
+* Reads are pipelined, so a full load takes one round trip per level of the tree. The states of the partitions that
+  this broker already knows (`known`) are read without waiting for the topic's znode. A wrong guess costs one read.
+* The controller's own writes are applied to the cache with the versions from their replies (`wrote`). Every write
+  checks these versions, so a stale entry makes the write fail, and `read_after_rejection` then refreshes it.
+* A value that cannot be decoded is reported once and skipped.
 
 Kafka counterpart: KafkaController.initializeControllerContext.
-
-(1) `read_everything` reads all znodes. The other methods read what a watch has reported as changed.
-(2) Reads are sent together, so a look takes as many round trips as the znodes are deep. `known` names the partitions
-    that this broker has seen before; their states are read without waiting for the topic's value. A wrong guess costs a
-    read.
-(3) The controller's own writes are taken over with the versions in their replies (`wrote`), without another read. Every
-    write checks these versions. If one is wrong, the write fails and `read_after_rejection` corrects it.
-(4) A value that cannot be decoded is reported once and left out.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
@@ -34,12 +33,12 @@ from brokerdemo.znodes import (
 )
 
 T = TypeVar("T")
-# Enough to keep the connection busy. The replies of thousands would be handled in one turn of the event loop.
+# Enough to keep the connection busy. With thousands in flight, handling the replies would stall the event loop.
 READS_IN_FLIGHT = 128
 
 
 class ControllerContext:
-    """`view` is the cluster as one controller has read it last. `version` is that of /master_epoch."""
+    """Reads the cluster's znodes into `view` for one controller. `version` is the data version of /master_epoch."""
 
     def __init__(
         self,
@@ -56,23 +55,33 @@ class ControllerContext:
         self._topics: dict[str, TopicView] = {}
         self.view = ControllerView(version, topics=self._topics)
         self.topic_mzxids: dict[str, int] = {}
-        """The mzxid of each topic when it was last read. A topic that was created again has another one."""
+        """The mzxid of each topic's znode when it was last read.
+
+        Unlike a version, it also reveals a recreated topic.
+        """
         self.worker_mzxids: dict[str, int] = {}
-        """The same for each registration."""
+        """The mzxid of each broker's registration when it was last read."""
 
     def controller_epochs(self) -> list[int]:
-        """The controller epochs under which the partitions' states were written."""
+        """Return the controller epoch stored in each partition state."""
         return [state.controller_epoch for topic in self._topics.values() for state, _ in topic.states.values()]
 
     async def read_everything(self, *, urgent: bool = False) -> None:
-        """Read all znodes. `urgent` leaves out requests of operators, so that the answer to a death does not wait."""
+        """Read all znodes.
+
+        With `urgent`, skip requests for reassignment, election and shutdown, to fail over sooner.
+        """
         self._topics.clear()
         reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_next_leader_epoch]
         await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
         await self.read_topics(self.view.deletions & self._topics.keys())
 
     async def read_after_rejection(self, operations: Sequence[Operation]) -> None:
-        """Read what a rejected multi shows to be out of date: only its states, if a replica has changed one of them."""
+        """Refresh the cache after a multi was rejected.
+
+        If the multi wrote only partition states and one of them has a newer version, only those are read again.
+        Otherwise everything is.
+        """
         states = [znodes.partition_of_state_path(one.path) for one in operations if not isinstance(one, Check)]
         is_explained = False
 
@@ -113,7 +122,7 @@ class ControllerContext:
         await side_by_side([partial(self._read_topic, name) for name in names])
 
     async def read_requests(self) -> None:
-        """Read the requests in /admin: deletions, moves, elections, and brokers that stop."""
+        """Read the requests under /admin: topic deletions, reassignments, elections and controlled shutdowns."""
         await side_by_side(
             [
                 self._read_deletions,
@@ -136,7 +145,7 @@ class ControllerContext:
             self.view = replace(self.view, next_leader_epoch=deleted.next_leader_epoch)
 
     async def _read_stopping(self) -> None:
-        names = await self._children(znodes.STOPPING)  # other reads change the view meanwhile
+        names = await self._children(znodes.STOPPING)  # await first: concurrent reads replace `self.view`
         self.view = replace(self.view, stopping=frozenset(_ids(names)))
 
     async def _read_moves(self) -> None:
@@ -146,14 +155,14 @@ class ControllerContext:
         except coordination.NoNodeError:
             pass
         except ZnodeValueError as error:
-            request = error  # the controller answers it
+            request = error  # the controller reports and deletes an invalid request
         joined = _ids(await self._children(znodes.DATA_DIRECTORIES)) if request is not None else ()
         self.view = replace(self.view, reassign=request, joined=frozenset(joined))
 
     async def _read_elections(self) -> None:
         request, stat = await self._read(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest.decode)
         if request is None and stat is not None:
-            request = ElectionRequest(frozenset())  # one that cannot be read is removed as well
+            request = ElectionRequest(frozenset())  # so that the controller deletes an unreadable request too
         self.view = replace(self.view, elections=request)
 
     async def _read_topic(self, name: str) -> None:
@@ -182,12 +191,12 @@ class ControllerContext:
             return
         topic = topic or Topic("")
         unread = [partition for partition in topic.partitions if partition not in guess]
-        if len(unread) <= READS_IN_FLIGHT:  # more may be new ones without a state, which the list below shows sooner
+        if len(unread) <= READS_IN_FLIGHT:  # a larger number suggests a new topic; listing its children is faster
             await side_by_side([partial(read_state, partition) for partition in unread])
         found = states.keys() | unreadable
         partitions_node, partition_nodes = True, frozenset(found)
         if not topic.partitions.keys() <= found or name in self.view.deletions or not found:
-            # The topic is new, or was created or deleted in part: list which znodes exist.
+            # The topic is new, or partly created or deleted: list the znodes that exist.
             try:
                 listed = await self._zk.children(znodes.partitions_path(name))
             except coordination.NoNodeError:
@@ -199,7 +208,10 @@ class ControllerContext:
         )
 
     async def _read(self, path: str, decode: Callable[[bytes, str], T]) -> "tuple[T | None, coordination.Stat | None]":
-        """The value and the stat of a znode. A value that cannot be decoded is reported once, and None."""
+        """Return a znode's decoded value and its stat, or (None, None) if it does not exist.
+
+        A value that cannot be decoded is reported once and returned as None.
+        """
         try:
             value, stat = await self._zk.get(path)
         except coordination.NoNodeError:
@@ -220,10 +232,10 @@ class ControllerContext:
         except coordination.NoNodeError:
             return []
 
-    # --- what is known without a read
+    # --- updates that need no read
 
     def state_read(self, name: str, partition: int, state: PartitionState, version: int) -> bool:
-        """Take over a state that this broker's own watch has read. False if it is not newer than the known one."""
+        """Cache a partition state read by the broker's metadata watch. Return False if it is unknown or not newer."""
         topic = self._topics.get(name)
         if topic is None or partition not in topic.states or version <= topic.states[partition][1]:
             return False
@@ -231,7 +243,10 @@ class ControllerContext:
         return True
 
     def wrote(self, operations: Sequence[Operation], results: "Sequence[str | coordination.Stat | bool]") -> bool:
-        """Take over the changes of the controller's own multi. False: other znodes changed, and must be read."""
+        """Apply the controller's own successful multi to the cache.
+
+        Return False if it also changed znodes that are not tracked here, which the caller must read again.
+        """
         known = True
         created: dict[str, set[int]] = {}
         for operation, result in zip(operations, results, strict=True):
@@ -263,7 +278,7 @@ class ControllerContext:
 
 
 def _ids(names: Iterable[str]) -> list[int]:
-    """The ids of brokers or partitions among the names of znodes."""
+    """Return the znode names that are valid broker or partition ids, as integers."""
     return [number for name in names if (number := znodes.parse_id(name)) is not None]
 
 
@@ -284,12 +299,13 @@ async def side_by_side(reads: Sequence[Callable[[], Awaitable[None]]]) -> None:
 
 
 class LostBrokers:
-    """Keeps since when brokers are away in the znodes, so that a new controller does not begin to count again.
+    """Persists when each broker went down, so that a new controller does not restart the reassignment delay.
 
-    The controller creates /admin/lost_brokers/<id> when a broker goes that holds replicas, and deletes it when the
-    broker returns or its replicas have moved. The znode's creation time is what counts. It is compared with the time of
-    the last election, and both are stamped by the coordination service, so the clocks of the brokers' hosts do not
-    matter. `version` is that of /master_epoch: a deposed controller writes nothing.
+    The controller creates /admin/lost_brokers/<id> when a broker that has replicas goes down, and deletes it when the
+    broker returns or its replicas have moved. The znode's ctime is compared with the time of the last controller
+    election.
+    The coordination service stamps both, so the brokers' clocks do not matter. `version` is the data version of
+    /master_epoch, which fences the writes of a deposed controller.
     """
 
     def __init__(self, zk: "coordination.Client", version: int) -> None:
@@ -301,7 +317,7 @@ class LostBrokers:
         self._wake = trio.Event()
 
     async def since_ms(self) -> dict[int, int]:
-        """Since when brokers are away, on trio's clock; as the controllers before this one have written it."""
+        """Return when each lost broker went down, as recorded by earlier controllers, in ms on trio's clock."""
         since_ms: dict[int, int] = {}
         elected = await self._zk.exists(znodes.MASTER_EPOCH)
         for name in await self._zk.children(znodes.LOST_BROKERS):
@@ -313,13 +329,13 @@ class LostBrokers:
         return since_ms
 
     def keep(self, lost: AbstractSet[int]) -> None:
-        """These brokers are away now."""
+        """Set the brokers that are currently down. `run` updates the znodes in the background."""
         if lost != self._wanted:
             self._wanted = lost
             self._wake.set()
 
     async def run(self) -> None:
-        """Bring the znodes up to date whenever that is needed. Ends when another controller was elected."""
+        """Keep the znodes up to date. Return when a write shows that another controller has been elected."""
         while True:
             self._wake = trio.Event()
             for broker in sorted(self._wanted ^ self._written):
@@ -336,7 +352,7 @@ class LostBrokers:
         except coordination.MultiError as rejected:
             if rejected.index == 0:
                 return False
-            # It was there, or gone, already: an answer was lost.
+            # An earlier attempt succeeded, but its reply was lost.
         except OUTCOME_UNKNOWN:
             await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
             return True

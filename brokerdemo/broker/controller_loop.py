@@ -1,17 +1,17 @@
-"""The controller's loop: the election for /master, and the reads, writes and watches of the elected controller.
+"""The controller's I/O: the election for /master, and the elected controller's reads, writes and watches.
 
-`brokerdemo.controller.controller` makes the decisions. Kafka counterparts: KafkaController.elect,
-ControllerEventManager.
+`brokerdemo.controller.controller` makes the decisions.
 
-(1) One multi creates /master and raises /master_epoch, if the epoch still has the version that was read. Two brokers
-    cannot both win.
-(2) Every later write checks that version. If the check fails, another controller was elected: resign, and be a
-    candidate again.
-(3) After a lost connection the outcome of a write is unknown. The loop reads everything again.
-(4) A watch only says that something changed. Plans are made from what is read afterwards.
-(5) A fenced broker plans and writes nothing.
-(6) Nothing is written twice under one controller epoch, even if somebody deletes /master_epoch or writes something else
-    there. A candidate repairs it.
+* A single multi creates /master and increments /master_epoch, conditional on the version that was read, so two
+  brokers cannot both win.
+* Every later write checks that version. If the check fails, another controller has been elected: this one resigns
+  and becomes a candidate again.
+* After a connection loss the outcome of a write is unknown, so the loop reads everything again.
+* A watch event only triggers a read. Plans are based on the data read afterwards.
+* A fenced broker plans and writes nothing.
+* A controller epoch is never used twice, even if someone deletes or overwrites /master_epoch. Candidates repair it.
+
+Kafka counterparts: KafkaController.elect, ControllerEventManager.
 """
 
 import time
@@ -34,19 +34,19 @@ from brokerdemo.controller.model import Fact, Multi, Operation
 from brokerdemo.settings.definitions import controller_settings
 from brokerdemo.znodes import Master, MasterEpoch, PartitionState, Worker, ZnodeValueError
 
-# One rejected write means that another client wrote in between. Repeated ones have a cause that the plan cannot see,
-# such as a foreign znode below a topic that is to be deleted. The loop then logs it and tries again after growing
-# pauses.
+# A single rejected write means that another client wrote in between. Repeated rejections have a cause that the plan
+# cannot see, such as a foreign znode under a topic being deleted. The loop then logs a warning and retries with
+# backoff.
 REJECTIONS_AT_ONCE = 3
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 5.0
-# A plan looks at every partition. Changes of ISRs by leaders are collected for this long, per partition of the cluster,
-# so that planning takes a small share of the time while thousands of them arrive.
+# Planning visits every partition, so ISR changes made by leaders are batched for this long per partition in the
+# cluster. That keeps planning cheap while thousands of changes arrive.
 ISR_CHANGES_DELAY_S = 0.0001
 
 
 class ControllerLoop:
-    """This broker as a candidate for controller, and as the controller, for one session."""
+    """Runs for controller during one session, and acts as the controller whenever this broker is elected."""
 
     def __init__(
         self,
@@ -66,18 +66,18 @@ class ControllerLoop:
         self._fence = fence
         self._live = live
         self._known = known
-        self._unread: set[Callable[[], Awaitable[None]]] = set()  # what reads the changes that watches have reported
+        self._unread: set[Callable[[], Awaitable[None]]] = set()  # pending reads, queued by watches
         self._unread_topics: set[str] = set()
         self._changed = trio.Event()
         self._state_changed = trio.Event()
-        self._deposed = ""  # why, once it is
-        self._context: ControllerContext | None = None  # while controller
-        self._last_epoch = 0  # that this candidate knows of
-        self._vacant_since_ns: int | None = None  # when this candidate saw that there was no controller
+        self._deposed = ""  # the reason, once this controller has been deposed
+        self._context: ControllerContext | None = None  # set while this broker is the controller
+        self._last_epoch = 0  # the highest controller epoch seen so far
+        self._vacant_since_ns: int | None = None  # when this candidate saw /master missing
         self.reason_to_end = "its session ended"
 
     async def run(self) -> None:
-        """Runs until cancelled. `SessionExpiredError` when the session is over."""
+        """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
         while True:
             epoch, version = await self._elect()
             await self._fence.until_lifted()
@@ -97,7 +97,7 @@ class ControllerLoop:
     # --- the election
 
     async def _elect(self) -> tuple[int, int]:
-        """Returns (controller epoch, version of /master_epoch) once this broker is the controller."""
+        """Wait until this broker is elected. Return its controller epoch and the version of /master_epoch."""
         present = await self._epoch()
         first = True
         async with self._zk.watch_exists(znodes.MASTER) as changes:
@@ -108,9 +108,9 @@ class ControllerLoop:
                     stale = None
                     if stat is not None:
                         if not first and stat.ephemeral_owner != self._zk.session_id:
-                            # Another broker won, so its multi has raised the epoch by one. This guess saves a read in
-                            # the middle of a failover. A wrong guess makes the next attempt fail, and then the epoch is
-                            # read.
+                            # Another broker won, so its multi has incremented the epoch. Assuming so saves a read
+                            # during
+                            # a failover. If the guess is wrong, the next attempt fails and the epoch is read again.
                             present = (present[0] + 1, present[1] + 1)
                             self._last_epoch = max(self._last_epoch, present[0])
                             break
@@ -125,7 +125,7 @@ class ControllerLoop:
                             return present  # an earlier attempt succeeded, and its reply was lost
                         if self._owner_of(value) != self._worker.owner:
                             break  # another broker is the controller
-                        stale = stat.version  # this broker's own, from a session that has not expired yet
+                        stale = stat.version  # left by this broker's previous session, which has not expired yet
                     first = False
                     won, standing = await self._try(present, stale)
                     if won is not None:
@@ -136,7 +136,10 @@ class ControllerLoop:
         raise AssertionError("a watch ends only by an exception")
 
     async def _try(self, present: tuple[int, int], stale: int | None) -> tuple[tuple[int, int] | None, bool]:
-        """Try to become the controller: (epoch and version if elected, whether to try again at once)."""
+        """Make one attempt to become the controller.
+
+        Return the new epoch and znode version (None if not elected), and whether to retry immediately.
+        """
         epoch, version = present[0] + 1, present[1]
         me = self._worker
         master = Master(self._broker_id, epoch, me.owner, me.incarnation, me.host, me.port)
@@ -149,7 +152,7 @@ class ControllerLoop:
         try:
             results = await self._zk.multi(operations)
         except coordination.MultiError as rejected:
-            # /master exists: another broker was quicker, and the watch reports it. Any other error: read and try again.
+            # If /master exists, another broker won and the watch will fire. After any other error, read and retry.
             return None, not isinstance(rejected.error, coordination.NodeExistsError)
         except OUTCOME_UNKNOWN:
             await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
@@ -160,7 +163,10 @@ class ControllerLoop:
         return (epoch, written.version), False
 
     async def _epoch(self) -> tuple[int, int]:
-        """The controller epoch and its znode's version: (6). Waits while a later release's format is there."""
+        """Return the controller epoch and the version of /master_epoch, repairing the znode if necessary.
+
+        Block for as long as the znode holds a value in the format of a later release.
+        """
         while True:
             async with self._zk.watch_data(znodes.MASTER_EPOCH) as changes:
                 async for item in changes:
@@ -170,10 +176,11 @@ class ControllerLoop:
                         break
 
     async def _check_epoch(self, item: tuple[bytes, coordination.Stat] | None) -> tuple[int, int] | None:
-        """The epoch and version in `item`. None after an attempt to repair them; `ZnodeValueError` for a later format.
+        """Validate the data and stat of /master_epoch, and return its epoch and version.
 
-        Each election raises both by one. If they differ, somebody has written the value or deleted the znode, and it is
-        compared with what else is known.
+        Each election increments both. If they differ, someone has overwritten or deleted the znode, so the epoch is
+        checked against the other znodes. If it is missing or too low, try to repair it and return None. Raise
+        `ZnodeValueError` for the format of a later release.
         """
         epoch, version = -1, None if item is None else item[1].version
         try:
@@ -192,7 +199,7 @@ class ControllerLoop:
         return None
 
     async def _find_last_epoch(self, version: int | None) -> int:
-        """The highest epoch that anything but the value of /master_epoch knows."""
+        """Return the highest controller epoch known from any source other than the value of /master_epoch."""
         context = ControllerContext(self._zk, lambda _: None, self._known)
         await context.read_all_topics()
         epochs = [self._last_epoch, version or 0, *context.controller_epochs()]
@@ -201,12 +208,12 @@ class ControllerLoop:
         return max(epochs)
 
     async def _write_epoch(self, epoch: int, version: int | None) -> None:
-        """Repair /master_epoch, unless another candidate is quicker. `version` None: there is no znode."""
+        """Repair /master_epoch, unless another candidate does so first. Create the znode if `version` is None."""
         try:
             if version is None:
                 await self._zk.create(znodes.MASTER_EPOCH, MasterEpoch(epoch).encode())
             else:
-                value = MasterEpoch(max(epoch, version + 1))  # this write raises the version, too
+                value = MasterEpoch(max(epoch, version + 1))  # this write also increments the version
                 await self._zk.set(znodes.MASTER_EPOCH, value.encode(), version)
         except (coordination.NodeExistsError, coordination.NoNodeError, coordination.BadVersionError):
             pass
@@ -221,11 +228,11 @@ class ControllerLoop:
             return None
 
     async def _step_down(self) -> None:
-        """Delete /master if it is still this broker's, which happens when /master_epoch was changed by hand.
+        """Delete /master if this broker still owns it, which happens when /master_epoch was edited by hand.
 
-        /master may be all that still tells this controller's epoch, so /master_epoch is repaired first.
+        /master may be the only remaining record of this controller's epoch, so /master_epoch is repaired first.
         """
-        with suppress(coordination.NoNodeError, coordination.BadVersionError, *OUTCOME_UNKNOWN):  # _elect looks again
+        with suppress(coordination.NoNodeError, coordination.BadVersionError, *OUTCOME_UNKNOWN):  # _elect retries
             stat = await self._zk.exists(znodes.MASTER)
             if stat is not None and stat.ephemeral_owner == self._zk.session_id:
                 async with self._zk.watch_data(znodes.MASTER_EPOCH) as changes:
@@ -233,10 +240,10 @@ class ControllerLoop:
                         await self._check_epoch(await anext(changes))
                 await self._zk.delete(znodes.MASTER, stat.version)
 
-    # --- being the controller, in the order of what follows a death: a watch, a read, a plan, its writes
+    # --- acting as the controller: watch, read, plan, write
 
     async def _be_controller(self, epoch: int, version: int) -> None:
-        """Returns when another broker was elected. `version` is that of /master_epoch."""
+        """Act as the controller until deposed. `version` is the data version of /master_epoch."""
         controller = Controller(self._broker_id, epoch)
         context = self._context = ControllerContext(self._zk, self._rejected, self._known, version)
         lost = LostBrokers(self._zk, version)
@@ -245,8 +252,8 @@ class ControllerLoop:
         if not await self._write_plans(controller, context):
             return
         async with trio.open_nursery() as nursery:
-            # The first plan answers a death, so the watches are set after it. The first item of each watch shows what
-            # changed meanwhile.
+            # The first plan completes a failover, so it does not wait for the watches. Each watch starts by
+            # delivering the current state, so no change is missed.
             nursery.start_soon(self._watch_master)
             nursery.start_soon(self._watch_workers, nursery, context)
             nursery.start_soon(self._watch_children, znodes.DELETE_TOPICS, context)
@@ -269,12 +276,12 @@ class ControllerLoop:
                     await self._changed.wait()
 
     def _read_soon(self, read: Callable[[], Awaitable[None]]) -> None:
-        """Have `_be_controller` call `read`, which reads what a watch has reported, and plan again."""
+        """Queue `read` for the main loop, which runs it and then plans again."""
         self._unread.add(read)
         self._changed.set()
 
     async def _watch_workers(self, nursery: trio.Nursery, context: ControllerContext) -> None:
-        """Watch who is registered, and the value of each registration: a broker's rack can change while it runs."""
+        """Watch the list of registered brokers and each registration, because a broker's rack can change."""
         watched: set[str] = set()
         async with self._zk.watch_children(znodes.WORKERS) as changes:
             async for names in changes:
@@ -286,7 +293,7 @@ class ControllerLoop:
     async def _watch_worker(self, name: str, context: ControllerContext) -> None:
         async with self._zk.watch_exists(f"{znodes.WORKERS}/{name}") as changes:
             async for stat in changes:
-                # The watch on /workers reports a registration that is gone. A second read would delay the election.
+                # The watch on /workers reports deletions. A second read would delay the leader elections.
                 if stat is not None and stat.mzxid != context.worker_mzxids.get(name):
                     self._read_soon(context.read_workers)
 
@@ -343,7 +350,7 @@ class ControllerLoop:
                     return
 
     def state_read(self, topic: str, partition: int, state: PartitionState, version: int) -> None:
-        """This broker's watch has read a partition's state, which a leader may have changed."""
+        """Take note of a partition state read by the broker's metadata watch, such as a leader's ISR change."""
         if self._context is not None and self._context.state_read(topic, partition, state, version):
             self._state_changed.set()
 
@@ -358,12 +365,12 @@ class ControllerLoop:
             await context.read_topics(topics)
 
     async def _write_plans(self, controller: Controller, context: ControllerContext) -> bool:
-        """Plan and write until there is nothing left to do. False if another controller was elected."""
+        """Plan and write until nothing is left to do. Return False if this controller has been deposed."""
         rejections = 0
         while True:
             view = replace(context.view, settings=controller_settings(self._live.present))
-            # Rounded, not cut: at a deadline of 33.154 s the clock may show 33153.9999 ms. Under a simulated clock that
-            # would be too early for ever.
+            # Round instead of truncating: at a deadline of 33.154 s the clock may read 33153.9999 ms, and a simulated
+            # clock would then never reach the deadline.
             plan = controller.step(view, round(trio.current_time() * 1000))
             for fact in plan.facts:
                 self._emit(fact)
@@ -379,15 +386,15 @@ class ControllerLoop:
                 rejections = 0
             if rejections > REJECTIONS_AT_ONCE:
                 self._channel.log("warning", "plan_refused_again", times=rejections)
-                # A change of the cluster ends the pause, so that a death never waits behind a plan that cannot succeed.
+                # Any change in the cluster ends the backoff, so that a failing plan never delays a failover.
                 with trio.move_on_after(min(PAUSE_FIRST_S * 2 ** (rejections - REJECTIONS_AT_ONCE), PAUSE_MAX_S)):
                     await self._changed.wait()
             await self._read_changes(context)
 
     async def _write(self, multi: Multi, context: ControllerContext) -> bool:
-        """Write one multi. Every broker watches the states that it changes, and leads or follows (`metadata_watch`).
+        """Write one multi. Brokers learn of the new partition states through their own watches (`metadata_watch`).
 
-        False: it was rejected or its outcome is unknown, and the rest of the plan is void.
+        Return False if it was rejected or its outcome is unknown. The rest of the plan must then be discarded.
         """
         try:
             results = await self._zk.multi([translate(operation) for operation in multi.operations])
@@ -419,7 +426,7 @@ class ControllerLoop:
 
 
 def translate(operation: Operation) -> Any:
-    """The client's operation for one of the core; it has the same name and fields."""
+    """Convert a plan's operation to the coordination client's class with the same name and fields."""
     return getattr(coordination, type(operation).__name__)(
         *(getattr(operation, name) for name in operation.__match_args__)
     )

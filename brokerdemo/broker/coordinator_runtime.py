@@ -1,8 +1,8 @@
-"""What the coordinators of groups and of transactions share: which names are coordinated here, and since when.
+"""The base of the group and transaction coordinators: loads, stores and compacts their state in an internal topic.
 
-The leader of a partition of the coordinator's topic coordinates what is stored there. A new leader reads its log first;
-then everything goes on where it was. Requests that come a moment too early wait, because a client that is rejected
-comes back only after 100 ms.
+The leader of each partition of that topic coordinates the groups or transactional ids that hash to it. A new leader
+replays the log and then continues where the previous one stopped. Requests that arrive just before it is ready are
+held briefly, because a rejected client would retry only after 100 ms.
 
 Kafka counterpart: CoordinatorRuntime.
 """
@@ -25,14 +25,14 @@ from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Rec
 from brokerdemo.replication.partition import ACKS_ALL, Acknowledge, Role
 from brokerdemo.storage.partition_log import Appended
 
-# What is read or written before other tasks get their turn.
+# How much is read or written before yielding to other tasks.
 READ_BYTES = BATCH_BYTES = 64 * 1024
 RECORD_OVERHEAD_BYTES = 96  # a bound for timestamp, lengths and headers
-# How long a request may wait for an election, and for a log that is being read.
+# How long a request may wait for a leader election or for the log to be loaded.
 READY_WAIT_S = 0.5
-# While this broker may not serve, a deadline that seems over is looked at again after this time.
+# While the broker is fenced, an expired timer is postponed by this long.
 FENCED_PAUSE_MS = 100
-# Kafka's clients know these codes as answers of a coordinator.
+# Maps the result of a log append to the error code that Kafka clients expect from a coordinator.
 COORDINATOR_ERRORS: Mapping[ErrorCode, ErrorCode] = {
     ErrorCode.NONE: ErrorCode.NONE,
     ErrorCode.NOT_LEADER_OR_FOLLOWER: ErrorCode.NOT_COORDINATOR,
@@ -46,19 +46,20 @@ State = TypeVar("State", bound=StoredState)
 
 
 async def outcome(begin: Callable[[Acknowledge], None]) -> ErrorCode:
-    """Begin something that is acknowledged later, and wait for that."""
+    """Call `begin` with a callback, wait until the callback is called, and return its error code."""
     acknowledge, acknowledged = trio.open_memory_channel[ErrorCode](1)
     begin(acknowledge.send_nowait)
     return await acknowledged.receive()
 
 
 class StateLog(Generic[State]):
-    """One partition of an internal topic at its leader: read at the start, appended to with acks=all, and kept short.
+    """The leader's access to one partition of a coordinator's topic: loading, appending with acks=all, compaction.
 
-    Coordinators write all the time, and only the latest record of each key counts. When the log has grown enough, the
-    leader appends those latest records once more and deletes the segments before them. Followers delete what their
-    leader has deleted. Kafka counterpart: CoordinatorLoader, and the log cleaner, which rewrites closed segments in
-    place there. It is `closed` when this broker no longer leads the partition.
+    Only the latest record of each key matters. When the log has grown enough, the leader appends those records again
+    and
+    deletes the older segments; followers then delete them too. `closed` is set once this broker loses the leadership.
+
+    Kafka counterparts: CoordinatorLoader, and the log cleaner, which rewrites closed segments in place instead.
     """
 
     def __init__(self, state: State, replica: Replica, replicas: ReplicaManager, nursery: trio.Nursery) -> None:
@@ -74,14 +75,14 @@ class StateLog(Generic[State]):
 
     @property
     def leader_epoch(self) -> int:
-        """It rises with every coordinator."""
+        """The partition's leader epoch, which serves as the coordinator epoch."""
         return self._replica.partition.leader_epoch
 
     async def load(self) -> bool:
-        """Read everything, and wait until it is committed. False if this broker cannot be the coordinator.
+        """Replay the log and wait until all of it is committed. Return False if it is unreadable or leadership is lost.
 
-        What the last leader did not commit is in this log or it is not. If this coordinator acted on it before every
-        in-sync replica has it, then the next one might decide otherwise.
+        The log may end with records that the previous leader never committed. Acting on them before every in-sync
+        replica has them would be unsafe, because the next coordinator might not see them.
         """
         log = self._replica.log
         offset, end = log.log_start_offset, log.log_end_offset
@@ -107,9 +108,9 @@ class StateLog(Generic[State]):
         producer_id: int = NO_PRODUCER_ID,
         producer_epoch: int = NO_PRODUCER_EPOCH,
     ) -> None:
-        """Append one batch, and call `done` when every in-sync replica has it, or when that cannot be.
+        """Append one batch, and call `done` when every in-sync replica has it or the append has failed.
 
-        With a producer, the batch is a part of that producer's transaction.
+        If `producer_id` is given, the batch becomes part of that producer's transaction.
         """
         transactional = producer_id != NO_PRODUCER_ID
         batch = build(new, producer_id=producer_id, producer_epoch=producer_epoch, is_transactional=transactional)
@@ -129,7 +130,7 @@ class StateLog(Generic[State]):
         now_ms: int,
         done: Callable[[ErrorCode, list[Record]], None],
     ) -> None:
-        """End a producer's transaction in this partition. `done` also gets the records that it had written here."""
+        """Append a producer's commit or abort marker. `done` also gets the transaction's records in this partition."""
 
         def write() -> Appended:
             log = self._replica.log
@@ -143,7 +144,7 @@ class StateLog(Generic[State]):
         def acknowledge(error: ErrorCode) -> None:
             done(ErrorCode.NOT_LEADER_OR_FOLLOWER if self.closed else error)
 
-        if self.closed:  # what an earlier leadership of this broker still wants to write is old
+        if self.closed:  # a write left over from an earlier leadership of this broker
             done(ErrorCode.NOT_LEADER_OR_FOLLOWER)
             return
         try:
@@ -160,9 +161,9 @@ class StateLog(Generic[State]):
             self._nursery.start_soon(self._compact)
 
     async def _compact(self) -> None:
-        """Append the latest record of every key, and delete the segments before them once all are committed.
+        """Append the latest record of every key, and delete the older segments once all copies are committed.
 
-        What an open transaction wrote is not among them, so the log is kept from there on.
+        Records of open transactions are not copied, so the log is kept from the last stable offset on.
         """
         log, partition = self._replica.log, self._replica.partition
         begin = log.last_stable_offset(partition.high_watermark)
@@ -179,7 +180,10 @@ class StateLog(Generic[State]):
         self._compacting = False
 
     def _latest_in_batches(self, size_bytes_max: int) -> Iterator[list[Record]]:
-        """What is written or removed between two batches has a newer record after the first of them anyway."""
+        """Yield copies of the latest record of every key, in batches.
+
+        Keys may change between batches. That is safe, because such a change appends a newer record itself.
+        """
         latest = self.state.latest
         batch: list[Record] = []
         size_bytes = 0
@@ -201,7 +205,10 @@ class StateLog(Generic[State]):
 
 
 class CoordinatorRuntime(ABC, Generic[State]):
-    """One of each kind per broker process."""
+    """Base class of a broker's group and transaction coordinators.
+
+    It keeps one `State` (a shard) for each partition of the internal topic that this broker leads.
+    """
 
     def __init__(
         self,
@@ -224,19 +231,19 @@ class CoordinatorRuntime(ABC, Generic[State]):
 
     @abstractmethod
     def _loaded(self, state: State) -> None:
-        """This broker coordinates what is stored in a partition from now on."""
+        """Called when a shard has been loaded and this broker becomes its coordinator."""
 
     @abstractmethod
     def _stand_down(self, state: State) -> None:
-        """Another broker coordinates it from now on."""
+        """Called when this broker stops being the coordinator of a shard."""
 
     @abstractmethod
     def _time_passed(self, state: State, name: str) -> None:
-        """The time has come that `_watch_time` was told."""
+        """Called when the deadline set with `_watch_time` expires."""
 
     @property
     def shards(self) -> list[State]:
-        """What this broker coordinates; some of it may still be loading."""
+        """The shards that this broker coordinates, including those still loading. Empty while the broker is fenced."""
         return [log.state for log in self._logs.values()] if self._replicas.may_serve() else []
 
     def _role_changed(self, replica: Replica) -> None:
@@ -261,7 +268,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
             self._metadata.notify()
 
     def partition_of(self, name: str) -> tuple[str, int] | None:
-        """The partition that holds the name; its leader is the coordinator. None: there is no such topic yet."""
+        """Return the (topic, partition) that stores a group or transactional id, or None if the topic is missing."""
         topic = self._metadata.topics.get(self._topic)
         if topic is None or not topic.partitions:
             return None
@@ -270,21 +277,21 @@ class CoordinatorRuntime(ABC, Generic[State]):
     # --- requests
 
     def now(self, name: str) -> State | ErrorCode:
-        """The state that holds the name, or why this broker cannot serve it."""
+        """Return the shard of a group or transactional id, or the reason why this broker cannot serve it right now."""
         where = self.partition_of(name)
         return ErrorCode.NOT_COORDINATOR if where is None else self._find(where[1]) or self._rejection(where[1])
 
     async def ready(self, name: str) -> State | ErrorCode:
-        """The same, after a moment if it is about to be known."""
+        """Return the shard of a group or transactional id, or an error. Wait briefly for an election or for loading."""
         where = self.partition_of(name)
         if where is not None:
             await self._metadata.until(lambda: self._find(where[1]) is not None, READY_WAIT_S)
         return self.now(name)
 
     def when_ready(self, name: str, serve: Callable[[State], None], reject: Callable[[ErrorCode], None]) -> None:
-        """Call `serve` with the state that holds the name, or `reject` with the reason why this broker cannot.
+        """Call `serve` with the shard of a group or transactional id, or `reject` with an error code.
 
-        Requests are served in the order of their arrival, so that a later one is never overwritten.
+        Requests that have to wait are served in arrival order, so an earlier one never overwrites a later one.
         """
         where = self.partition_of(name)
         if where is None:
@@ -295,7 +302,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
     def when_partition_ready(
         self, number: int, serve: Callable[[State], None], reject: Callable[[ErrorCode], None]
     ) -> None:
-        """The same for everything in one partition."""
+        """Call `serve` with the shard of partition `number` once it is loaded, or `reject` with an error code."""
 
         def answer(found: State | ErrorCode) -> None:
             if isinstance(found, ErrorCode):
@@ -312,7 +319,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
             self._nursery.start_soon(self._answer_waiting, number)
 
     def _find(self, number: int) -> State | ErrorCode | None:
-        """None: the answer is about to be known."""
+        """Return the partition's shard, an error code, or None while an election or loading is in progress."""
         log = self._logs.get(number)
         partition = self._metadata.partition(self._topic, number)
         if partition is None or not self._replicas.may_serve():
@@ -331,17 +338,17 @@ class CoordinatorRuntime(ABC, Generic[State]):
             try:
                 answer(self._find(number) or self._rejection(number))
             except Exception:
-                # One request must not end the broker.
+                # A failing request must not crash the broker.
                 self._replicas.channel.log("error", "request_failed", traceback=traceback.format_exc())
 
-    # --- time
+    # --- timers
 
     def _watch_time(self, state: State, name: str, due_ms: int) -> None:
-        """Look at what has this name again at `due_ms`, unless there is an earlier look."""
+        """Schedule `_time_passed` for `name` at `due_ms`, unless an earlier call is already scheduled."""
         where = state.number, name
         earlier = self._ticks.get(where)
         if earlier is not None and earlier[0] <= due_ms:
-            return  # heartbeats move a deadline back more often than it is reached
+            return  # heartbeats usually postpone a deadline before it expires
         if earlier is not None:
             earlier[1].cancel()
         self._look_at(due_ms, where)
@@ -354,23 +361,23 @@ class CoordinatorRuntime(ABC, Generic[State]):
         number, name = where
         log = self._logs.get(number)
         if log is None:
-            return  # it is coordinated elsewhere
+            return  # the coordinator has moved
         if self._replicas.may_serve():
             self._time_passed(log.state, name)
         else:
             self._look_at(monotonic_ms() + FENCED_PAUSE_MS, where)
 
-    # --- changes
+    # --- writes
 
     def _log_of(self, state: State) -> StateLog[State] | None:
-        """None: this broker no longer coordinates what the state holds."""
+        """Return the shard's log, or None if this broker no longer coordinates the shard."""
         log = self._logs.get(state.number)
         return log if log is not None and log.state is state else None
 
     def _append(
         self, state: State, records: list[Record], done: Acknowledge, *, producer: tuple[int, int] = (-1, -1)
     ) -> None:
-        """Store records, and tell when they are committed. `producer` is the id and epoch of a transaction's owner."""
+        """Append records and call `done` once they are committed. `producer` is a transaction's (id, epoch)."""
         log = self._log_of(state)
         if log is None:
             done(ErrorCode.NOT_COORDINATOR)

@@ -1,15 +1,15 @@
-"""A broker's data directory as a whole: which cluster it belongs to, and whether it provably has lost no record.
+"""Checks a broker's data directory: which cluster it belongs to, and whether it has provably lost no records.
 
-The controller lets a broker that was away lead at once only with that proof (`controller/log_recovery.py`). It has
-three parts:
+Without that proof, the controller does not elect a restarted broker right away (`controller/log_recovery.py`). The
+proof has three parts:
 
-(1) The last process synced its logs and stopped, or the machine has not restarted since, so that the page cache still
-    holds what was written. `last-run.json` says which.
-(2) That process was the last one to serve as this broker: /data_directories/<id> names it. So the directory is not an
-    empty one, an old backup, or the directory of another broker.
-(3) No log ends before its checkpointed high watermark. This finds a log that was deleted or cut by hand.
+* The previous process synced its logs and stopped cleanly, or the machine has not rebooted since, so the page cache
+  still holds its writes. `last-run.json` records which.
+* That process was the last one to run under this broker id, according to /data_directories/<id>. This rules out an
+  empty directory, an old backup, and the directory of another broker.
+* No log ends before its checkpointed high watermark. This detects a log that was deleted or truncated by hand.
 
-A proof that fails without a loss only delays elections. Each step is ordered so that a crash errs on that side.
+A false alarm only delays elections, so the steps are ordered such that a crash errs on that side.
 
 Kafka counterparts: CleanShutdownFileHandler and the previous broker epoch of KIP-966; meta.properties.
 """
@@ -31,7 +31,7 @@ from brokerdemo.znodes import THIS_REGISTRATION, ZnodeValueError
 from coordination.durable_file import replace_file
 
 LAST_RUN_FILE = "last-run.json"
-# A process may be killed before the znode names it, so the file also names the processes before it.
+# A process may be killed before it records itself in the znode, so the file also lists its predecessors.
 INCARNATIONS_KEPT = 16
 
 
@@ -41,7 +41,10 @@ class OtherClusterError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class LastRun:
-    """`incarnations` are the latest processes that used the directory without a loss between them."""
+    """The contents of `last-run.json`.
+
+    `incarnations` lists the most recent broker processes that used the directory with no data loss between them.
+    """
 
     incarnations: list[str]
     page_cache: str
@@ -50,7 +53,10 @@ class LastRun:
 
     @classmethod
     def read(cls, directory: Path) -> "LastRun | None":
-        """Return None for a new directory, and for one of an earlier release. A damaged file proves nothing."""
+        """Read the file, or return None if it is missing (a new directory, or one from an earlier release).
+
+        A damaged file yields a value that proves nothing.
+        """
         try:
             fields = json.loads((directory / LAST_RUN_FILE).read_bytes())
             return cls(list(fields["incarnations"]), fields["page_cache"], fields["stopped_cleanly"] is True)
@@ -64,7 +70,7 @@ class LastRun:
 
 
 class DataDirectory:
-    """The directory of one broker process. Its methods raise `OSError` if the disk fails."""
+    """The data directory of one broker process. All methods raise `OSError` if the disk fails."""
 
     def __init__(self, path: Path, broker_id: int, incarnation: str) -> None:
         self._path = path
@@ -75,9 +81,9 @@ class DataDirectory:
         """Why the broker may have lost records before its latest registration; empty if it has not, or is new."""
 
     async def join(self, zk: "coordination.Client") -> str:
-        """Prepare the cluster's znodes and, at the first call, the logs. Return the cluster id.
+        """Create the cluster's base znodes and, on the first call, check and repair the logs. Return the cluster id.
 
-        Raises `OtherClusterError` before anything is changed.
+        Raise `OtherClusterError`, without changing anything, if the directory belongs to another cluster.
         """
         await migrations.retrying(zk, partial(self._check_cluster, zk))
         await migrations.make_parents(zk)
@@ -120,10 +126,11 @@ class DataDirectory:
         run.write(self._path)
         self._run = run
         if short_logs:
-            write_offsets(str(self._path / HIGH_WATERMARKS), checkpoint)  # only now: it was the evidence of the loss
+            # last, because the old file is the evidence of the loss
+            write_offsets(str(self._path / HIGH_WATERMARKS), checkpoint)
 
     def _check_high_watermarks(self) -> tuple[dict[tuple[str, int, bytes], int], list[str]]:
-        """Return the checkpoint with no high watermark beyond its log's end, and the logs that were too short."""
+        """Return the high watermark checkpoint, capped at each log's end, and the names of the logs that were short."""
         try:
             checkpoint = read_offsets(str(self._path / HIGH_WATERMARKS))
         except ValueError:
@@ -143,7 +150,7 @@ class DataDirectory:
         return ""
 
     async def intact_since(self, zk: "coordination.Client") -> int:
-        """Return `Worker.intact_since` for the next registration."""
+        """Return the broker epoch since which no data was lost, for `Worker.intact_since` in the next registration."""
         assert self._run is not None, "the broker has joined"
         try:
             value, _ = await migrations.retrying(zk, partial(zk.get, self._znode))
@@ -169,19 +176,19 @@ class DataDirectory:
         await migrations.retrying(zk, write)
 
     def close(self) -> None:
-        """Sync all logs, which must be closed, and note the clean stop. Blocks."""
-        if self._run is not None and LastRun.read(self._path) == self._run:  # nobody has emptied the directory
+        """Sync all logs and record a clean shutdown. The logs must be closed. This call blocks."""
+        if self._run is not None and LastRun.read(self._path) == self._run:  # unless the directory was wiped meanwhile
             power_cuts.sync_logs(self._path)
             replace(self._run, stopped_cleanly=True).write(self._path)
 
 
 def holds_records(path: Path) -> bool:
-    """Return whether a data directory has a log. A log gets its directory with its first record."""
+    """Return True if a data directory contains a log. A log's directory is created only with its first record."""
     return bool(power_cuts.log_directories(path))
 
 
 def simulate_power_cut(path: Path) -> None:
-    """Make the directory of a dead broker look as after a power cut that kept nothing unsynced."""
+    """Discard a dead broker's unsynced data, as a power cut could."""
     last = LastRun.read(path)
     if last is not None and not last.stopped_cleanly:
         replace(last, page_cache="").write(path)
@@ -190,7 +197,7 @@ def simulate_power_cut(path: Path) -> None:
 
 
 def boot_id() -> str:
-    """Return the id that the kernel chose when the machine started; empty on a system that has none."""
+    """Return the kernel's boot id, or "" on a system that has none."""
     with suppress(OSError):
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     with suppress(OSError, AttributeError):  # macOS

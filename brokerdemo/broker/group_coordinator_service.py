@@ -1,6 +1,6 @@
-"""Coordinates the consumer groups whose partition of __consumer_offsets this broker leads.
+"""The group coordinator: manages the consumer groups whose partition of __consumer_offsets this broker leads.
 
-A new coordinator finds the groups with their members and generations as the last one stored them.
+A new coordinator restores the groups, with their members and generations, from the records of the previous one.
 
 Kafka counterpart: GroupCoordinatorService.
 """
@@ -34,7 +34,7 @@ DEAD_GROUPS_INTERVAL_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class _Context:
-    """What groups of the consumer protocol ask of this broker."""
+    """Gives groups of the consumer protocol (KIP-848) access to this broker's settings and topic metadata."""
 
     metadata: MetadataCache
     live: LiveSettings
@@ -48,7 +48,7 @@ class _Context:
 
 
 class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
-    """One per broker process."""
+    """A broker's group coordinator: connects the sans-IO group state machines to the log and to timers."""
 
     def __init__(
         self,
@@ -77,10 +77,10 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             group.stand_down(ErrorCode.NOT_COORDINATOR)
             self.process_outputs(state, group)
 
-    # --- what follows from an event
+    # --- outputs of the state machines
 
     def process_outputs(self, shard: GroupMetadataManager, group: AnyGroup) -> None:
-        """Send the group's answers, store its changes, and see to it that time passes for it."""
+        """Send the group's pending responses, append its pending writes, and schedule its next timer."""
         while group.answers:
             answer = group.answers.pop(0)
             answer.respond(answer.response)
@@ -93,18 +93,18 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             records = records_of(write.changes, group.changed_ms)
             self._append(shard, records, partial(self._written, shard, group, write))
         if shard.groups.get(group.group_id) is not group:
-            return  # it has another protocol by now, or was loaded again
+            return  # the group object was replaced by a protocol change or a reload
         self._note_standstill(shard, group)
         if isinstance(group, MixedGroup) and group.is_classic:
             self.process_outputs(shard, shard.classic_group(group, monotonic_ms()))
             return
         if group.is_idle and not group.is_stored and group.group_id not in shard.offsets:
-            shard.groups.pop(group.group_id, None)  # the client that asked for a member id has not come back
+            shard.groups.pop(group.group_id, None)  # the client that requested a member id never joined
         if (due_ms := group.next_deadline_ms()) < NEVER_MS:
             self._watch_time(shard, group.group_id, due_ms)
 
     def member_served(self, shard: GroupMetadataManager, group_id: str) -> None:
-        """A member of the group got what it asked for."""
+        """Note that a group's member was served. The first call after a coordinator change emits `group_resumed`."""
         if group_id in shard.unheard:
             shard.unheard.discard(group_id)
             group = shard.groups[group_id]
@@ -112,10 +112,10 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             self._replicas.channel.emit("group_resumed", **fields)
 
     def _note_standstill(self, shard: GroupMetadataManager, group: AnyGroup) -> None:
-        """Tell how long partitions had no reader, once all of them have one."""
+        """Track how long some of the group's partitions have no consumer, and emit `group_stood_still` afterwards."""
         now_ms = monotonic_ms()
         if not group.members:
-            shard.still_since_ms.pop(group.group_id, None)  # nobody is there to read
+            shard.still_since_ms.pop(group.group_id, None)  # an empty group does not count as stalled
         elif group.stands_still:
             shard.still_since_ms.setdefault(group.group_id, now_ms)
         elif (since_ms := shard.still_since_ms.pop(group.group_id, now_ms)) < now_ms:
@@ -145,7 +145,10 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         done: Acknowledge,
         producer: Producer = NO_PRODUCER,
     ) -> None:
-        """Store offsets, and tell when they are committed. With a producer, they count if its transaction is."""
+        """Store offsets and call `done` once they are replicated.
+
+        With a `producer`, the offsets take effect only when its transaction commits.
+        """
 
         def stored(error: ErrorCode) -> None:
             if error is ErrorCode.NONE and producer == NO_PRODUCER:
@@ -162,7 +165,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         marker: TxnMarker,
         done: Acknowledge,
     ) -> None:
-        """The transaction coordinator has decided."""
+        """Append a transaction marker, and apply the transaction's offsets if it committed."""
 
         def stored(error: ErrorCode, written: list[Record]) -> None:
             if marker.committed:
@@ -176,7 +179,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             log.append_marker(producer_id, producer_epoch, marker, wall_ms(), stored)
 
     def remove(self, shard: GroupMetadataManager, keys: Sequence[Key], done: Acknowledge) -> None:
-        """Delete offsets and groups, and tell when that is committed."""
+        """Write tombstones for offsets and groups, and call `done` once they are replicated."""
 
         def stored(error: ErrorCode) -> None:
             if error is ErrorCode.NONE:
@@ -192,7 +195,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             for shard in self.shards:
                 if shard.loaded:
                     self._forget(shard, shard.dead_since(before_ms))
-                    # Their topics were deleted when nobody coordinated the groups, or a transaction was open.
+                    # Offsets can outlive a topic that was deleted during a transaction or without a coordinator.
                     lost = {key.topic for key in shard.keys_of_offsets(self.is_lost)}
                     if lost and await self.topics.learn(lost):
                         self._forget(shard, shard.keys_of_offsets(self.is_lost))
@@ -203,10 +206,10 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
 
     def _forget(self, shard: GroupMetadataManager, keys: Sequence[Key]) -> None:
         if keys:
-            self.remove(shard, keys, lambda error: None)  # what is rejected is found at the next look, too
+            self.remove(shard, keys, lambda error: None)  # the next periodic sweep retries a failed removal
 
     def is_lost(self, topic: str, committed: OffsetValue) -> bool:
-        """Whether this broker knows no such topic as the one that an offset was committed in."""
+        """Return True if the topic of a committed offset is unknown to this broker, or has been recreated."""
         known = self._metadata.topics.get(topic)
-        # A record without a topic id belongs to whichever topic there is.
+        # An offset without a topic id matches any topic of that name.
         return known is None or committed.topic_id not in (b"", known.topic_id)

@@ -1,4 +1,4 @@
-"""What the handlers of all requests work with. Kafka counterpart: the fields of KafkaApis.
+"""State and helpers shared by all request handlers. Kafka counterpart: the fields of KafkaApis.
 
 `Connection._handle` calls the handlers, which are in `request_handlers/`.
 """
@@ -30,12 +30,12 @@ from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.producer_state_manager import RejectedBatches
 
-KNOWN_WITHIN_S = 0.5  # a broker that starts, or has just heard from the coordination service again, knows more soon
+KNOWN_WITHIN_S = 0.5  # how long a request waits for a starting or fenced broker to get current metadata
 
 
 @contextmanager
 def errors_in(result: Any) -> Iterator[None]:
-    """Have a result say why what it is about could not be done."""
+    """Catch errors and store them in `result.error_code` and `result.error_message`."""
     try:
         yield
     except KafkaError as error:
@@ -45,22 +45,19 @@ def errors_in(result: Any) -> Iterator[None]:
 
 
 class InOrder:
-    """Requests that have to wait before they take effect, and do so in the order of their arrival.
-
-    One queue for each sender, such as a connection.
-    """
+    """Runs asynchronous requests one at a time in arrival order, with one queue per sender (such as a connection)."""
 
     def __init__(self) -> None:
         self._queues: dict[Hashable, deque[Callable[[], Awaitable[None]]]] = {}
 
     def waits(self, sender: Hashable) -> bool:
-        """Whether an earlier request of the sender is not done."""
+        """Return True if the sender has an unfinished request."""
         return sender in self._queues
 
     def serve(self, sender: Hashable, request: Callable[[], Awaitable[None]]) -> Awaitable[None] | None:
-        """Call `request` when the ones before it are done. The caller awaits the result, if there is one, in a task.
+        """Queue `request` behind the sender's earlier requests. If an awaitable is returned, run it in a task.
 
-        The request takes its place here, before that task runs: trio starts tasks in any order.
+        The request is queued synchronously, because trio starts tasks in arbitrary order.
         """
         queue = self._queues.get(sender)
         if queue is not None:
@@ -80,7 +77,7 @@ class InOrder:
 
 @dataclass(slots=True)
 class KafkaApis:
-    """One per broker process. `session` is None while the broker is not registered."""
+    """The broker's components, as passed to every request handler. `session` is None while it is not registered."""
 
     channel: Channel
     live: LiveSettings
@@ -102,13 +99,13 @@ class KafkaApis:
         self.may_serve = self.replica_manager.may_serve
 
     def knows_cluster(self) -> bool:
-        """False on a broker that starts, and on a fenced one: it knows what was, above all that it leads itself."""
+        """Return True if the metadata cache is current: fully loaded, and the broker is not fenced."""
         return self.metadata.complete and self.may_serve()
 
     async def disconnect_if_fenced(self, pending: PendingResponse) -> bool:
-        """Whether the client has to ask another broker, as this one does not know the cluster, not even after a moment.
+        """Wait briefly for current metadata. If there is none, close the connection and return True.
 
-        An error would not make it do so: librdkafka asks the broker that it is connected to, again and again.
+        Closing makes the client try another broker. After an error response, librdkafka would keep asking this one.
         """
         if await self.metadata.until(self.knows_cluster, KNOWN_WITHIN_S):
             return False
@@ -116,26 +113,26 @@ class KafkaApis:
         return True
 
     def leader_hint(self, topic: str, partition: int) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
-        """The leader, for a client that asked the wrong broker; nothing while this broker knows only what was.
+        """Return the current leader and its endpoint for a client that asked the wrong broker (KIP-951).
 
-        A broker that is cut off from the coordination service would name itself, and the client would stay with it.
+        A fenced broker gives no hint: it might name itself, and the client would never leave it.
         """
         return self.metadata.leader_hint(topic, partition) if self.may_serve() else (None, None)
 
     def led_replica(self, topic: str, partition: int, leader_epoch: int = -1) -> Replica | ErrorCode:
-        """The replica of a partition that this broker leads, or why it cannot answer for it."""
+        """Return the replica if this broker leads the partition and may serve it, otherwise the error code."""
         replica = self.replica_manager.replicas.get((topic, partition))
         if replica is None or not self.may_serve():
             return self.absence_error(topic, partition)
         return replica.partition.leader_error(leader_epoch) or replica
 
     def absence_error(self, topic: str, partition: int) -> ErrorCode:
-        """Why this broker has no replica of a partition: others have, or there is no such partition."""
+        """Return the error code for a partition that this broker does not serve: not the leader, or unknown."""
         known = self.metadata.partition(topic, partition) is not None
         return ErrorCode.NOT_LEADER_OR_FOLLOWER if known else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     def session_for_writes(self) -> "coordination.Client":
-        """The session of a registered broker. Raises `KafkaError` while there is none."""
+        """Return the coordination session. Raise `KafkaError` if the broker is not registered or is fenced."""
         if self.session is None or not self.may_serve():
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "this broker is not registered at the moment")
         return self.session

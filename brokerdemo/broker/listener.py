@@ -1,4 +1,4 @@
-"""The Kafka ports: bound before the broker registers, so that no client is sent to a port that does not listen.
+"""The broker's listening sockets. They are bound before it registers, so no client is sent to a closed port.
 
 Kafka counterpart: SocketServer.
 """
@@ -29,7 +29,7 @@ from coordination.faults.sockets import accept, network
 from coordination.ports import check_free
 
 BACKLOG = 1024
-# What accept() says when a client has gone already, and when the process is out of file descriptors.
+# Errors of accept(): the client has already disconnected (GONE), or descriptors or memory have run out (FULL).
 GONE = (errno.ECONNABORTED, errno.EPROTO)
 FULL = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 FULL_PAUSE_S = 0.1
@@ -55,7 +55,7 @@ def port_of(listeners: list[socket.socket]) -> int:
 
 
 async def serve(listeners: list[socket.socket], apis: KafkaApis, security: Security | None = None) -> None:
-    """Accepts until cancelled; then every connection is closed. `security` is that of the secure port."""
+    """Accept connections until cancelled, then close them all. Pass `security` for the secure port."""
     async with trio.open_nursery() as nursery:
         for listener in listeners:
             nursery.start_soon(_accept, listener, apis, security, nursery)

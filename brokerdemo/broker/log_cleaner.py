@@ -1,7 +1,7 @@
-"""Compacts the logs of the topics with `cleanup.policy=compact`, one at a time, the dirtiest first.
+"""Log compaction for topics with `cleanup.policy=compact`: one log at a time, the dirtiest first.
 
-Every replica does it for itself. The work is done between the requests of clients, a millisecond at a time, and takes
-at most a third of the processor. Kafka counterpart: LogCleaner, LogCleanerManager.
+Each replica compacts its own log. The work runs on the event loop in slices of one millisecond, and uses at most a
+third of the CPU time. Kafka counterpart: LogCleaner, LogCleanerManager.
 """
 
 import time
@@ -31,16 +31,16 @@ from brokerdemo.storage.segment import RELATIVE_OFFSET_MAX, Segment
 INTERVAL_S = 0.5
 STEPS_S = 0.001
 PAUSE_S = 0.002
-# A log that cannot be compacted, because it is damaged or its disk fails.
+# How long to wait before retrying a log whose compaction failed because of corruption or a disk error.
 RETRY_S = 60.0
-# About 60 MB of memory. Where there are more keys, the next pass goes on with the rest.
+# About 60 MB of memory. If a log has more keys, the next pass continues with the rest.
 KEYS_MAX = 500_000
 _KEY_BYTES = 16
 _RECORDS_PER_STEP = 100
 
 
 class LogCleaner:
-    """One per broker process; `replicas` are those of the replica manager."""
+    """The broker's background task that compacts logs. `replicas` is the replica manager's live mapping."""
 
     def __init__(self, replicas: Mapping[tuple[str, int], Replica], channel: Channel) -> None:
         self._replicas = replicas
@@ -48,7 +48,7 @@ class LogCleaner:
         self._retry_s: dict[Key, float] = {}
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Compact logs until cancelled."""
         while True:
             await trio.sleep(INTERVAL_S)
             found = self._dirtiest()
@@ -103,7 +103,7 @@ class LogCleaner:
         )
 
     def _is_gone(self, replica: Replica) -> bool:
-        """Whether the topic was deleted while its log was compacted."""
+        """Return True if the replica was deleted while its log was being compacted."""
         return self._replicas.get(replica.where) is not replica
 
     def _failed(self, replica: Replica, error: Exception) -> None:
@@ -114,20 +114,21 @@ class LogCleaner:
 
 
 class Cleaner:
-    """One pass over `log`, from where the last one ended to the committed offset `up_to_offset`.
+    """One compaction pass over `log`, from the end of the previous pass to the committed offset `up_to_offset`.
 
-    A pass has two parts. It first reads the dirty part of the log, after the last pass, and notes the newest offset of
-    each key. Then it writes the segments from the start of the log again, without the records that are replaced by
-    those. The last segment that holds records is never touched, and nothing after the last stable offset: a record
-    that a transaction may still abort replaces nothing.
+    The pass first scans the dirty part of the log and records the newest offset of each key. It then rewrites the
+    segments from the start of the log, dropping superseded records. It never touches the last non-empty segment or
+    anything past the last stable offset, because a record whose transaction may still abort supersedes nothing.
 
-    A tombstone, a record without a value, deletes its key. Consumers need time to read it, so the first pass that finds
-    it writes into its batch until when it stays (KIP-534), and a later pass removes it.
+    A tombstone (a record without a value) deletes its key. Consumers need time to read it, so the first pass that sees
+    it
+    stores a delete horizon in its batch (KIP-534), and a later pass removes it.
 
-    Transaction markers stay as well, and so do the last batches of each producer, empty if need be: by their sequence
-    numbers a new leader recognises what the producer sends again.
+    Transaction markers are kept. So are the last batches of each producer, empty if necessary, because a new leader
+    needs
+    their sequence numbers to detect retries.
 
-    The pass is an iterator, so that a broker serves its clients between the steps. Kafka counterpart: Cleaner.
+    `run` is a generator, so that the broker can serve clients between steps. Kafka counterpart: Cleaner.
     """
 
     def __init__(self, log: PartitionLog, up_to_offset: int, now_ms: int) -> None:
@@ -140,13 +141,13 @@ class Cleaner:
 
     @property
     def dirty_ratio(self) -> float:
-        """The share of the bytes that no pass has seen yet."""
+        """The fraction of the cleanable bytes that has not been compacted yet."""
         dirty = sum(segment.size_bytes for segment, end_offset in self._segments if end_offset > self._clean_offset)
         return dirty / max(1, sum(segment.size_bytes for segment, _ in self._segments))
 
     @property
     def is_overdue(self) -> bool:
-        """Whether `max.compaction.lag.ms` is over for a record that no pass has seen yet."""
+        """True if an uncompacted record is older than `max.compaction.lag.ms`."""
         since_ms = self._now_ms - self._log.settings.max_compaction_lag_ms
         if since_ms < 0:
             return False
@@ -156,13 +157,13 @@ class Cleaner:
         return first is not None and first.base_timestamp_ms < since_ms
 
     def run(self) -> Iterator[list[str] | None]:
-        """Run the pass step by step. A step that yields paths continues when the caller has synced them.
+        """Run the pass step by step. When a step yields paths, the caller must sync those files before resuming.
 
-        A power cut must neither take the new segments when the old ones are gone, nor make the repair mistake their
-        gaps for a loss. So the log's recovery point is moved past them first.
+        A power cut must not lose the new segments after the old ones are deleted, and recovery must not mistake their
+        offset gaps for data loss. The log's recovery point is therefore moved past them first.
 
-        Raises `KafkaError` for a damaged log, and `OSError` for a disk that fails or a log that was deleted meanwhile.
-        The log is whole at any time.
+        Raise `KafkaError` for a corrupt log, and `OSError` if the disk fails or the log is deleted meanwhile. The log
+        is consistent after every step.
         """
         if not self._segments:
             return
@@ -182,7 +183,7 @@ class Cleaner:
         self._log.note_cleaned(end_offset)
 
     def _note_keys(self) -> Generator[None, None, int]:
-        """Returns the offset up to which the newest record of each key is known."""
+        """Record the newest offset of each key in the dirty segments. Return the offset where the scan stopped."""
         for segment, end_offset in self._segments:
             if end_offset <= self._clean_offset:
                 continue
@@ -207,7 +208,7 @@ class Cleaner:
         )
 
     def _copy(self, segment: Segment, new: Segment, end_offset: int) -> Iterator[None]:
-        """Write what stays of a segment to the end of the new one."""
+        """Append the records of `segment` that survive compaction to the segment `new`."""
         for header, batch in segment.batches():
             if not header.is_control and header.last_offset < end_offset:
                 kept: list[KeyedRecord] = []
@@ -225,20 +226,20 @@ class Cleaner:
             yield
 
     def _stays(self, record: KeyedRecord, header: BatchHeader) -> bool:
-        """A record without a key, from the time before the topic was compacted, goes: as in Kafka."""
+        """Return True if the record survives compaction. As in Kafka, records without a key are dropped."""
         if record.key is None or self._newest.get(_short(record.key), -1) > record.offset:
             return False
         return not record.is_tombstone or header.delete_horizon_ms is None or self._now_ms < header.delete_horizon_ms
 
     def _is_last_of_producer(self, header: BatchHeader) -> bool:
-        """Whether the batch is one of its producer's last. New replicas have nothing else to know the producer by."""
+        """Return True if the batch is one of its producer's last, from which new replicas rebuild producer state."""
         producer = self._log.producers.producers.get(header.producer_id)
         return producer is not None and any(batch.last_offset == header.last_offset for batch in producer.batches)
 
     def _batch_of(
         self, header: BatchHeader, batch: bytes, body: bytes, kept: list[KeyedRecord]
     ) -> Generator[None, None, bytes]:
-        """The batch with these records; nothing if nobody needs it."""
+        """Return the batch rewritten with only the `kept` records, or b"" if it can be dropped."""
         if not kept:
             return with_records(header, b"", kept) if self._is_last_of_producer(header) else b""
         if header.delete_horizon_ms is None and any(record.is_tombstone for record in kept):
@@ -255,7 +256,7 @@ class Cleaner:
 
 
 def _groups(segments: list[tuple[Segment, int]], segment_bytes: int) -> Iterator[list[Segment]]:
-    """Neighbours that fit into one segment: otherwise compaction would leave more and more small files."""
+    """Group adjacent segments that fit into one, so that compaction does not accumulate small files."""
     group: list[Segment] = []
     size_bytes = 0
     for segment, end_offset in segments:

@@ -1,9 +1,9 @@
-"""Syncs logs to the disk as `flush.messages` and `flush.ms` demand.
+"""Syncs logs to disk as required by `flush.messages` and `flush.ms`.
 
 One thread syncs all logs that are due. Records that arrive meanwhile share the next sync (group commit), and the event
 loop never waits for the disk.
 
-Kafka counterpart: UnifiedLog.flush, which runs in the thread of the request there, and LogManager.flushDirtyLogs.
+Kafka counterparts: UnifiedLog.flush, which runs in the request thread, and LogManager.flushDirtyLogs.
 """
 
 import math
@@ -17,7 +17,7 @@ from brokerdemo.storage.power_cuts import sync_files
 
 
 class LogFlusher:
-    """One per broker process. `on_flushed` is called for each replica after its sync."""
+    """The broker's background task that syncs logs. It calls `on_flushed` with each replica after its sync."""
 
     def __init__(self, on_flushed: Callable[[Replica], None]) -> None:
         self._on_flushed = on_flushed
@@ -25,7 +25,7 @@ class LogFlusher:
         self._sleep = trio.CancelScope()
 
     def schedule(self, replica: Replica) -> None:
-        """Plan the next sync of a log that has grown, or whose settings have changed."""
+        """Schedule the next sync of a replica's log. Call it after an append or a change of settings."""
         log = replica.log
         if log.is_flush_due:
             due_s = trio.current_time()

@@ -1,18 +1,21 @@
 """The broker process: binds the Kafka port, joins the cluster, and serves until it is stopped.
 
+Three lifetimes are nested:
+
+    process            the port, event channel, replicas and signal handlers
+      session          replaced on expiry; the supervisor first gets its id and password, for the death certificate
+        registration   /workers/<id> with one broker epoch: replica roles, dynamic settings, controller candidacy
+
+* The port is bound before the broker registers, so that no client is sent to a closed port.
+* On SIGTERM, SIGINT or `stop` on the channel, the broker hands over its leaderships, closes the session and exits.
+* When its session expires, the broker emits `broker_fenced` and registers again under a new broker epoch.
+* A broker whose disk fails shuts down as on a signal, so that others take over its partitions.
+* No log is opened before the data directory is checked and claimed. A clean shutdown syncs all logs.
+
+The exit code is 0 after a normal stop; 4 if the broker id, a port or the directory is in use, or the data belongs to
+another cluster; and 7 if the address or the disk is unusable.
+
 Kafka counterpart: KafkaServer.
-
-    process        port, event channel, replicas, signals
-      session      replaced when it expires; its id and password go to the supervisor first (death certificate)
-        registration   /workers/<id> at one broker epoch: roles, live settings, candidate for controller
-
-(1) The port is bound before the broker registers, so that no client is sent to a closed port.
-(2) SIGTERM, SIGINT and `stop` on the channel hand over the leaderships, close the session, and exit with 0.
-(3) When a session expires, the broker emits broker_fenced, and registers again under a new broker epoch.
-(4) A broker whose disk fails stops as on a signal, so that others lead its partitions.
-(5) No log is opened before the data directory is checked and claimed, and a clean stop syncs all of them.
-(6) Exit codes: 0 stopped, 4 the broker id, a port or the directory is in use, or the data belongs to another cluster,
-    7 the address or the disk is unusable.
 """
 
 import errno
@@ -58,11 +61,11 @@ from coordination.durable_file import replace_file
 from coordination.storage.directory_lock import DirectoryLock
 from coordination.storage.errors import DirectoryLockedError, StorageError
 
-# Replies of the coordination service pass from kazoo's thread to trio's. A thread that is busy keeps the interpreter
-# for CPython's switch interval, 5 ms by default. On a busy machine with 2 cores, this interval brings the time to read
-# the controller's view from 8.4 ms to 5 ms.
+# Replies of the coordination service pass from kazoo's thread to trio's, and a busy thread holds the GIL for CPython's
+# switch interval, 5 ms by default. On a busy machine with 2 cores, this shorter interval cuts the time to read the
+# controller's view from 8.4 ms to 5 ms.
 SWITCH_INTERVAL_S = 0.0005
-# With CPython's 700, collections took a quarter of the CPU time to open 10,000 replicas.
+# With CPython's default of 700, garbage collection took a quarter of the CPU time to open 10,000 replicas.
 GC_THRESHOLD = 10_000
 
 EXIT_STOPPED = 0
@@ -75,14 +78,14 @@ LOCK_FILE = ".lock"
 # How long a stopping broker waits for the controller to elect other leaders.
 HAND_OVER_S = 2.0
 HAND_OVER_LOOK_S = 0.1
-# How long it then tells clients that write who the new leaders are.
+# How long it then keeps running to redirect producers to the new leaders.
 TELL_CLIENTS_S = 0.3
 
 
 def run(start: StartSettings, log_level: str | None = None) -> int:
-    """Run one broker in this process until it is stopped; the exit code. Callable in a forked child.
+    """Run a broker in this process until it is stopped, and return the exit code. Safe to call in a forked child.
 
-    Without a file for its log and a level, the caller has set up the logging.
+    If neither `log_level` nor `start.log_file` is given, the caller must have set up logging.
     """
     if log_level is not None:
         logs.set_up(process=f"broker {start.broker_id}", level=logs.LEVELS[log_level])
@@ -93,7 +96,7 @@ def run(start: StartSettings, log_level: str | None = None) -> int:
     gc.set_threshold(GC_THRESHOLD)
     try:
         if start.data_dir is not None:
-            DirectoryLock(Path(start.data_dir), LOCK_FILE)  # until the process ends
+            DirectoryLock(Path(start.data_dir), LOCK_FILE)  # held until the process exits
             migrate(Path(start.data_dir))
         code = trio.run(_process, start, channel)
     except* StorageError as group:
@@ -123,7 +126,10 @@ async def _process(start: StartSettings, channel: Channel) -> int:
 
 
 def owner_of(start: StartSettings) -> str:
-    """The id of this broker's data directory, created at the first start. OSError if it cannot be stored."""
+    """Return the id of this broker's data directory, generating and storing it at the first start.
+
+    Raise OSError if it cannot be stored.
+    """
     if start.owner is not None:
         return start.owner
     if start.data_dir is None:
@@ -164,12 +170,12 @@ class Broker:
         self._timers = Timers()
 
     def may_serve(self) -> bool:
-        """Whether this broker may acknowledge records and answer fetches. Handlers ask before each such response."""
+        """Return False while the broker is fenced. Handlers check this before acknowledging or serving records."""
         self._fence.check()
         return not self._fence.fenced
 
     async def run(self, stop: trio.Event) -> int:
-        """Serve until `stop` is set or the broker cannot go on; returns the exit code."""
+        """Serve until `stop` is set or a fatal error occurs, and return the exit code."""
         self._stop = stop
         if self._start.data_dir is not None:
             return await self._run(self._start.data_dir)
@@ -190,7 +196,7 @@ class Broker:
                 f"broker {self._id} cannot start: {error.filename or data_dir}: {error.strerror}",
             )
         port, secure_port = (listener.port_of(found) if found else 0 for found in (listeners, secure_listeners))
-        start = replace(start, port=port, secure_port=secure_port)  # the system may have chosen them
+        start = replace(start, port=port, secure_port=secure_port)  # port 0 lets the system choose
         self._live = LiveSettings(start_values(start), self._id)
         self._worker = Worker(
             start.advertised_host or start.host, port, start.rack, self._owner, self._incarnation, secure_port
@@ -223,7 +229,7 @@ class Broker:
         return code
 
     def _wire(self, data_dir: str, request_log: RequestLog | None, nursery: trio.Nursery) -> None:
-        """Make what lives as long as the process, and serves clients."""
+        """Create the components that serve clients and live as long as the process."""
         self.replicas = ReplicaManager(self._id, data_dir, self._channel, self.metadata, self._live, nursery)
         self.replicas.disk_failed = self._on_disk_failure
         self.replicas.may_serve = self.may_serve
@@ -260,7 +266,7 @@ class Broker:
     # --- sessions
 
     async def _sessions(self) -> int:
-        """Open a new session whenever one ends. Returns an exit code when another session would not help."""
+        """Open a new session whenever the current one ends. Return an exit code after a fatal error."""
         code: int | None = None
         while code is None:
             try:
@@ -332,7 +338,7 @@ class Broker:
 
         def unfenced() -> None:
             self._channel.emit("broker_unfenced", zxid=epoch)
-            self.metadata.notify()  # requests wait for an answer that this broker can stand by
+            self.metadata.notify()  # wake the requests that were held while the broker was fenced
 
         self._apis.session = self._topics.session = zk
         try:
@@ -350,30 +356,30 @@ class Broker:
     async def _hand_over(self) -> None:
         """Hand over this broker's leaderships before it stops. Kafka counterpart: ControlledShutdown.
 
-        The request to the controller is an ephemeral znode, which disappears with the session. A partition that no
-        other broker can lead stays here.
+        The request to the controller is an ephemeral znode, which disappears with the session. The broker keeps the
+        partitions that no other broker can lead.
         """
         zk, led = self._apis.session, self.replicas.leads
         if zk is None or not led:
             return
-        # New requests are held from now on. Those that were accepted are acknowledged while the controller plans.
+        # New requests are held from now on. Accepted ones are still acknowledged while the controller plans.
         self.replicas.stopping = True
         with trio.move_on_after(HAND_OVER_S):
             try:
                 await zk.create(znodes.stopping_path(self._id), b"", ephemeral=True)
                 handed_over = False
                 while not handed_over:
-                    # Other brokers that stop as well take nothing over.
+                    # Brokers that are also stopping cannot take over.
                     stopping = {znodes.parse_id(name) for name in await zk.children(znodes.STOPPING)}
                     handed_over = await self.metadata.until(partial(self._leads_alone, stopping), HAND_OVER_LOOK_S)
                 if self.replicas.leads != led:
-                    # A client that only finds its connection closed may look for the new leader a second later.
+                    # A client that only sees its connection close may take a second to look for the new leader.
                     await trio.sleep(TELL_CLIENTS_S)
             except coordination.CoordinationError as error:
                 self._channel.log("info", "hand_over_given_up", reason=str(error))
 
     def _leads_alone(self, stopping: set[int | None]) -> bool:
-        """Whether no other broker could lead what this one still leads."""
+        """Return True if no remaining leadership can be handed over: all other ISR members are stopping too."""
         led = [self.replicas.replicas[where].partition for where in self.replicas.leads]
         return not any(member != self._id and member not in stopping for p in led for member in p.isr)
 
@@ -383,17 +389,17 @@ class Broker:
         if new.get(SESSION_TIMEOUT_MS) != old.get(SESSION_TIMEOUT_MS):
             try:
                 await zk.set_session_timeout(new.get(SESSION_TIMEOUT_MS))
-                # The server may grant another timeout than it was asked for.
+                # The server may grant a different timeout than the one requested.
                 self._channel.emit("session_timeout_changed", session_timeout_ms=zk.session_timeout_ms)
             except OUTCOME_UNKNOWN as error:
-                # The client asks for it again whenever the connection comes back.
+                # The client requests the new timeout again when it reconnects.
                 self._channel.log("warning", "setting_applied_late", reason=str(error))
         if new.get(BROKER_RACK) != old.get(BROKER_RACK):
             self._worker = replace(self._worker, rack=new.get(BROKER_RACK))
             await self._write_registration(zk)
 
     async def _write_registration(self, zk: "coordination.Client") -> None:
-        """Bring /workers/<id> up to date. A registration that is gone is created again with the same values."""
+        """Update /workers/<id>. If the registration is gone, the next one is created with the current values."""
         while True:
             try:
                 stat = await zk.exists(znodes.worker_path(self._id))
@@ -407,7 +413,7 @@ class Broker:
 
 
 def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first exception that is not itself a group."""
+    """Return the first leaf exception of a possibly nested group."""
     found: BaseException = group
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]

@@ -1,15 +1,17 @@
-"""The controller: derives the writes that the cluster needs from one view of all its znodes.
+"""The controller: computes the znode writes that the cluster needs from a snapshot of its state.
 
-Kafka counterpart: KafkaController. Call `step` whenever a znode may have changed, at `next_deadline()`, and after every
-written plan until the plan is empty.
+Call `step` whenever a znode may have changed, at `next_deadline()`, and after writing each plan until it returns an
+empty one.
 
-(1) The plan follows from the view alone. Memory (which brokers were seen, and since when some are away) only decides
-    which events are reported and when a delay is over.
-(2) A broker whose epoch (czxid) has changed was away, even if no view was read meanwhile. It is reported as lost.
-(3) The writes that repair the loss of a broker come first: elections, then new topics, moves and deletions.
-(4) Every write checks the version that it was decided on. After a rejected write the view is read again.
-(5) A plan has at most `STEPS_MAX` elections and creations, so that the broker serves its clients between two plans.
-(6) Topics that are to be deleted or cannot be read take no part in elections and moves.
+* The plan depends only on the view. The controller's own memory (which brokers it has seen, and how long some have
+  been down) only determines which events are reported and when a delay expires.
+* A broker whose epoch (czxid) has changed is reported as lost, even if no view ever showed it as absent.
+* Writes that recover from a broker failure come first: elections, then new topics, reassignments and deletions.
+* Every write is conditional on the version it was based on. After a rejected write the view is read again.
+* A plan has at most `STEPS_MAX` elections and creations, so that the broker can serve clients between plans.
+* Topics that are unreadable or marked for deletion take no part in elections and reassignments.
+
+Kafka counterpart: KafkaController.
 """
 
 from collections.abc import Iterator, Mapping
@@ -40,7 +42,7 @@ STEPS_MAX = 2000
 
 
 class Controller:
-    """The controller of one controller epoch. Each election makes a new one."""
+    """The controller's decision logic for one controller epoch. Each election creates a new instance."""
 
     def __init__(self, broker_id: int, controller_epoch: int) -> None:
         self.broker_id = broker_id
@@ -51,13 +53,13 @@ class Controller:
         self.replica_moves = ReplicaMoves()
 
     def next_deadline(self) -> int | None:
-        """When to step again although nothing changed (ms, same clock as `now_ms`): a delay ends."""
+        """Return when the next delay expires and `step` must be called, on the clock of `now_ms`; or None."""
         return min(
             (due for due in (self.replica_moves.deadline_ms, self._leader_return_ms) if due is not None), default=None
         )
 
     def step(self, view: ControllerView, now_ms: int) -> Plan:
-        """The writes and events that follow from the view. Deterministic."""
+        """Return the writes and events that the view calls for. The result is deterministic."""
         facts = self._membership(view, now_ms)
         topics = {name: topic for name, topic in sorted(view.topics.items()) if name not in view.deletions}
 
@@ -80,7 +82,7 @@ class Controller:
         }
         if moves.moves:
             planned |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
-        # In multis of their own, so that a deletion that is rejected does not prevent an election.
+        # Each group gets its own multis, so that a rejected deletion does not block an election.
         fence = {"controller_epoch": self.controller_epoch, "master_epoch_version": view.master_epoch_version}
         multis = tuple(multi for group in groups for multi in bundle(group, **fence))
         return Plan((*facts, Fact("assignment_planned", planned)), multis)
@@ -91,7 +93,7 @@ class Controller:
         live = view.live
         lost: dict[int, bool] = {}
         if self._seen is None:
-            # A new controller finds brokers that died before its election in ISRs, under an epoch that has ended.
+            # A new controller detects brokers that died before its election by their stale broker epochs in ISRs.
             for topic in view.topics.values():
                 for state, _ in topic.states.values():
                     if state.leader == NO_LEADER:
@@ -111,7 +113,8 @@ class Controller:
             for broker, epoch in live.items()
         }
         self._seen = live
-        # The supervisor knows whether it was a certificate, a timeout or a stop. A quick restart shows only here.
+        # Only the supervisor knows the cause (death certificate, timeout or stop), but only the controller
+        # can detect a quick restart.
         fields = {"controller_epoch": self.controller_epoch}
         return [
             Fact("broker_lost", {"broker": broker, **fields, "by": "bounced" if lost[broker] else "unknown"})
@@ -157,7 +160,10 @@ class Controller:
     def _may_return(
         self, view: ControllerView, assignment: ReplicaAssignment, state: PartitionState, now_ms: int
     ) -> bool:
-        """Whether the preferred leader has been back for long enough. If only time is missing, note until when."""
+        """Return True if the preferred leader has been up long enough to take its leadership back.
+
+        If it is in sync and only the delay is pending, schedule a step for the end of the delay.
+        """
         preferred = assignment.target[0]
         if not view.settings.auto_leader_rebalance or preferred not in view.brokers:
             return False
@@ -189,7 +195,7 @@ class Controller:
             if topic.topic.request is not None and not topic.topic.partitions:
                 request = topic.topic.request
                 if not view.brokers or request.replication_factor > len(view.brokers):
-                    continue  # until enough brokers have registered, which begins the next step
+                    continue  # wait for more brokers; a registration triggers the next step
                 taken = taken or targets_of(topics)
                 placed = placement.assign_new_topic(request.partitions, request.replication_factor, view.racks, taken)
                 taken.update({(name, p): replicas for p, replicas in placed.items()})
@@ -231,7 +237,7 @@ class Controller:
     # --- deletions
 
     def _deletions(self, view: ControllerView) -> Iterator[list[Step]]:
-        """The writes that delete each topic."""
+        """Yield the steps that delete a topic, one list for each topic marked for deletion."""
         next_leader_epoch = view.next_leader_epoch
         for name in sorted(view.deletions):
             steps: list[Step] = []
@@ -239,7 +245,7 @@ class Controller:
             last_leader_epoch = max((s.leader_epoch for s, _ in topic.states.values()), default=-1) if topic else -1
             if last_leader_epoch >= next_leader_epoch:
                 next_leader_epoch = last_leader_epoch + 1
-                # Only the controller writes it, and every multi checks that it still is the controller.
+                # No version check is needed: only the controller writes this znode, and every multi is fenced.
                 value = DeletedTopics(next_leader_epoch).encode()
                 steps.append(Step((Set(znodes.DELETE_TOPICS, value, ANY_VERSION),)))
             last: list[Operation] = []

@@ -1,18 +1,20 @@
-"""Elections of partition leaders: the next leader and ISR, from the persisted state and the live brokers.
+"""Partition leader election: computes the next leader and ISR from the persisted state and the live brokers.
 
-    the ISR has a live member that never left    -> the leader stays, or is the first such replica
-    a member is back, and provably lost nothing  -> the first of them leads alone: the ISR was kept for them
-    the members that are back may have lost data -> leader -1 until `log_recovery` has found the most complete log
-    no live member                               -> leader -1, the ISR stays as it was, the partition is offline
+    the ISR has                                   result
+    a live member that has not restarted          the leader stays, or the first such member takes over
+    a restarted member that provably has its log  the first such member leads, with an ISR of one
+    restarted members that may have lost data     no leader until `log_recovery` has found the most complete log
+    no live member                                no leader; the ISR is unchanged and the partition is offline
 
-An unclean election does not wait in the last two cases: the best live replica leads alone, and what it lacks is lost.
+An unclean election does not wait in the last two cases: the best live replica leads, and records it lacks are lost.
 
-(1) Otherwise a leader is always a live replica with all acknowledged records that any in-sync replica still has.
-(2) The leader epoch rises by one with every transition, and no transition leaves it.
-(3) The ISR is never empty. The controller only takes members out; a leader takes them in when they have caught up.
-(4) A member whose broker epoch has changed since it joined the ISR was away. It leaves the ISR, because it may have
-    returned with fewer records.
-(5) A broker that is about to stop leads nothing that another in-sync replica can lead.
+Invariants:
+
+* Except after an unclean election, the leader is live and has every acknowledged record that any in-sync replica has.
+* Every transition increments the leader epoch by exactly one.
+* The ISR is never empty. The controller only removes members; the leader adds them once they have caught up.
+* A member whose broker epoch has changed since it joined the ISR is removed, because it may have lost records.
+* A broker that is shutting down leads no partition that another in-sync replica could lead.
 
 Kafka counterpart: PartitionLeaderElectionAlgorithms and PartitionStateMachine.
 """
@@ -34,7 +36,7 @@ def first_state(
     leader_epoch: int = 0,
     topic_id: str = "",
 ) -> PartitionState | None:
-    """The state of a new partition: led by its first live replica. None while no replica is live, as in Kafka."""
+    """Return the initial state of a new partition, led by its first live replica; None if no replica is live."""
     isr = tuple(b for b in assignment.replicas if b in live)
     if not isr:
         return None
@@ -43,7 +45,10 @@ def first_state(
 
 
 def is_at_rest(assignment: ReplicaAssignment, state: PartitionState, live: Mapping[int, int]) -> bool:
-    """Return True if the preferred replica leads and no member of the ISR was away. Much faster than `next_state`."""
+    """Return True if no election is needed: the preferred replica leads and no ISR member has died or restarted.
+
+    This is a fast check that lets the controller skip `next_state` for most partitions.
+    """
     return (
         state.leader == assignment.replicas[0]
         and not assignment.moving
@@ -64,12 +69,17 @@ def next_state(
     unclean: bool = False,
     forced: bool = False,
 ) -> PartitionState | None:
-    """Return the transition that is due, or None. Call again with what was persisted until it returns None.
+    """Return the partition's next state, or None if it needs no change.
 
-    `live` maps broker id to broker epoch, and `intact_since` to the epoch since which the broker has lost nothing.
-    `return_to_preferred` moves leadership back to the first replica as soon as the persisted ISR holds it
-    (auto.leader.rebalance.enable). `stopping` brokers asked to hand over what they lead. `unclean` is the setting
-    unclean.leader.election.enable, and `forced` is an operator's request for an unclean election.
+    Call it again with the persisted result until it returns None.
+
+    Args:
+        live: The broker epoch of each live broker.
+        return_to_preferred: Elect the preferred replica if it is in the ISR (auto.leader.rebalance.enable).
+        stopping: Brokers in controlled shutdown, which give up their leaderships.
+        intact_since: For each broker, the broker epoch since which it has lost no data.
+        unclean: The value of unclean.leader.election.enable.
+        forced: An operator has requested an unclean election.
     """
 
     def changed(leader: int, isr: tuple[int, ...], *, asks_for_log_ends: bool = False) -> PartitionState:
@@ -84,11 +94,11 @@ def next_state(
             log_ends={} if asks_for_log_ends else None,
         )
 
-    # A broker that is no replica has deleted its log.
+    # A broker that is no longer assigned the partition has deleted its log.
     present = [b for b in state.isr if b in live and b in assignment.replicas]
     never_left = [b for b in present if state.broker_epochs.get(b, live[b]) == live[b]]
     came_back = [b for b in assignment.replicas if b in present and b not in never_left]
-    # One that was away leads alone, and the others catch up with it. The only replica has nobody to harm.
+    # A restarted broker leads with an ISR of one, and the others catch up with it. A sole replica is always eligible.
     is_alone = len(assignment.replicas) == 1
     intact = [b for b in came_back if is_alone or log_recovery.is_intact(b, state.broker_epochs[b], intact_since)]
     in_sync = [b for b in never_left if b not in stopping] or never_left or intact[:1]
@@ -134,10 +144,10 @@ def _best_log(
 
 
 def _allowed(assignment: ReplicaAssignment, in_sync: list[int]) -> tuple[int, ...]:
-    """The replicas that may be in the ISR: all of them, but only the target ones at the end of a move.
+    """Return the replicas allowed in the ISR: all of them, or only the target replicas once a reassignment is done.
 
-    A move ends when the added replicas are in sync, and the target has as many in sync as the old replicas have, or all
-    of its own. So a dead replica that stays does not hold up the move of another one.
+    A reassignment is done when the added replicas are in sync, and either all target replicas are in sync or as many as
+    in the old replica set. A dead replica that stays assigned therefore does not block the move of another replica.
     """
     if not assignment.moving or not set(assignment.adding) <= set(in_sync):
         return assignment.replicas

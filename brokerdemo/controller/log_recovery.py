@@ -1,17 +1,17 @@
-"""Chooses a partition's leader when every member of its last ISR that has returned may have lost records.
+"""Chooses a partition's leader when all live members of its last ISR may have lost records.
 
-A replica that may have lost data must never make another one discard acknowledged records. So it cannot lead on the
-strength of its place in the ISR. The controller asks the replicas where their logs end (`PartitionState.log_ends`),
+A replica that may have lost data must never make another replica truncate acknowledged records, so ISR membership
+alone does not qualify it to lead. The controller asks the replicas for their log ends (`PartitionState.log_ends`),
 waits for every replica that may hold an acknowledged record which the others lack, and elects the most complete log.
 
-An acknowledged record therefore survives if any replica that was in sync at that time still has it. The rule rests on
-one fact: a leader begins its epoch with all such records. From this follows:
+An acknowledged record therefore survives if any replica that was in sync at the time still has it. The rule relies on
+every leader starting its epoch with all such records, which implies:
 
 (1) A log with a record of leader epoch N has all acknowledged records of the epochs before N.
 (2) Of two logs that end in the same epoch, the shorter one is a prefix of the longer one.
 (3) A replica that has lost nothing since it left the ISR has all records that were acknowledged before it left.
 
-(1) and (2) order the logs. (1) and (3) tell which of the replicas that left the ISR earlier need not be waited for.
+(1) and (2) order the logs. (1) and (3) determine which former ISR members the election need not wait for.
 
 Kafka counterpart: eligible leader replicas and unclean recovery (KIP-966).
 """
@@ -22,9 +22,9 @@ from brokerdemo.znodes import NO_LEADER, LogEnd, PartitionState, ReplicaAssignme
 
 
 def is_intact(broker: int, broker_epoch: int, intact_since: Mapping[int, int]) -> bool:
-    """Return whether a live broker has lost nothing since it had this broker epoch.
+    """Return True if a live broker has lost no data since it had `broker_epoch`.
 
-    Brokers of earlier releases are not in `intact_since`. They cannot prove anything, and are trusted as before.
+    Brokers of earlier releases are missing from `intact_since`. They cannot provide this proof, and are trusted.
     """
     return intact_since.get(broker, 0) <= broker_epoch
 
@@ -32,14 +32,14 @@ def is_intact(broker: int, broker_epoch: int, intact_since: Mapping[int, int]) -
 def current_log_ends(
     assignment: ReplicaAssignment, state: PartitionState, live: Mapping[int, int]
 ) -> dict[int, LogEnd]:
-    """Return the reports of the replicas that have not restarted or died since, those of the last ISR first."""
+    """Return the reported log ends, ISR members first. Skip brokers that have died or restarted since reporting."""
     reports = state.log_ends if state.log_ends and state.leader == NO_LEADER else {}
     replicas = sorted(assignment.replicas, key=lambda broker: broker not in state.isr)
     return {b: reports[b] for b in replicas if b in reports and reports[b].broker_epoch == live.get(b)}
 
 
 def most_complete(log_ends: Mapping[int, LogEnd]) -> int:
-    """Return the broker with the most complete log; of equal logs, the first one."""
+    """Return the broker with the most complete log. The first broker wins a tie."""
     # A log whose records were all deleted by retention has no epoch, but everything before its end was committed.
     deleted_before = max((end.offset for end in log_ends.values() if end.leader_epoch < 0), default=0)
     candidates = [broker for broker, end in log_ends.items() if end.offset >= deleted_before]
@@ -49,9 +49,9 @@ def most_complete(log_ends: Mapping[int, LogEnd]) -> int:
 def awaited(
     assignment: ReplicaAssignment, state: PartitionState, live: Mapping[int, int], intact_since: Mapping[int, int]
 ) -> tuple[int, ...]:
-    """Return the brokers that a partition without a leader waits for.
+    """Return the brokers that the election of a leaderless partition is waiting for.
 
-    The wait can end sooner: a member of the last ISR that returns without a loss leads at once.
+    The wait can end sooner: a member of the last ISR that returns with its log intact is elected immediately.
     """
     if state.leader != NO_LEADER:
         return ()
@@ -59,7 +59,7 @@ def awaited(
         return state.isr
     reports = current_log_ends(assignment, state, live)
     newest_epoch = max((end.leader_epoch for end in reports.values()), default=-1)
-    # A replica that comes or goes may have deleted its log since it left the ISR.
+    # A replica that is being added or removed may have deleted its log since it left the ISR.
     settled = reports.keys() - {*assignment.adding, *assignment.removing}
     intact_ranks = [
         former.rank
@@ -69,12 +69,12 @@ def awaited(
 
     def may_have_more(broker: int) -> bool:
         if broker in live:
-            return broker in intact_since  # asking costs nothing, but a broker of an earlier release never answers
+            return broker in intact_since  # a live broker reports promptly, unless it runs an earlier release
         if broker in state.isr:
             return True
         former = state.former_isr.get(broker)
         if former is None:
-            return broker not in assignment.adding  # an earlier release has not noted when it left
+            return broker not in assignment.adding  # earlier releases did not record when a replica left the ISR
         return former.leader_epoch >= max(newest_epoch, 0) and former.rank > max(intact_ranks, default=0)
 
     return tuple(b for b in assignment.replicas if b not in reports and may_have_more(b))

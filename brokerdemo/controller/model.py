@@ -1,11 +1,13 @@
-"""Data types of the controller: the `ControllerView` that it decides on and the `Plan` that it returns.
+"""The controller's input (`ControllerView`) and output (`Plan`).
 
-Kafka counterpart: ControllerContext. A plan holds multis as data, so that tests write them to a tree in memory and the
-controller loop writes them to the coordination service.
+A plan describes its multis as plain data, so tests can apply them to an in-memory tree while the controller loop
+sends them to the coordination service.
 
-(1) A broker has an id *and* an epoch, the czxid of its registration. The id alone does not show a quick restart.
-(2) Every multi of a plan starts with a check of /master_epoch, so a deposed controller writes nothing.
-(3) No multi is larger than `MULTI_OPERATIONS_MAX` and `MULTI_BYTES_MAX`.
+* A broker has an id and an epoch, the czxid of its registration. The id alone would not reveal a quick restart.
+* Every multi starts with a version check of /master_epoch, so a deposed controller cannot write.
+* No multi exceeds `MULTI_OPERATIONS_MAX` or `MULTI_BYTES_MAX`.
+
+Kafka counterpart: ControllerContext.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,7 +17,7 @@ from typing import NamedTuple
 from brokerdemo import znodes
 from brokerdemo.znodes import ElectionRequest, PartitionState, ReassignRequest, Topic, Worker, ZnodeValueError
 
-# The packet limit of ZooKeeper is 1 MiB (jute.maxbuffer); half of it leaves room for the txn the server makes of it.
+# ZooKeeper's packet limit is 1 MiB (jute.maxbuffer). Using half of it leaves room for the resulting txn.
 MULTI_OPERATIONS_MAX = 500
 MULTI_BYTES_MAX = 512 * 1024
 # Path length, two integers and type of an operation, rounded up.
@@ -43,10 +45,11 @@ class Broker:
 
 @dataclass(frozen=True, slots=True)
 class TopicView:
-    """A topic as read. `version` is the data version of /topics/<t>; `states` maps to (state, data version).
+    """A topic's znodes, as last read by the controller.
 
-    `partitions_node` and `partition_nodes` say which parents of the states exist, for a creation that was cut short.
-    `unreadable` are partitions whose state cannot be decoded; the controller does not change them.
+    `version` is the data version of /topics/<t>, and `states` holds each partition's state and its data version.
+    `partitions_node` and `partition_nodes` record which parent znodes exist, so that an interrupted creation can be
+    resumed. `unreadable` lists partitions whose state cannot be decoded; the controller leaves them unchanged.
     """
 
     topic: Topic
@@ -59,7 +62,7 @@ class TopicView:
 
 @dataclass(frozen=True, slots=True)
 class ControllerSettings:
-    """Live settings of the controller. `topic_reassign_delay_ms` overrides the delay for single topics."""
+    """The controller's dynamic settings. The `topic_*` mappings hold per-topic overrides."""
 
     reassign_delay_ms: int = 10_000
     auto_leader_rebalance: bool = True
@@ -74,7 +77,7 @@ class ControllerSettings:
         return self.topic_reassign_delay_ms.get(topic, self.reassign_delay_ms)
 
     def may_elect_uncleanly(self, topic: str) -> bool:
-        """Whether a replica that is not in sync may lead if no other one lives."""
+        """Return True if unclean leader election is enabled for the topic."""
         return self.topic_unclean_elections.get(topic, self.unclean_elections)
 
 
@@ -82,10 +85,13 @@ class ControllerSettings:
 class ControllerView:
     """The state of the cluster as read from its znodes.
 
-    `master_epoch_version` is the data version of /master_epoch as this controller wrote it: the fence. A topic whose
-    value cannot be used is not in `topics`, unless it is to be deleted. `topic_configs` are the topics that have a
-    /config/topics/<t> znode, which goes with the topic. `stopping` brokers ask to hand over what they lead. `elections`
-    is an operator's request for elections. New topics begin at `next_leader_epoch`.
+    Attributes:
+        master_epoch_version: The data version of /master_epoch that this controller wrote. It fences every multi.
+        topics: All topics, except those that cannot be decoded and are not marked for deletion.
+        topic_configs: Topics that have a /config/topics/<t> znode, which is deleted together with the topic.
+        stopping: Brokers that have requested a controlled shutdown.
+        elections: An operator's pending request for leader elections.
+        next_leader_epoch: The first leader epoch of new topics.
     """
 
     master_epoch_version: int
@@ -99,21 +105,21 @@ class ControllerView:
     elections: ElectionRequest | None = None
     next_leader_epoch: int = 0
     joined: frozenset[int] = frozenset()
-    """The brokers that have ever joined the cluster, as of the last request to move replicas."""
+    """All brokers that have ever joined the cluster. Only filled in while a reassignment request is pending."""
 
     @property
     def is_on_loopback(self) -> bool:
-        """Whether no other host can depend on this cluster, so that its safety may be switched off."""
+        """True if all brokers listen on loopback addresses. Unsafe settings take effect only on such a cluster."""
         return all(broker.worker.host.startswith("127.") for broker in self.brokers.values())
 
     @property
     def live(self) -> dict[int, int]:
-        """Broker epochs of the live brokers, by id."""
+        """The broker epoch of each live broker, by broker id."""
         return {broker_id: broker.epoch for broker_id, broker in sorted(self.brokers.items())}
 
     @property
     def intact_since(self) -> dict[int, int]:
-        """The broker epoch since which each live broker has lost nothing. Brokers of earlier releases are left out."""
+        """For each live broker, the broker epoch since which it has lost no data. Omits brokers of earlier releases."""
         return {
             broker_id: broker.epoch if since == znodes.THIS_REGISTRATION else since
             for broker_id, broker in self.brokers.items()
@@ -125,7 +131,7 @@ class ControllerView:
         return {broker_id: broker.rack for broker_id, broker in sorted(self.brokers.items())}
 
 
-# --- what is written
+# --- the plan
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +172,7 @@ class Fact:
 
 @dataclass(frozen=True, slots=True)
 class Multi:
-    """One atomic write. `facts` are reported once it has succeeded."""
+    """One atomic ZooKeeper multi, and the events (`facts`) to report once it has succeeded."""
 
     operations: tuple[Operation, ...]
     facts: tuple[Fact, ...] = ()
@@ -174,7 +180,7 @@ class Multi:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Events to report now, then multis to write in this order. An empty plan means that the cluster is at rest."""
+    """Events to report now, then multis to write in order. The plan is empty if the cluster needs no change."""
 
     facts: tuple[Fact, ...] = ()
     multis: tuple[Multi, ...] = ()
@@ -186,9 +192,9 @@ class Step:
 
     operations: tuple[Operation, ...]
     facts: tuple[Fact, ...] = ()
-    # Partitions whose leader or ISR this writes: (topic, partition, leader, leader epoch).
+    # Partitions whose leader or ISR this step changes: (topic, partition, leader, leader epoch).
     changes: tuple[tuple[str, int, int, int], ...] = ()
-    # Partitions that are new or whose replicas this writes: (topic, partition, replicas).
+    # Partitions that this step creates or reassigns: (topic, partition, replicas).
     replicas: tuple[tuple[str, int, tuple[int, ...]], ...] = ()
 
     @property
@@ -234,7 +240,7 @@ def bundle(steps: Iterable[Step], *, controller_epoch: int, master_epoch_version
 
 
 def names(partitions: Iterable[tuple[str, int]]) -> list[str]:
-    """Partitions as `topic/number`, sorted and each once, as events list them."""
+    """Format partitions as `topic/number` for an event, sorted and without duplicates."""
     return [f"{topic}/{partition}" for topic, partition in sorted(set(partitions))]
 
 

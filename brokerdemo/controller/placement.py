@@ -1,21 +1,22 @@
-"""Placement of replicas on brokers: even over brokers and racks, with as few moves as possible.
+"""Replica placement: spreads replicas evenly over brokers and racks, with as few moves as possible.
 
-Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor. The first replica of a partition is its preferred leader.
-The same input gives the same placement. What counts, in order of importance:
+Placement is deterministic. The first replica of a partition is its preferred leader. The goals, by priority:
 
-    task                     first            then                       then
-    a new topic              racks            even within the topic      even over the cluster
-    brokers that left        fewest moves     racks, even                fewest changes of leader
-    rebalance                racks            even                       fewest moves
+    task                first           second                      third
+    new topic           rack spread     balance within the topic    balance over the cluster
+    replace brokers     fewest moves    rack spread, balance        fewest leader changes
+    rebalance           rack spread     balance                     fewest moves
 
-(1) A partition never has two replicas on one broker, and keeps its number of replicas.
-(2) Brokers that left with k replicas cause k moves, as far as there are brokers to move to.
-(3) Replicas, and then leaders, are as even as the line above allows: the sum of squares of the loads is minimal, so
-    they are within one of each other wherever that can be reached. With racks the spread over racks comes first.
+* A partition never has two replicas on one broker, and keeps its replication factor.
+* Replacing brokers that held k replicas takes k moves, provided there are enough brokers to move to.
+* Replicas, and then leaders, are as balanced as these rules allow: the sum of the squared broker loads is minimal, so
+  loads differ by at most one where that is possible. Rack spread takes priority over balance.
 
-The search behind it (`_even_out`) is minimum-cost flow seen from the brokers: an arc a -> b is a partition that could
-give its replica on a to b; a cycle of negative cost, through the loads or not, is an improvement; when none is left the
-placement is optimal. Racks narrow the arcs, so with racks the evenness is that of a good local optimum.
+The search (`_even_out`) solves a minimum-cost flow problem by cancelling negative cycles. Nodes are brokers, and an
+arc a -> b is a partition that could move its replica from a to b. The placement is optimal when no negative cycle is
+left. Racks restrict the arcs, so with racks the result is a good local optimum.
+
+Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -27,8 +28,10 @@ Assignments = Mapping[tuple[str, int], Sequence[int]]
 
 @dataclass(frozen=True, slots=True)
 class MovePlan:
-    """The partitions that change, with all their replicas. `moves` counts the replicas that a broker has to copy;
-    `lower_bound` is the least number of moves with which the same result can be reached."""
+    """A proposed reassignment: the new replica list of each partition that changes.
+
+    `moves` is the number of replicas to copy. `lower_bound` is the fewest copies that could reach the same result.
+    """
 
     assignments: Mapping[tuple[str, int], tuple[int, ...]]
     moves: int
@@ -42,11 +45,14 @@ def assign_new_topic(
     existing: Assignments | None = None,
     absent: Sequence[int] = (),
 ) -> dict[int, tuple[int, ...]]:
-    """Replicas for partitions 0 .. `partitions`-1 of a new topic on the brokers in `racks` (id -> rack, "" = none).
+    """Return the replicas of each partition of a new topic.
 
-    Each broker gets the same number of the topic's replicas and leaders within one (racks permitting); brokers that
-    hold less of `existing` are preferred for the odd ones. If there are fewer live brokers than replicas, the
-    `absent` ones take the rest in turn, as in KRaft. ValueError when there are too few of both.
+    `racks` maps each live broker to its rack ("" for none). The brokers' shares of the topic's replicas and leaders
+    differ by at most one, racks permitting; the remainder goes to the brokers with the fewest `existing` replicas. If
+    there are too few live brokers, the `absent` ones fill the remaining places round-robin, as in KRaft.
+
+    Raises:
+        ValueError: A count is below 1, no broker is live, or there are fewer brokers than the replication factor.
     """
     if partitions < 1:
         raise ValueError(f"a topic of {partitions} partitions: ask for at least 1")
@@ -90,7 +96,7 @@ def assign_new_topic(
         racks=dict.fromkeys(brokers, ""),
         marginal=_even_here_then_there(led_elsewhere),
     ).solve()
-    # The second replica leads when the first one dies. These are spread as well, so that no broker inherits them all.
+    # The second replica takes over when the leader dies. Spread those too, so that no broker inherits all leaderships.
     heirs: dict[tuple[int, int], int] = {}
     placed: dict[int, tuple[int, ...]] = {}
     for partition in keys:
@@ -107,10 +113,11 @@ def assign_new_topic(
 def plan_moves(
     assignments: Assignments, racks: Mapping[int, str], *, gone: frozenset[int] = frozenset(), rebalance: bool = False
 ) -> MovePlan:
-    """New replicas so that the brokers `gone` hold none, on the live brokers in `racks`.
+    """Plan the moves that take all replicas off the `gone` brokers and onto the live brokers in `racks`.
 
-    Brokers neither live nor gone keep what they have. With `rebalance` the rest is spread evenly too. A partition with
-    too few live brokers keeps replicas on brokers that are gone.
+    Brokers that are neither live nor gone keep their replicas. With `rebalance`, the replicas on live brokers are
+    spread
+    evenly as well. A replica stays on a gone broker if no live broker can take it.
     """
     assert not gone & racks.keys(), "a broker that is gone is not live"
     keys = sorted(assignments)
@@ -150,7 +157,7 @@ def plan_moves(
     ).solve(start=[{b} for b in first])
     for i, chosen in zip(led, leaders, strict=True):
         (leader,) = chosen
-        # A broker that is away for a short time stays the preferred leader.
+        # A broker that is only temporarily down stays the preferred leader.
         if original[i][0] in live or original[i][0] in gone:
             reordered[i] = (leader, *(b for b in reordered[i] if b != leader))
 
@@ -163,7 +170,7 @@ def plan_moves(
 
 
 def _in_place(original: tuple[int, ...], members: set[int]) -> tuple[int, ...]:
-    """`members` in the order of `original`; new replicas take the places of the removed ones."""
+    """Return `members` in the order of `original`, with new replicas in the positions of the removed ones."""
     newcomers = iter(sorted(members - set(original)))
     return tuple(b if b in members else next(newcomers) for b in original)
 
@@ -178,10 +185,10 @@ def _loads(replica_lists: Sequence[Sequence[int]], live: frozenset[int]) -> dict
 
 
 def _rebalance_bound(before: Mapping[int, int], after: Mapping[int, int]) -> int:
-    """The number of replicas that any plan with this result has to copy.
+    """Return the minimum number of replica copies needed to get from the broker loads `before` to those `after`.
 
-    For an even result: the fullest brokers may keep one more, which asks for the fewest arrivals. Where racks do not
-    allow an even result, the bound is for the loads that were reached.
+    If the result is balanced, any balanced result counts, and the cheapest one leaves the extra replicas on the fullest
+    brokers. If racks prevent balance, the bound applies to exactly the loads in `after`.
     """
     if after and max(after.values()) - min(after.values()) <= 1:
         base, extra = divmod(sum(after.values()), len(after))
@@ -191,13 +198,13 @@ def _rebalance_bound(before: Mapping[int, int], after: Mapping[int, int]) -> int
 
 
 def _even(slots: int) -> Callable[[int, int], int]:
-    """The cost of one more replica on a broker with `load` replicas. Evenness outweighs any number of moves."""
+    """Return a cost function for adding a replica to a broker, weighted so that balance outweighs any moves."""
     weight = 2 * slots + 1
     return lambda _broker, load: weight * (2 * load + 1)
 
 
 def _even_here_then_there(elsewhere: Mapping[int, int]) -> Callable[[int, int], int]:
-    """Even within the new topic; where that leaves a choice, even over all topics."""
+    """Return a cost function that balances the new topic first, and breaks ties by the load from other topics."""
     weight = 2 * (max(elsewhere.values(), default=0) + 1) * (len(elsewhere) + 1)
 
     def marginal(broker: int, load: int) -> int:
@@ -207,10 +214,10 @@ def _even_here_then_there(elsewhere: Mapping[int, int]) -> Callable[[int, int], 
 
 
 class _Spread:
-    """Partitions by index, each with `slots[i]` replicas to put on distinct brokers of `allowed[i]`.
+    """Solver that places `slots[i]` replicas of each partition i on distinct brokers from `allowed[i]`.
 
-    `kept[i]` holds replicas that stay where they are. A replica on a broker outside `free[i]` costs 1 (it is a copy);
-    `marginal(broker, load)` is the cost of one more replica on a broker, rising with its load.
+    The replicas in `kept[i]` stay where they are. Placing a replica on a broker outside `free[i]` costs 1, because it
+    must be copied. `marginal(broker, load)` is the cost of one more replica on a broker, and grows with the load.
     """
 
     def __init__(
@@ -230,7 +237,7 @@ class _Spread:
         self._marginal = marginal
         self._held: list[set[int]] = [set() for _ in slots]
         self._load = dict.fromkeys(self._brokers, 0)
-        # Partitions whose replica on a could move to b, cheapest first. Outdated entries are dropped when read.
+        # For each (a, b), a heap of partitions that could move a replica from a to b. Stale entries are dropped lazily.
         self._arcs: dict[tuple[int, int], list[tuple[int, int]]] = {
             (a, b): [] for a in self._brokers for b in self._brokers if a != b
         }
@@ -240,7 +247,7 @@ class _Spread:
                     self._load[broker] += 1
 
     def solve(self, start: Sequence[set[int]] | None = None) -> list[set[int]]:
-        """The brokers of every partition. The search begins at `start`, or else at a greedy placement."""
+        """Return the brokers of each partition. The search starts from `start`, or else from a greedy placement."""
         for i in range(len(self._slots)):
             if start is not None:
                 for broker in sorted(start[i] - self._kept[i])[: self._slots[i]]:
@@ -280,7 +287,7 @@ class _Spread:
         )
 
     def _spread_over_racks(self, i: int) -> None:
-        """Move replicas out of crowded racks as long as that makes the partition's spread over racks better."""
+        """Move partition i's replicas out of crowded racks for as long as that improves its rack spread."""
         while True:
             better = [
                 (a, b)
@@ -347,10 +354,10 @@ class _Spread:
                 self._offer(i)
 
     def _negative_cycle(self) -> list[tuple[int, int, int]]:
-        """Moves (from, to, partition) that together lower the cost; none when the placement is optimal.
+        """Return moves (from, to, partition) that together lower the cost, or [] if the placement is optimal.
 
-        Bellman-Ford over the brokers and one more node, the loads: broker -> loads adds a replica to that broker,
-        loads -> broker takes one from it.
+        Runs Bellman-Ford over the brokers and one extra node that represents load: an edge from a broker to that node
+        adds a replica to the broker, and the reverse edge removes one.
         """
         loads = -1
         edges: list[tuple[int, int, int, int]] = []
@@ -375,7 +382,7 @@ class _Spread:
             if last is None:
                 return []
         assert last is not None
-        for _ in range(len(distance)):  # after so many steps back the node is on the cycle
+        for _ in range(len(distance)):  # this many steps back are guaranteed to end on the cycle
             last = via[last][0]
         cycle: list[tuple[int, int, int]] = []
         node = last

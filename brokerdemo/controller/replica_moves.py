@@ -1,22 +1,22 @@
-"""Decides which replicas move to other brokers, and when, and takes the steps of each move.
+"""Partition reassignment: decides which replicas move and when, and drives each move to completion.
 
-Replicas move for four reasons, of which the first that applies is planned:
+Replicas move for four reasons. Only the first one that applies is planned:
 
-    requested         an operator asked for it in /admin/reassign_partitions
-    broker_lost       a broker has been away for `reassign.delay.ms`
-    too_few_replicas  an internal topic was created while brokers were away, and can have all its replicas now
-    broker_joined     a broker joined that holds no replica: it gets its share (`auto.replica.rebalance.enable`)
+    requested         an operator wrote /admin/reassign_partitions
+    broker_lost       a broker has been down for `reassign.delay.ms`
+    too_few_replicas  an internal topic was created while brokers were down, and can now be fully replicated
+    broker_joined     a broker without replicas joined and gets its share (`auto.replica.rebalance.enable`)
 
-A move adds the new replicas, waits until they are in sync, and removes the old ones. Each step follows from the
+A move adds the new replicas, waits until they are in sync, and removes the old ones. Each step is derived from the
 persisted assignment, so a new controller continues where the old one stopped:
 
     replicas [1,2,3]  --target [1,4,3]-->  replicas [1,4,3,2] adding [4] removing [2]
                       --4 in the ISR--->   ISR without 2 (elections), then replicas [1,4,3]
 
-(1) A removed replica that is in sync stays until the added ones are in sync, and the ISR loses nothing without it.
-(2) The target comes first in `replicas`, in its order; so the preferred leader is the target's first.
+* An in-sync replica is removed only when the added replicas are in sync and the move does not weaken the ISR.
+* `replicas` starts with the target replicas in their order, so the first of them is the preferred leader.
 
-Kafka counterpart: KIP-455 and KafkaController.onPartitionReassignment; Cruise Control for the reasons to begin a move.
+Kafka counterpart: KIP-455 and KafkaController.onPartitionReassignment; Cruise Control for the automatic moves.
 """
 
 from collections.abc import Iterator, Mapping
@@ -38,7 +38,7 @@ from brokerdemo.znodes import (
 
 
 def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssignment:
-    """The assignment that begins the move to `target`, also while another move is under way."""
+    """Return the assignment that starts a move to `target`, superseding any move in progress."""
     assert target, "a partition needs a replica"
     assert len(set(target)) == len(target), "a broker holds one replica of a partition"
     # Replicas that an earlier move was still adding are dropped if the new target does not name them.
@@ -46,13 +46,13 @@ def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssi
     removing = tuple(b for b in settled if b not in target)
     adding = tuple(b for b in target if b not in settled)
     dropped = tuple(b for b in assignment.adding if b not in target)
-    # They are removed like the old ones, so that they leave the ISR before they leave the assignment.
+    # They are removed like old replicas, so that they leave the ISR before they leave the assignment.
     moved = ReplicaAssignment((*target, *removing, *dropped), adding, (*removing, *dropped), _before(assignment))
     return moved if moved.moving else ReplicaAssignment(target)
 
 
 def cancel(assignment: ReplicaAssignment) -> ReplicaAssignment:
-    """The assignment that takes the replicas back to where they were before they began to move."""
+    """Return the assignment that reverts a move in progress to the original replicas."""
     return begin(assignment, _before(assignment))
 
 
@@ -63,10 +63,10 @@ def _before(assignment: ReplicaAssignment) -> tuple[int, ...]:
 def finish(
     assignment: ReplicaAssignment, state: PartitionState | None, live: Mapping[int, int]
 ) -> ReplicaAssignment | None:
-    """The assignment after the move if it is complete, else None.
+    """Return the final assignment if the move is complete, otherwise None.
 
-    It is complete when every added replica is in sync and no removed one is any more. Other replicas of the target may
-    be away: waiting for them would keep a dead replica in the assignment for as long as other brokers come and go.
+    A move is complete when every added replica is in the ISR and no removed replica is. Other target replicas may be
+    down: waiting for them would keep a dead replica assigned for as long as other brokers keep failing.
     """
     if not assignment.moving or state is None:
         return None
@@ -81,7 +81,7 @@ def finish(
 def reject(
     request: ReassignRequest, partitions: Mapping[tuple[str, int], ReplicaAssignment], known: AbstractSet[int]
 ) -> ZnodeValueError | None:
-    """Return why a request cannot be carried out, or None. `known` are the brokers of the cluster, live or not."""
+    """Return why a reassignment request is invalid, or None. `known` holds all brokers, live or not."""
     for (topic, partition), replicas in sorted(request.partitions.items()):
         where = f"{topic}-{partition}"
         if (topic, partition) not in partitions:
@@ -93,7 +93,7 @@ def reject(
 
 
 JOIN_DELAY_MS = 1_000
-"""Brokers that join within this time of each other get their shares in one plan, which needs fewer moves."""
+"""Brokers that join within this interval of each other are rebalanced in one plan, which takes fewer moves."""
 
 Targets = Mapping[tuple[str, int], tuple[int, ...]]
 """Replicas by (topic, partition), the preferred leader first."""
@@ -101,8 +101,11 @@ Targets = Mapping[tuple[str, int], tuple[int, ...]]
 
 @dataclass(frozen=True, slots=True)
 class Moves:
-    """What is to be written now. `moves` counts replicas that a broker has to copy, `lower_bound` is their least
-    possible number, `brokers` are those the `reason` is about."""
+    """The replica moves to start now.
+
+    `moves` is the number of replicas to copy, and `lower_bound` is the minimum for the same result. `brokers` are the
+    lost or newly joined brokers that `reason` refers to.
+    """
 
     targets: Targets = field(default_factory=dict)
     moves: int = 0
@@ -112,13 +115,13 @@ class Moves:
 
 
 class ReplicaMoves:
-    """The moves that one controller plans. It only remembers since when brokers are away, and which ones joined."""
+    """Plans replica moves for one controller. It remembers which brokers have joined or are down, and since when."""
 
     def __init__(self) -> None:
         self.lost_since_ms: dict[int, int] = {}
-        """Brokers that are away and still hold replicas, with the time since when."""
+        """For each broker that is down and still has replicas, the time when it went down."""
         self.deadline_ms: int | None = None
-        """When to plan again although nothing changed."""
+        """When `plan` must be called again even if nothing changes, because a delay expires."""
         self._joined: set[int] = set()
         self._joined_ms = 0
         self._joined_reported: set[int] = set()
@@ -126,12 +129,12 @@ class ReplicaMoves:
         self._scheduled: dict[int, int] = {}
 
     def remember_lost(self, since_ms: Mapping[int, int]) -> None:
-        """Take over since when brokers are away from the controller before this one."""
+        """Adopt the times at which brokers went down, as recorded by the previous controller."""
         for broker in self.lost_since_ms.keys() & since_ms.keys():
             self.lost_since_ms[broker] = min(self.lost_since_ms[broker], since_ms[broker])
 
     def see_brokers(self, view: ControllerView, joined: frozenset[int], now_ms: int) -> None:
-        """Note which brokers are away and which ones joined since the last view."""
+        """Record which brokers are down, and which have joined since the previous view."""
         holders = {broker for replicas in targets_of(view.topics).values() for broker in replicas}
         self.lost_since_ms = {b: self.lost_since_ms.get(b, now_ms) for b in sorted(holders - view.brokers.keys())}
         self._joined &= view.brokers.keys()
@@ -140,13 +143,13 @@ class ReplicaMoves:
             self._joined_ms = now_ms
 
     def plan(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> tuple[Moves, list[Fact]]:
-        """The moves to begin now, and what there is to tell; sets `deadline_ms`."""
+        """Return the moves to start now and the events to report. Also update `deadline_ms`."""
         self.deadline_ms = None
         moves, facts = self._of_lost_brokers(view, topics, now_ms)
         if view.reassign is not None:
             requested = _requested(view, topics)
             if isinstance(requested, Moves):
-                # The operator's word comes first. What it leaves undone shows in the next view.
+                # An operator's request has priority. Automatic moves that are still needed follow in the next plan.
                 return requested, facts
             facts.append(_rejected(requested))
         if not moves.moves:
@@ -162,7 +165,7 @@ class ReplicaMoves:
     def _of_lost_brokers(
         self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
     ) -> tuple[Moves, list[Fact]]:
-        """New places for the replicas of brokers whose delay is over. Each topic may have a delay of its own."""
+        """Plan moves off the brokers that have been down for longer than the topic's reassignment delay."""
         wished: dict[tuple[str, int], tuple[int, ...]] = {}
         moves = lower_bound = 0
         relieved: set[int] = set()
@@ -183,7 +186,7 @@ class ReplicaMoves:
                     scheduled.setdefault(broker, due_ms)
             if gone:
                 plan = placement.plan_moves(targets, view.racks, gone=frozenset(gone))
-                # An order of preference alone is not worth a move.
+                # Skip a plan that would only reorder replicas.
                 if plan.moves:
                     wished.update(plan.assignments)
                     moves, lower_bound = moves + plan.moves, lower_bound + plan.lower_bound
@@ -199,7 +202,7 @@ class ReplicaMoves:
     def _of_joined_brokers(
         self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
     ) -> tuple[Moves, list[Fact]]:
-        """A share of the replicas for brokers that joined without any."""
+        """Plan moves that give newly joined, empty brokers their share of the replicas."""
         targets = targets_of(topics) if self._joined else {}
         if self._share and all(targets.get(where) == replicas for where, replicas in self._share.items()):
             self._joined.clear()  # the plan was written
@@ -208,7 +211,7 @@ class ReplicaMoves:
             self._joined.clear()
         nothing_moved = Fact("replica_moves_finished", {"partitions": []})
         if not self._joined:
-            move_facts = [nothing_moved] if self._joined_reported else []  # switched off, or the broker has gone again
+            move_facts = [nothing_moved] if self._joined_reported else []  # disabled, or the broker has left again
             self._joined_reported.clear()
             return Moves(), move_facts
         if now_ms < (due_ms := self._joined_ms + JOIN_DELAY_MS):
@@ -227,19 +230,19 @@ class ReplicaMoves:
 
 
 def _movable(targets: Targets, view: ControllerView) -> set[int]:
-    """Brokers that hold a replica which another live broker could take."""
+    """Return the brokers that hold a replica which another live broker could take over."""
     live = view.brokers.keys()
     return {broker for replicas in set(targets.values()) if live - set(replicas) for broker in replicas}
 
 
 def _of_internal_topics(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves:
-    """Return more replicas for the coordinators' partitions that have fewer than `default.replication.factor`."""
+    """Plan additional replicas for internal topics that have fewer than `default.replication.factor`."""
     racks = {broker: rack for broker, rack in view.racks.items() if broker not in view.stopping}
     short: dict[tuple[str, int], tuple[int, ...]] = {}
     for where, replicas in targets_of({name: topics[name] for name in INTERNAL_TOPICS if name in topics}).items():
         lacking = min(view.settings.replication_factor - len(replicas), len(racks.keys() - set(replicas)))
         if lacking > 0:
-            # Each lacking replica is planned as that of a broker which is gone, and has a negative id.
+            # Model each missing replica as one on a gone broker with a negative id, so that `plan_moves` replaces it.
             short[where] = (*replicas, *range(-lacking, 0))
     if not short:
         return Moves()
@@ -248,11 +251,11 @@ def _of_internal_topics(view: ControllerView, topics: Mapping[str, TopicView]) -
 
 
 def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves | ZnodeValueError:
-    """The moves of the operator's request, or why it cannot be carried out."""
+    """Return the moves for the operator's reassignment request, or the reason why it is invalid."""
     request = view.reassign
     if isinstance(request, ZnodeValueError):
         return request
-    assert isinstance(request, ReassignRequest), "only called when something is asked"
+    assert isinstance(request, ReassignRequest), "only called when a request is pending"
     partitions = {(t, p): a for t, topic in topics.items() for p, a in topic.topic.partitions.items()}
     known = {*view.brokers, *view.joined, *(b for assignment in partitions.values() for b in assignment.replicas)}
     if (rejection := reject(request, partitions, known)) is not None:
@@ -269,9 +272,9 @@ def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves |
 
 
 def spread_evenly(targets: Targets, racks: Mapping[int, str], gone: frozenset[int] = frozenset()) -> placement.MovePlan:
-    """The fewest moves after which every broker has its share of the users' topics, and of the internal ones.
+    """Plan the fewest moves that balance the replicas over the brokers.
 
-    The two are planned apart: a broker that holds internal partitions only would look idle to its users.
+    User topics and internal topics are balanced separately: a broker with only internal partitions would look idle.
     """
     plans = []
     for internal in (False, True):
@@ -291,8 +294,10 @@ def _rejected(rejection: ZnodeValueError) -> Fact:
 
 
 def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets) -> Iterator[Step]:
-    """The writes that begin the wished moves and end those that are complete, one per topic; then the answered request
-    is removed."""
+    """Yield one write per topic that starts the `wished` moves and finishes the complete ones.
+
+    A last step deletes the operator's request, if there is one.
+    """
     live = view.live
     for name, topic in topics.items():
         changed: dict[int, ReplicaAssignment] = {}
@@ -315,5 +320,5 @@ def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets
 
 
 def targets_of(topics: Mapping[str, TopicView]) -> dict[tuple[str, int], tuple[int, ...]]:
-    """Where the replicas are, or are on their way to."""
+    """Return each partition's replicas; for a partition that is being reassigned, its target replicas."""
     return {(name, p): a.target for name, topic in topics.items() for p, a in topic.topic.partitions.items()}
