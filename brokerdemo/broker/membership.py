@@ -1,13 +1,13 @@
-"""Membership of one broker: its registration in /workers, and the fence that stops a broker that has lost it.
+"""A broker's cluster membership: its registration in /workers, and the fence that stops it when that is in doubt.
+
+* A broker replaces an existing registration only if it is from an earlier incarnation with the same data directory.
+  It does so in one multi.
+* A broker fences itself when it has not heard from the coordination service for 2/3 of its session timeout, or when
+  its clock shows that the process was paused for that long. A fenced broker serves no records.
+* The fence is lifted only by a new registration, or by a read, sent after fencing, that finds the registration intact.
+* The process exits if a newer incarnation of this broker has taken over the registration.
 
 Kafka counterparts: KafkaZkClient.registerBroker, BrokerLifecycleManager.
-
-(1) A broker takes an id over only from an earlier start with the same data directory, in one multi.
-(2) A broker is fenced when it has not heard from the coordination service for 2/3 of its session timeout, or when its
-    clock shows that the process stood still for that long. A fenced broker serves no records.
-(3) Only proof lifts the fence: a new registration, or a read that was answered after the fence fell and shows this
-    registration.
-(4) When the registration belongs to a newer start of this broker, this process ends.
 """
 
 import time
@@ -20,37 +20,39 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.znodes import Worker, ZnodeValueError
 
-# The part of the session timeout that may pass without a word from the service. ZooKeeper's clients use the same part
-# as their read timeout.
+# The fraction of the session timeout that may pass without hearing from the coordination service. ZooKeeper's clients
+# use the same fraction for their read timeout.
 SILENCE = 2 / 3
-# The clock is checked this many times within the allowed silence, and at least every TICK_MAX_S. The maximum matters
-# when a live setting makes the session timeout much shorter: the last check must not look like a process that stood
-# still.
+# The clock is checked this many times per allowed silence, and at least every TICK_MAX_S. Without that maximum, a
+# dynamic change to a much shorter session timeout would make the gap since the last check look like a pause.
 TICKS_PER_SILENCE = 5
 TICK_MAX_S = 0.05
 
 
-# A write that ended with one of these errors may have been executed. The caller reads before it writes again.
+# A write that failed with one of these errors may still have been executed. Read before retrying it.
 OUTCOME_UNKNOWN = (coordination.ConnectionLossError, coordination.OperationTimeoutError)
 
 
 class IdTakenError(Exception):
-    """Another broker is registered under this id. The process cannot go on."""
+    """Another process is registered under this broker id. This error is fatal."""
 
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """`epoch` is the czxid of /workers/<id>. `replaced`: it replaced a registration of an earlier start."""
+    """A successful registration.
+
+    `epoch` is the czxid of /workers/<id>. `replaced` is True if it replaced the znode of an earlier incarnation.
+    """
 
     epoch: int
     replaced: bool
 
 
 async def register(zk: "coordination.Client", broker_id: int, worker: Worker, *, patience_s: float) -> Registration:
-    """Create /workers/<id>, and replace the registration of an earlier start of this broker at once.
+    """Create /workers/<id>, immediately replacing a registration left by an earlier incarnation of this broker.
 
-    A registration of another owner may be that of a dead process, whose session ends soon. `IdTakenError` if it is
-    still there after `patience_s`. `SessionExpiredError` if this session ends meanwhile.
+    A registration with a different owner may belong to a dead process whose session will expire soon. Raise
+    `IdTakenError` if it still exists after `patience_s`, and `SessionExpiredError` if this session expires meanwhile.
     """
     path = znodes.worker_path(broker_id)
     deadline = trio.current_time() + patience_s
@@ -65,7 +67,7 @@ async def register(zk: "coordination.Client", broker_id: int, worker: Worker, *,
             await zk.ensure_path(znodes.WORKERS)  # deleted by hand
             continue
         except OUTCOME_UNKNOWN:
-            await zk.wait_for(coordination.ConnectionState.CONNECTED)  # it may be there now; look
+            await zk.wait_for(coordination.ConnectionState.CONNECTED)  # the create may have succeeded
         try:
             value, stat = await zk.get(path)
         except coordination.NoNodeError:
@@ -83,7 +85,7 @@ async def _replace(zk: "coordination.Client", path: str, worker: Worker, version
     try:
         await zk.multi([coordination.Delete(path, version), coordination.Create(path, worker.encode(), ephemeral=True)])
     except coordination.MultiError:
-        pass  # it changed meanwhile; look again
+        pass  # it changed meanwhile; the caller retries
     except OUTCOME_UNKNOWN:
         await zk.wait_for(coordination.ConnectionState.CONNECTED)
 
@@ -117,14 +119,17 @@ def _taken(broker_id: int, value: bytes, path: str) -> str:
 
 
 class Fence:
-    """Whether this broker may act. `check` is called before every event, every response and by `watch_clock`."""
+    """Tracks whether this broker is fenced, and so must not serve records or act as the controller.
+
+    `check` is called before every event and response, and periodically by `watch_clock`.
+    """
 
     def __init__(
         self, say: Callable[[str], None], *, is_off: bool = False, now_s: Callable[[], float] = time.monotonic
     ) -> None:
         self._say = say
         self._is_off = is_off
-        """Whether the clock never fences this broker, to show what happens then: `up --unsafe no-fence`."""
+        """If True, `check` never fences the broker. `up --unsafe no-fence` sets this to demonstrate the effect."""
         self.now_s = now_s
         self._zk: coordination.Client | None = None
         self._looked_s = now_s()
@@ -133,7 +138,7 @@ class Fence:
         self._fell = trio.Event()
 
     def attach(self, zk: "coordination.Client") -> None:
-        """A new registration under a live session: the fence is lifted."""
+        """Start tracking the session of a new registration, and lift the fence."""
         self._zk = zk
         self.lift()
 
@@ -142,11 +147,14 @@ class Fence:
 
     @property
     def limit_s(self) -> float:
-        """How long the coordination service may be silent."""
+        """How long the broker may go without hearing from the coordination service before it is fenced."""
         return SILENCE * self._zk.session_timeout_ms / 1000 if self._zk is not None else float("inf")
 
     def check(self) -> None:
-        """Fence the broker if there is a reason. This reads only the clock, so a paused process finds out at once."""
+        """Fence the broker if it was paused or out of contact for too long, or if its session has expired.
+
+        This does no I/O, so a process that was paused finds out as soon as it resumes.
+        """
         if self.fenced or self._zk is None or self._is_off:
             return
         now_s, limit_s = self.now_s(), self.limit_s
@@ -182,18 +190,18 @@ class Fence:
         self._looked_s = self.now_s()
 
     async def until_lifted(self) -> None:
-        """Returns at once when not fenced."""
+        """Wait until the broker is not fenced."""
         while self.fenced:
             await self._lifted.wait()
 
     async def until_fenced(self) -> None:
-        """Returns at once when fenced."""
+        """Wait until the broker is fenced."""
         while not self.fenced:
             await self._fell.wait()
 
 
 async def watch_clock(fence: Fence) -> None:
-    """Check the fence at short intervals, so that a process that stood still notices. Runs until cancelled."""
+    """Check the fence at short intervals, so that a pause of the process is detected. Run until cancelled."""
     while True:
         fence.tick()
         await trio.sleep(min(fence.limit_s / TICKS_PER_SILENCE, TICK_MAX_S))
@@ -202,9 +210,9 @@ async def watch_clock(fence: Fence) -> None:
 async def watch_registration(
     zk: "coordination.Client", fence: Fence, path: str, epoch: int, owner: str, unfenced: Callable[[], None]
 ) -> None:
-    """Return when this registration is gone, so that the broker can register again. Lifts the fence meanwhile.
+    """Return when this registration is gone. Until then, lift the fence whenever a read confirms the registration.
 
-    `IdTakenError` if another process has the id.
+    Raise `IdTakenError` if another process has taken over the broker id.
     """
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_prove, zk, fence, path, epoch, unfenced)

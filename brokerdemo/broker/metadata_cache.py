@@ -1,6 +1,6 @@
-"""What this broker knows of the cluster: live brokers, the controller, topics, and who leads each partition.
+"""This broker's view of the cluster: live brokers, the controller, topics and partition leaders.
 
-Filled by `metadata_watch` from the znodes; requests are answered from here. Kafka counterpart: ZkMetadataCache.
+`metadata_watch` fills the cache from the znodes, and request handlers read it. Kafka counterpart: ZkMetadataCache.
 """
 
 import uuid
@@ -19,7 +19,7 @@ from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment, Topi
 DELETED_KEPT = 1000
 # How long Metadata responses still list a broker that left.
 DEPARTED_LISTED_S = 5.0
-# Clients ask again when they are rejected after this time.
+# The timeout of a topic lookup. The request then fails with a retriable error.
 ANSWER_WITHIN_S = 0.5
 
 
@@ -33,7 +33,7 @@ class LiveBroker:
 
 @dataclass(slots=True)
 class PartitionMetadata:
-    """A partition as its znodes say; `state` is None until the controller has written one."""
+    """A partition's assignment and state. `state` is None until the controller has written one."""
 
     assignment: ReplicaAssignment
     state: PartitionState | None = None
@@ -58,12 +58,12 @@ class TopicMetadata:
 
     @property
     def led(self) -> bool:
-        """Whether every partition has a leader. The last ones get theirs last, so they are checked first."""
+        """True if every partition has a leader. Checks in reverse order, because the last ones are elected last."""
         return bool(self.partitions) and all(p.leader != NO_LEADER for p in reversed(self.partitions.values()))
 
 
 def topic_id_bytes(text: str) -> bytes:
-    """The 16 bytes of a topic id from its znode. A text that is no UUID gets one that depends on it alone."""
+    """Convert a topic id from a znode to its 16 bytes. Text that is not a UUID is hashed into one."""
     try:
         return uuid.UUID(text).bytes
     except ValueError:
@@ -71,11 +71,11 @@ def topic_id_bytes(text: str) -> bytes:
 
 
 class MetadataCache:
-    """One per broker process, over all of its sessions."""
+    """The brokers, topics and partition states that this broker has read. The cache outlives sessions."""
 
     def __init__(self) -> None:
         self.complete = False
-        """Whether this session has read everything. Clients forget a broker or a topic that an answer leaves out."""
+        """True once this session has read all metadata. Clients forget brokers and topics that a response omits."""
         self.brokers: dict[int, LiveBroker] = {}
         self.epochs: dict[int, int] = {}  # broker epoch by id, for the partitions that this broker leads
         self.joined: frozenset[int] = frozenset()
@@ -83,16 +83,16 @@ class MetadataCache:
         self.controller = -1
         self.cluster_id = ""
         self.unreachable: set[int] = set()
-        """Brokers whose connection broke a moment ago, before the coordination service knows of a death."""
+        """Brokers whose connection is broken. This reveals a death before the coordination service reports it."""
         self._departed: dict[int, tuple[LiveBroker, float]] = {}
         self.topics: dict[str, TopicMetadata] = {}
         self.being_created: dict[str, int] = {}
-        """The partition counts of the topics that this broker is creating. They count for the cluster's limit."""
+        """The partition counts of the topics that this broker is creating. They count toward the cluster's limit."""
         self.names: dict[bytes, str] = {}
         self.deleted: deque[str] = deque(maxlen=DELETED_KEPT)
-        """The names of the topics that were deleted last. Some clients go on as if nothing had happened."""
+        """The names of recently deleted topics. Some clients keep using a deleted topic's offsets."""
         self.removal_listeners: list[Callable[[str, bytes], None]] = []
-        """Told the name and the id of every topic that was deleted."""
+        """Callbacks that receive the name and id of each deleted topic."""
         self._changed = trio.Event()
 
     def put_broker(self, broker_id: int, broker: LiveBroker) -> None:
@@ -109,15 +109,15 @@ class MetadataCache:
         self.notify()
 
     def absent_brokers(self) -> list[int]:
-        """Return the brokers of the cluster that are down. Those of earlier releases are known by their replicas."""
+        """Return the cluster's brokers that are down. Brokers of earlier releases are found through their replicas."""
         holders = {b for topic in self.topics.values() for one in topic.partitions.values() for b in one.replicas}
         return sorted((self.joined | holders) - self.brokers.keys())
 
     def listed_brokers(self, *, with_departed: bool = True) -> list[tuple[int, Worker]]:
-        """Return the brokers to name to clients: the live ones, and `with_departed` those that left a moment ago.
+        """Return the brokers to list in a response: the live ones and, if `with_departed`, those that just left.
 
-        librdkafka drops a broker that is listed no more together with the partitions that it led, also where the same
-        response names their new leaders. They are written again a second later, at its next refresh.
+        When a broker is no longer listed, librdkafka drops it together with the partitions it led, even if the same
+        response names their new leaders. Producing to them then resumes only at its next refresh, a second later.
         """
         now_s = trio.current_time()
         self._departed = {b: gone for b, gone in self._departed.items() if gone[1] > now_s}
@@ -132,11 +132,11 @@ class MetadataCache:
             self.notify()
 
     def reaches(self, broker_id: int) -> bool:
-        """Whether the broker is registered, and its connection has not just broken."""
+        """Return True if the broker is registered and its connection is not known to be broken."""
         return broker_id in self.brokers and broker_id not in self.unreachable
 
     def awaits_election(self, partition: PartitionMetadata) -> bool:
-        """Whether the partition's leader is gone, and the controller is about to name another one."""
+        """Return True if the partition's leader is down and the controller has not replaced it yet."""
         return partition.leader != NO_LEADER and not self.reaches(partition.leader)
 
     def put_topic(
@@ -148,7 +148,7 @@ class MetadataCache:
         first_leader_epoch: int = 0,
         hashed_partitions: int = 0,
     ) -> None:
-        """A topic's assignment. States that are known are kept, unless it is another topic of that name."""
+        """Add or update a topic's assignment. Cached partition states are kept unless the topic id has changed."""
         topic = self.topics.get(name)
         if topic is None or topic.topic_id != topic_id:
             self.remove_topic(name)
@@ -183,12 +183,12 @@ class MetadataCache:
         return topic.partitions.get(number) if topic is not None else None
 
     def partitions_of(self, name: str) -> Collection[int]:
-        """The partitions of a topic, as last seen."""
+        """Return the topic's partition numbers; empty if the topic is unknown."""
         topic = self.topics.get(name)
         return topic.partitions.keys() if topic is not None else ()
 
     def leader_hint(self, name: str, number: int) -> tuple[LeaderIdAndEpoch | None, NodeEndpoint | None]:
-        """The partition's leader and its address, for a client that asked the wrong broker (KIP-951)."""
+        """Return the partition's leader and its endpoint, for a client that asked the wrong broker (KIP-951)."""
         partition = self.partition(name, number)
         if partition is None or partition.state is None or partition.leader not in self.brokers:
             return None, None
@@ -202,7 +202,7 @@ class MetadataCache:
         self._changed = trio.Event()
 
     async def until(self, reached: Callable[[], bool], timeout_s: float) -> bool:
-        """Waits until `reached()`, at most `timeout_s`. Returns whether it came."""
+        """Wait up to `timeout_s` for `reached()` to become true, and return its final value."""
         with trio.move_on_after(timeout_s):
             while not reached():
                 await self._changed.wait()
@@ -211,19 +211,21 @@ class MetadataCache:
 
 @dataclass(slots=True)
 class _Question:
-    """What is asked at a time, for all that wait."""
+    """One batched topic lookup, shared by all waiting requests."""
 
     names: set[str] = field(default_factory=set)
     answered: bool = False
 
 
 class CurrentTopics:
-    """Which topics have which names: as of now, and not of a moment ago.
+    """Brings the metadata cache up to date for specific topics, on demand.
 
-    A broker reads the znodes some milliseconds after they change, and much later where it was paused or cut off. A
-    client may know by then that a topic was deleted and made again, and Kafka's protocol names topics by their names.
-    What is stored for such a client, and outlives a topic, belongs to a topic id: so this is asked first, with the
-    `session` of the present registration.
+    The cache lags the znodes by some milliseconds, or by much more after a pause or a partition. A client may already
+    be
+    using a topic that was deleted and recreated meanwhile, and Kafka's requests identify topics by name. Data that can
+    outlive a topic, such as committed offsets, is stored with the topic id, so the id must be confirmed first.
+    `session`
+    is the session of the current registration.
     """
 
     def __init__(self, metadata: MetadataCache) -> None:
@@ -233,9 +235,9 @@ class CurrentTopics:
         self._one_at_a_time = trio.Lock()
 
     async def learn(self, names: Collection[str]) -> bool:
-        """Wait until the metadata cache has these topics, or their absence, as of this call or later.
+        """Wait until the cache entries for these topics are at least as recent as this call.
 
-        False where the coordination service does not answer.
+        Return False if the coordination service does not respond in time.
         """
         if not names:
             return True
@@ -256,7 +258,7 @@ class CurrentTopics:
             try:
                 await zk.sync(znodes.TOPICS)
                 for name in names:
-                    with suppress(ZnodeValueError):  # then the broker goes on with what it knew
+                    with suppress(ZnodeValueError):  # keep using the cached entry
                         found[name] = await _read(zk, name)
             except coordination.CoordinationError:
                 return False
@@ -271,7 +273,7 @@ class CurrentTopics:
 
 
 async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | None:
-    """The topic's id, and the version of its znode."""
+    """Return the topic's id and the version of its znode, or None if it does not exist."""
     path = znodes.topic_path(name)
     try:
         znodes.check_topic_name(name)

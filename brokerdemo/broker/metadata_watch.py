@@ -1,14 +1,14 @@
 """Keeps a broker's metadata cache and its replicas up to date from the znodes, for one session.
 
-Every broker watches the state of every partition, because clients may ask any broker for the leader. The watches of
-partitions that it holds a replica of also tell it to lead or to follow. What is read counts; a change that was missed
-in between was not needed.
+Every broker watches the state of every partition, because clients may ask any broker for the leader. For partitions
+with a local replica, the state also tells the broker to lead or follow. Only the latest state matters, so missing an
+intermediate one is harmless.
 
-A watch for each partition is the quickest way to learn of an election, but takes a task. Beyond `OWN_WATCHES_MAX`
-partitions, a topic gets one recursive watch instead (ZooKeeper 3.6 or later), and one task reads what has changed.
+One watch per partition is the fastest way to learn of an election, but costs a task. Beyond `OWN_WATCHES_MAX`
+partitions, a topic gets one recursive watch instead (ZooKeeper 3.6 or later), and a single task reads the changes.
 
-Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. There the controller sends what
-our brokers read.
+Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. Kafka's controller pushes this
+state to the brokers; here they read it themselves.
 """
 
 from collections.abc import Callable
@@ -25,8 +25,8 @@ from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache, topic_id
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.znodes import Master, PartitionState, Topic, Worker, ZnodeValueError
 
-# A broker that is gone counts at once. A moment later, when a failover does not wait for it, this broker looks whether
-# others have registered again between two looks.
+# A broker's departure takes effect immediately. The check for brokers that re-registered between two watch events is
+# postponed by this long, so that it does not delay a failover.
 READ_AGAIN_S = 0.1
 OWN_WATCHES_MAX = 500
 # Long loops let other tasks run after this many steps.
@@ -37,7 +37,7 @@ StateRead = Callable[[str, int, PartitionState, int], None]
 
 
 class MetadataWatch:
-    """Watches for one session. `state_read` is told each state of a partition and its data version."""
+    """The metadata watches of one session. `state_read` is called with each partition state and its data version."""
 
     def __init__(
         self,
@@ -56,15 +56,15 @@ class MetadataWatch:
         self._states: dict[tuple[str, int], tuple[PartitionState, int]] = {}
         self._own_watches = 0
         self._changed_states: dict[tuple[str, int], trio.CancelScope] = {}
-        """The states that a recursive watch has reported, each with the scope of that watch."""
+        """Partitions reported as changed by a recursive watch and not yet read, each with that watch's scope."""
         self._state_changed = trio.Event()
         self._unread: set[tuple[str, int | None]] = {(znodes.WORKERS, None), (znodes.TOPICS, None)}
-        """What this session has not read yet: both lists, each topic, and the state of each partition."""
+        """Still to be read in this session: the lists of brokers and topics, each topic, and each partition state."""
         self._changes_seen = 0
-        """How often brokers have come and gone, as the cversion of /workers counts it."""
+        """The number of broker arrivals and departures seen, for comparison with the cversion of /workers."""
 
     async def run(self) -> None:
-        """Runs until cancelled or the session is over (`SessionExpiredError`)."""
+        """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
         self._cache.complete = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_topics)
@@ -85,7 +85,7 @@ class MetadataWatch:
         async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.TOPICS) as changes:
             async for names in changes:
                 if names is None:
-                    continue  # /topics itself is gone: a mistake of somebody, and no reason to delete records
+                    continue  # someone deleted /topics itself by mistake: do not delete any records
                 present = set(names)
                 for name in self._topics.keys() - present:
                     self._topics.pop(name).cancel()
@@ -97,11 +97,11 @@ class MetadataWatch:
                     self._topics[name] = trio.CancelScope()
                     nursery.start_soon(self._watch_topic, name, self._topics[name])
                     if count % STEPS_PER_TURN == 0:
-                        await self._zk.exists(znodes.TOPICS)  # its reply follows those to these topics
+                        await self._zk.exists(znodes.TOPICS)  # flow control: the reply follows those for these topics
                 self._was_read(znodes.TOPICS)
 
     async def _forget(self, name: str) -> None:
-        """Remove a deleted topic and its replicas. Its watches must be cancelled."""
+        """Remove a deleted topic and its replicas. The caller must have cancelled its watches."""
         for number in self._cache.partitions_of(name):
             self._unread.discard((name, number))
             self._states.pop((name, number), None)
@@ -119,7 +119,7 @@ class MetadataWatch:
             async with trio.open_nursery() as nursery, self._zk.watch_data(path) as changes:
                 async for item in changes:
                     if item is None:
-                        continue  # the watch on /topics ends this
+                        continue  # the watch on /topics will cancel this task
                     try:
                         topic = Topic.decode(item[0], path)
                     except ZnodeValueError as error:
@@ -148,7 +148,7 @@ class MetadataWatch:
     def _watch_states(
         self, topic: str, numbers: set[int], watches: dict[int | None, trio.CancelScope], nursery: trio.Nursery
     ) -> None:
-        """Begin to watch the states of these new partitions."""
+        """Start watching the states of a topic's new partitions."""
         self._unread.update((topic, number) for number in numbers)
         if None not in watches and self._own_watches + len(numbers) <= OWN_WATCHES_MAX:
             self._own_watches += len(numbers)
@@ -186,7 +186,7 @@ class MetadataWatch:
                         self._changed_states.update(dict.fromkeys(changed, scope))
                         self._state_changed.set()
         finally:
-            scope.cancel()  # also when the topic's scope has ended it: pending reads are void
+            scope.cancel()  # discard pending reads, even if it was the topic's scope that was cancelled
 
     async def _read_changed_states(self) -> None:
         async def read(topic: str, number: int, watch: trio.CancelScope) -> None:
@@ -218,7 +218,7 @@ class MetadataWatch:
         self._was_read(topic, number)
 
     def _lead_or_follow(self, topic: str, number: int) -> None:
-        """Tell the replica manager, if a replica of the partition belongs here."""
+        """Pass the partition's state to the replica manager, if this broker is one of its replicas."""
         partition = self._cache.partition(topic, number)
         if partition is not None and self._replicas.broker_id in partition.replicas:
             state, version = self._states[topic, number]
@@ -243,12 +243,12 @@ class MetadataWatch:
                 nursery.start_soon(self._read_brokers, present - seen)
                 self._changes_seen += len(present ^ seen)
                 seen = present
-                look.cancel()  # where many brokers start at once, one look after the last of them is enough
+                look.cancel()  # when many brokers start together, one check after the last is enough
                 look = trio.CancelScope()
                 nursery.start_soon(self._recheck, present, look)
 
     async def _read_brokers(self, broker_ids: set[int]) -> None:
-        """Begins with the ids after this broker's, so that each broker stays connected with others."""
+        """Read these brokers' registrations. Start after this broker's id, to spread the inter-broker connections."""
         own_id = self._replicas.broker_id
         for broker_id in sorted(broker_ids, key=lambda other: (other <= own_id, other)):
             await self._read_broker(broker_id)
@@ -256,7 +256,7 @@ class MetadataWatch:
             self._was_read(znodes.WORKERS)
 
     async def _recheck(self, broker_ids: set[int], scope: trio.CancelScope) -> None:
-        """Read all of them again if /workers has changed more often than this broker has seen."""
+        """Read all registrations again if /workers has changed more often than the watch has reported."""
         with scope:
             await trio.sleep(READ_AGAIN_S)
             stat = await self._zk.exists(znodes.WORKERS)
@@ -271,11 +271,11 @@ class MetadataWatch:
                 value, stat = await self._zk.get(path)
                 self._cache.put_broker(broker_id, LiveBroker(stat.czxid, Worker.decode(value, path)))
             except (coordination.ConnectionLossError, coordination.OperationTimeoutError):
-                # The watch tells of changes only, not of a reconnect.
+                # The watch does not fire after a reconnect, so retry here.
                 await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
                 continue
             except coordination.NoNodeError:
-                return  # the watch tells of it
+                return  # the watch reports the deletion
             except ZnodeValueError as error:
                 self._rejected(error)
                 return

@@ -1,4 +1,4 @@
-"""One replica on this broker: its state machine, its log, who waits for its next record, and who writes its ISR."""
+"""A replica hosted by this broker, and the writer that persists its ISR changes."""
 
 from collections import deque
 from typing import Protocol
@@ -17,12 +17,12 @@ from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
 # How long a rejected write waits for this broker's watch to read the topic's new assignment.
 ASSIGNMENT_READ_S = 1.0
-# A broker that returns joins thousands of ISRs at once. Other requests of the session must not wait behind them all.
+# A restarted broker joins thousands of ISRs at once. The session's other requests must not queue behind them all.
 WRITES_IN_FLIGHT = 64
 
 
 class Replica:
-    """`topic` and `number` name the partition."""
+    """This broker's replica of partition `number` of `topic`: its replication state, log and waiting fetches."""
 
     __slots__ = (
         "consumers",
@@ -89,10 +89,10 @@ class Replicas(Protocol):
 
 
 class IsrWriter:
-    """Writes changes of the ISR and reports of a log's end to the state znode by compare-and-set.
+    """Writes ISR changes and log end reports to a partition's state znode, with compare-and-set.
 
-    The write also checks the version of the topic's znode. A leader that has not read the end of a move yet would
-    otherwise take a broker back in that has deleted its log.
+    The write also checks the version of the topic's znode. Otherwise a leader that has not yet seen a reassignment
+    finish could add a broker that has already deleted its log.
 
     Kafka counterpart: ZkIsrManager, AlterPartitionManager.
     """
@@ -104,21 +104,21 @@ class IsrWriter:
         self._nursery: trio.Nursery | None = None
 
     async def run(self, zk: "coordination.Client") -> None:
-        """Writes with this session until cancelled."""
+        """Perform writes on the session `zk` until cancelled."""
         async with trio.open_nursery() as nursery:
             self._zk, self._nursery = zk, nursery
             try:
-                # A change that was rejected for want of a session is due again.
+                # Retry the changes that could not be written without a session.
                 self._manager.check_followers()
                 await trio.sleep_forever()
             finally:
                 self._zk = self._nursery = None
 
     def write(self, replica: Replica, change: IsrChange) -> None:
-        """Starts the write; its outcome goes to the replica."""
+        """Start writing the change in the background. The outcome is reported to the replica."""
         topic = self._manager.metadata.topics.get(replica.topic)
         if self._nursery is None or self._zk is None or topic is None:
-            # The states are read again when there is a session, and the change is asked for again.
+            # The next session reads the states again and retries the change.
             replica.partition.isr_not_written()
         else:
             self._nursery.start_soon(self._write, self._zk, replica, change, topic.version)
@@ -148,7 +148,7 @@ class IsrWriter:
         )
 
     async def _recheck(self, zk: "coordination.Client", replica: Replica, path: str) -> None:
-        """The write was rejected, or it may have been done: the znodes say what is."""
+        """Reload the partition state after a write was rejected or its outcome is unknown."""
         replica.partition.isr_not_written()
         metadata = self._manager.metadata
         while True:

@@ -1,8 +1,8 @@
-"""Copies records from one leader broker, with the Fetch API that consumers use.
+"""Replicates records from one leader broker, using the same Fetch API as consumers.
 
-One connection with one fetch session and, as a rule, one request: it names the partitions of which this broker asks
-something new, and the leader answers when there is something new in any partition. A partition that comes in is asked
-for at once, by a second request: a request that arrives after a waiting fetch ends its wait.
+The fetcher has one connection, one fetch session, and normally one request in flight. A request lists only the
+partitions whose fetch position has changed, and the leader responds when any partition in the session has new data.
+A newly added partition is fetched immediately with a second request, whose arrival ends the first one's wait.
 
 Kafka counterpart: ReplicaFetcherThread.
 """
@@ -29,15 +29,15 @@ PARTITION_BYTES_MAX = 1 << 20  # replica.fetch.max.bytes
 RESPONSE_BYTES_MAX = 10 << 20  # replica.fetch.response.max.bytes
 NAMED_MAX = 1000  # partitions in one request
 CONNECT_TIMEOUT_S = 2.0
-# A leader that has not read of its election yet rejects for a few milliseconds.
+# A new leader rejects fetches for a few milliseconds, until it has seen its own election.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.5
-# It takes longer to read of thousands of elections, and rejecting them again and again would slow it down.
+# Extra backoff per rejected partition: a leader needs longer to see thousands of elections, and retries slow it down.
 RETRY_EACH_S = 0.0005
 
 
 def question(replica: Replica) -> FetchPartition:
-    """What a follower asks of its partition: the records after the ones it has."""
+    """Return the fetch request entry for the records after the replica's log end."""
     log = replica.log
     return FetchPartition(
         partition=replica.number,
@@ -50,7 +50,7 @@ def question(replica: Replica) -> FetchPartition:
 
 
 def fits(replica: Replica, asked: FetchPartition) -> bool:
-    """Whether the replica still is where it was when it asked."""
+    """Return True if the replica still follows at the leader epoch and offset that were requested."""
     partition = replica.partition
     return (
         partition.role is Role.FOLLOWER
@@ -60,18 +60,18 @@ def fits(replica: Replica, asked: FetchPartition) -> bool:
 
 
 class ReplicaFetcher:
-    """What this broker follows of one leader broker."""
+    """Fetches all partitions that this broker follows from one leader broker."""
 
     def __init__(self, manager: Replicas, leader: int) -> None:
         self.leader = leader
         self._manager = manager
         self._replicas: dict[Key, Replica] = {}
         self._due: set[Key] = set()
-        """What the next request names."""
+        """The partitions to list in the next request."""
         self._flushing: set[Key] = set()
-        """Partitions that wait for a sync. A fetch offset tells the leader that the records before it are safe."""
-        # When to ask again for a partition that the leader rejected, and the pause after that. One that is asked for
-        # again is due at infinity, until there is an answer.
+        """Partitions paused until their log is synced, because a fetch offset tells the leader what is stored."""
+        # For each partition that the leader rejected: the time of the retry, and the next backoff. The time is
+        # infinity while the retry is in flight.
         self._rejected: dict[Key, tuple[float, float]] = {}
         self._changed = trio.Event()
         self._socket: TcpSocket | None = None
@@ -79,7 +79,7 @@ class ReplicaFetcher:
         self._session = FetchSessionHandler(0)
 
     def add(self, replica: Replica) -> None:
-        """Follow a partition, or go on in a new leader epoch."""
+        """Start fetching a partition, or resume it in a new leader epoch."""
         self._replicas[replica.key] = replica
         self._rejected.pop(replica.key, None)
         self._due.add(replica.key)
@@ -93,7 +93,7 @@ class ReplicaFetcher:
             self._session.forget(replica.key)
 
     def flushed(self, replica: Replica) -> None:
-        """Continue to fetch a partition that waited for a sync."""
+        """Resume fetching a partition that was paused for a sync."""
         if replica.key in self._flushing and self._replicas[replica.key] is replica:
             self._flushing.remove(replica.key)
             self.add(replica)
@@ -104,7 +104,7 @@ class ReplicaFetcher:
 
     @property
     def broken(self) -> bool:
-        """Whether the connection has ended. The task that reads it may learn of this later."""
+        """True if the peer has closed the connection, even if the reading task has not noticed yet."""
         try:
             return self._socket is not None and not self._socket.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
@@ -113,7 +113,7 @@ class ReplicaFetcher:
             return True
 
     async def run(self) -> None:
-        """Runs until cancelled. Stays connected where it follows nothing, so that it notices the broker's death."""
+        """Fetch and reconnect until cancelled. Stay connected even with no partitions, to detect the peer's death."""
         metadata = self._manager.metadata
         pause_s = RETRY_FIRST_S
         while True:
@@ -124,7 +124,7 @@ class ReplicaFetcher:
                     connected, session = await self._connect(broker.worker)
             except (OSError, trio.BrokenResourceError, trio.TooSlowError):
                 metadata.set_reachable(self.leader, False)
-                # A broker that registers again is there at once.
+                # A new registration ends the backoff early.
                 if await metadata.until(partial(self._registered_again, broker), pause_s):
                     pause_s = RETRY_FIRST_S
                 else:
@@ -144,10 +144,10 @@ class ReplicaFetcher:
         return self._manager.metadata.brokers.get(self.leader, tried) != tried
 
     async def _connect(self, worker: Worker) -> tuple[TcpSocket, FetchSessionHandler]:
-        """Connect, and begin a fetch session with an empty request.
+        """Connect to the leader and open a fetch session with an empty request.
 
-        The kernel still accepts connections for a process that is being killed. A broker that took this for a sign of
-        life would tell clients that the dead one leads, and they would ask again only after 0.3 s.
+        The kernel still accepts connections for a process that is being killed, so only a response proves that the peer
+        is alive. Otherwise this broker could send clients to a dead leader, and they would retry only after 0.3 s.
         """
         connected = await network.connect(worker.host, worker.port)
         try:
@@ -175,7 +175,7 @@ class ReplicaFetcher:
         )
 
     async def _copy(self, connected: TcpSocket, session: FetchSessionHandler) -> None:
-        """Fetches over one connection until it breaks."""
+        """Fetch over one connection until it breaks."""
         self._socket, self._session = connected, session
         self._connection = ClientConnection(f"broker-{self._manager.broker_id}-fetcher", RESPONSE_BYTES_MAX * 11)
         self._rejected.clear()
@@ -186,7 +186,7 @@ class ReplicaFetcher:
                 nursery.start_soon(self._ask_for_changes)
                 while True:
                     await trio.lowlevel.wait_readable(connected)
-                    # The rest of a large response is there already, as a rule.
+                    # The rest of a large response has usually arrived already, so try a second read.
                     for response in self._receive(connected) or self._receive(connected):
                         self._apply(response)
                         if not self._session.awaits_response:
@@ -206,7 +206,7 @@ class ReplicaFetcher:
         return self._connection.received(count)
 
     async def _ask_for_changes(self) -> None:
-        """Asks at once for partitions that came in, and again for those that were rejected."""
+        """Send an extra request whenever a partition is added or a rejected partition's backoff expires."""
         while True:
             next_s = min((at_s for at_s, _ in self._rejected.values()), default=float("inf"))
             with trio.move_on_at(next_s):
@@ -221,7 +221,7 @@ class ReplicaFetcher:
                 self._ask()
 
     def _ask(self) -> None:
-        """Send one request that names what is due. It asks for everything else as before."""
+        """Send an incremental fetch request for the due partitions. The session remembers the others."""
         broker_epoch = self._manager.metadata.epochs.get(self.leader, -1)
         for key in [key for key in self._due if self._replicas[key].partition.has_outdated_leader(broker_epoch)]:
             self._due.remove(key)  # the leader would reject it until the next election, which adds it again
@@ -267,9 +267,9 @@ class ReplicaFetcher:
                 self._due.add(key)
 
     def _apply_partition(self, replica: Replica, data: PartitionData) -> ErrorCode:
-        """Append or truncate. Returns the leader's error."""
+        """Apply one partition of a fetch response by appending or truncating. Return the leader's error code."""
         partition, log = replica.partition, replica.log
-        # A log without records cannot compare epochs. It is ahead only of a leader that has lost records.
+        # An empty log has no epoch to compare. It can only be ahead of a leader that has lost records.
         is_outside = data.log_start_offset > log.log_end_offset or log.leader_epochs.latest == NO_EPOCH
         if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and is_outside:
             log.restart_at(data.log_start_offset)
@@ -294,7 +294,7 @@ class ReplicaFetcher:
             if data.records:
                 log.append_as_follower(data.records)  # type: ignore[arg-type]
         finally:
-            # The log may have taken the batches before a damaged one, and this replica may lead next.
+            # The batches before a corrupt one may have been appended, and this replica may lead next.
             self._manager.copied(replica, data.high_watermark)
         if data.log_start_offset > log.log_start_offset:
             log.delete_records(min(data.log_start_offset, partition.high_watermark))

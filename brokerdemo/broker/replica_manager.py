@@ -1,7 +1,7 @@
-"""All replicas of this broker: made, led, followed and removed as the znodes say.
+"""Manages this broker's replicas: creates and removes them, and switches them between leader and follower.
 
-Nothing here waits: what the znodes say, what clients append and what followers fetch is taken in by plain calls. Only
-this module tells a `Partition` what happened, and each call acts at once on what follows: `_acknowledge_and_notify`.
+Partition states, appends and follower fetches all arrive through synchronous calls. Only this module passes events to
+a `Partition`, and each call handles the consequences immediately, in `_acknowledge_and_notify`.
 
 Kafka counterpart: ReplicaManager.
 """
@@ -34,17 +34,17 @@ from brokerdemo.storage.partition_log import Appended, PartitionLog
 from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
 CHECKPOINT_INTERVAL_S = 5.0
-# The least pause between two checkpoints, for each replica: writing them takes a small share of the time.
+# The minimum interval between checkpoints, per replica, so that writing them stays cheap with many replicas.
 CHECKPOINT_PAUSE_S = 0.0002
 CONNECTED_MAX = 10
 DISCARD_INTERVAL_S = 10.0
-# How often a leader looks for followers that lag, within replica.lag.time.max.ms.
+# How many times per replica.lag.time.max.ms a leader checks for lagging followers.
 LAG_CHECKS = 4
 LAG_CHECK_MIN_S = 0.1
 
 
 class ReplicaManager:
-    """Made once per process. `nursery` runs the fetchers."""
+    """Owns all replicas of a broker process. The fetchers run in `nursery`."""
 
     def __init__(
         self,
@@ -60,9 +60,9 @@ class ReplicaManager:
         self.stopping = False
         self.replicas: dict[tuple[str, int], Replica] = {}
         self.sessions: dict[int, FetchSession] = {}
-        """What each broker follows of this one."""
+        """The fetch session of each follower, by broker id."""
         self.heard_ms: dict[int, int] = {}
-        """When each of them last sent a fetch request."""
+        """The time of each follower's last fetch request."""
         self.metadata = metadata
         self.channel = channel
         self.isr_writer = IsrWriter(self)
@@ -70,31 +70,31 @@ class ReplicaManager:
         self._flusher = LogFlusher(self._on_flushed)
         self._checkpoint_is_due = trio.Event()
         self.role_listeners: list[Callable[[Replica], None]] = []
-        """Told of every new role of a replica, and of its end: the coordinators."""
+        """Callbacks for when a replica changes its role or is removed. The coordinators register here."""
         self.disk_failed: Callable[[str], None] = lambda reason: None
-        """Told of each read or write that failed."""
+        """Called with the reason whenever a disk read or write fails."""
         self.may_serve: Callable[[], bool] = lambda: True
-        """Asked before each append, and before each acknowledgement. `main.py` sets it: false while fenced."""
+        """Returns False while the broker is fenced. Checked before each append and each acknowledgement."""
         self.data_dir = data_dir
         self._live = live
         self._settings = live.present, "", log_settings(live.present, ""), replication_settings(live.present, "")
-        """The settings of the topic that was asked for last, and what they were derived from."""
+        """A one-entry cache for `_settings_of`."""
         self._nursery = nursery
         self._fetchers: dict[int, ReplicaFetcher] = {}
-        self._to_notify: set[FetchSession] = set()  # followers for which there is news
+        self._to_notify: set[FetchSession] = set()  # followers that have something new to fetch
         self._there_is_news = trio.Event()
         nursery.start_soon(self._answer_waiting_followers)
         self._checkpointed: dict[tuple[str, int, bytes], int] = {}
 
-    # --- what the znodes say
+    # --- changes in the znodes
 
     def registered(self, broker_epoch: int) -> None:
-        """Apply a new registration. Others may lead by now what this broker led under an earlier one."""
+        """Apply a new broker epoch. Leaderships held under the previous one may have moved to other brokers."""
         if self.broker_epoch < 0:
             try:
                 self._checkpointed = read_offsets(f"{self.data_dir}/{HIGH_WATERMARKS}")
             except ValueError as error:
-                # High watermarks begin at 0 then, and rise with the first fetches of the followers.
+                # High watermarks then start at 0 and advance with the followers' first fetches.
                 self.channel.log("warning", "checkpoint_unreadable", reason=str(error))
         self.broker_epoch = broker_epoch
         for replica in self.replicas.values():
@@ -114,7 +114,10 @@ class ReplicaManager:
         state: PartitionState,
         version: int,
     ) -> None:
-        """The state of a partition that has a replica here. That of a later topic of the same name is left out."""
+        """Apply a partition's state to the local replica, opening its log if necessary.
+
+        A state with a different topic id belongs to a recreated topic and is ignored.
+        """
         if state.topic_id and topic_id_bytes(state.topic_id) != topic_id:
             return
         replica = self.replicas.get((topic, number))
@@ -127,7 +130,7 @@ class ReplicaManager:
                 return
         if replica.partition.apply_state(state, version, assignment, self.broker_epoch, monotonic_ms()):
             self._apply_role(replica)
-        # A follower may have asked before this broker knew that it has a replica.
+        # A follower may have fetched before this broker knew about the replica.
         self._mark(replica)
         self._acknowledge_and_notify(replica)
 
@@ -161,14 +164,14 @@ class ReplicaManager:
         return replica
 
     def _settings_of(self, topic: str) -> tuple[LogSettings, ReplicationSettings]:
-        """Return the settings of a topic, which its partitions share."""
+        """Return a topic's log and replication settings, which its partitions share."""
         present = self._live.present
         if self._settings[0] is not present or self._settings[1] != topic:
             self._settings = present, topic, log_settings(present, topic), replication_settings(present, topic)
         return self._settings[2:]
 
     def _is_shared(self, topic: str, number: int) -> bool:
-        """Whether the directory belongs to a topic of another name, because the file system ignores case."""
+        """Return True if the log directory belongs to a topic whose name differs only in case (as on macOS)."""
         own = f"{self.data_dir}/{topic}-{number}"
         others = (name for name in self.metadata.topics if name != topic and name.lower() == topic.lower())
         paths = (f"{self.data_dir}/{name}-{number}" for name in others)
@@ -176,13 +179,13 @@ class ReplicaManager:
 
     def _apply_role(self, replica: Replica) -> None:
         partition, log = replica.partition, replica.log
-        # The controller has taken a stopping broker out of the ISR. With another fetch its leader would take it in.
+        # The controller has removed a stopping broker from the ISR. Another fetch would make the leader add it back.
         follows = partition.role is Role.FOLLOWER and not self.stopping
         for fetcher in self._fetchers.values():
             if not follows or fetcher.leader != partition.leader:
                 fetcher.remove(replica)
         fields = {"topic": replica.topic, "partition": replica.number, "leader_epoch": partition.leader_epoch}
-        # An epoch that this broker led and wrote nothing in is on no other replica.
+        # Drop epochs in which this broker led but wrote nothing: no other replica has them.
         log.leader_epochs.truncate_to(log.log_end_offset)
         if partition.role is Role.LEADER:
             log.leader_epochs.assign(partition.leader_epoch, log.log_end_offset)
@@ -204,7 +207,7 @@ class ReplicaManager:
         replica.answer_waiting_consumers()
 
     def fetcher(self, leader: int) -> ReplicaFetcher:
-        """The connection to another broker, made at the first call."""
+        """Return the fetcher for another broker, starting it on first use."""
         fetcher = self._fetchers.get(leader)
         if fetcher is None:
             fetcher = self._fetchers[leader] = ReplicaFetcher(self, leader)
@@ -212,21 +215,21 @@ class ReplicaManager:
         return fetcher
 
     def stay_connected(self, broker_id: int) -> None:
-        """Connect to another broker even if it leads nothing here: its death shows at once.
+        """Connect to another broker even if it leads nothing that this one follows, to detect its death at once.
 
-        In a large cluster a broker knows only some of the others so, and hears of the rest from the znodes.
+        In a large cluster only `CONNECTED_MAX` brokers are monitored this way. The others are known through the znodes.
         """
         if len(self._fetchers) < CONNECTED_MAX:
             self.fetcher(broker_id)
 
     def notice_deaths(self) -> None:
-        """Mark the brokers whose connections have just broken as unreachable, ahead of the tasks that read these."""
+        """Mark brokers with a broken connection as unreachable now, without waiting for their fetchers to notice."""
         for fetcher in self._fetchers.values():
             if fetcher.broken:
                 self.metadata.set_reachable(fetcher.leader, False)
 
     def remove(self, topic: str, number: int) -> None:
-        """The replica moved to another broker, or its topic is deleted: its records go."""
+        """Remove a replica and delete its log, after a reassignment or the deletion of its topic."""
         replica = self.replicas.pop((topic, number), None)
         if replica is None:
             return
@@ -245,19 +248,19 @@ class ReplicaManager:
     def leads(self) -> list[tuple[str, int]]:
         return sorted(where for where, r in self.replicas.items() if r.partition.role is Role.LEADER)
 
-    # --- what clients, followers and leaders say
+    # --- appends and fetches
 
     def check_append(self, replica: Replica, acks: int) -> None:
-        """Raise `KafkaError` if this broker may not append now: NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS."""
+        """Raise `KafkaError` (NOT_LEADER_OR_FOLLOWER or NOT_ENOUGH_REPLICAS) if this broker may not append now."""
         error = replica.partition.produce_error(acks)
         if error is not ErrorCode.NONE or not self.may_serve():
             raise KafkaError(error or ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def appended(self, replica: Replica, written: Appended, acknowledge: Acknowledge | None = None) -> None:
-        """A leader has appended. Without an `await` since `check_append`, it still leads.
+        """Record an append by the leader. There must be no `await` between `check_append` and this call.
 
-        With acks=all, `acknowledge` is called when every in-sync replica has the records, perhaps during this call.
-        Otherwise that happens in `follower_fetched`, when the last of them asks for the records after these.
+        With acks=all, `acknowledge` is called when every in-sync replica has the records: either during this call, or
+        from `follower_fetched` when the last follower fetches past them.
         """
         self._apply_flush_settings(replica)
         replica.partition.appended(replica.log.log_end_offset)
@@ -267,30 +270,30 @@ class ReplicaManager:
         self._acknowledge_and_notify(replica)
 
     def when_committed(self, replica: Replica, acknowledge: Acknowledge) -> None:
-        """Acknowledge what the log of a leader holds now."""
+        """Call `acknowledge` once everything currently in the leader's log is committed."""
         replica.partition.wait_for(replica.log.log_end_offset, acknowledge)
         self._acknowledge_and_notify(replica)
 
     def follower_fetched(self, replica: Replica, follower: int, broker_epoch: int, offset: int) -> None:
-        """A follower of this leader epoch has every record before `offset`."""
+        """Record that a follower in the current leader epoch has all records before `offset`."""
         replica.partition.follower_fetched(follower, broker_epoch, offset, monotonic_ms())
         self._acknowledge_and_notify(replica)
 
     def copied(self, replica: Replica, leader_high_watermark: int) -> None:
-        """The log of a follower is now as its leader's log is, as far as it reaches."""
+        """Record that a follower has appended or truncated, so that its log is a prefix of the leader's."""
         replica.partition.copied(replica.log.log_end_offset, leader_high_watermark)
         self._apply_flush_settings(replica)
         self._acknowledge_and_notify(replica)
 
     def _apply_flush_settings(self, replica: Replica) -> None:
-        """Plan the next sync, and commit nothing that has to be synced first."""
+        """Schedule the next sync, and hold back the high watermark while the flush settings require a sync."""
         log = replica.log
         replica.partition.flushed(log.flushed_offset if log.is_flush_due else None)
         if not log.files.rejection:
             self._flusher.schedule(replica)
 
     def _on_flushed(self, replica: Replica) -> None:
-        """Continue what waited for a sync, or for a setting that no longer demands it."""
+        """Resume the acknowledgements and fetches that waited for a sync. Also called when settings change."""
         self._apply_flush_settings(replica)
         while replica.flush_waiters and replica.flush_waiters[0][0] <= replica.log.flushed_offset:
             replica.partition.acknowledgements.append((replica.flush_waiters.popleft()[1], ErrorCode.NONE))
@@ -299,18 +302,18 @@ class ReplicaManager:
         self._acknowledge_and_notify(replica)
 
     def isr_written(self, replica: Replica, version: int) -> None:
-        """The change of the ISR that was due is in the state znode, which has this data version now."""
+        """Record that the pending ISR change was written. `version` is the state znode's new data version."""
         replica.partition.isr_written(version)
         self._acknowledge_and_notify(replica)
 
     def check_followers(self) -> None:
-        """Write the changes of ISRs that are due: followers lag, or an earlier write was not possible."""
+        """Write pending ISR changes: remove lagging followers, and retry writes that failed."""
         for replica in list(self.replicas.values()):
             replica.partition.tick(monotonic_ms())
             self._acknowledge_and_notify(replica)
 
     def _acknowledge_and_notify(self, replica: Replica) -> None:
-        """Acknowledge what is committed now, answer consumers, and write a change of the ISR that is due."""
+        """Acknowledge newly committed records, wake waiting consumers, and write any pending ISR change."""
         partition = replica.partition
         if partition.acknowledgements:
             due, partition.acknowledgements = partition.acknowledgements, []
@@ -319,7 +322,7 @@ class ReplicaManager:
                 acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER if fenced else error)
         if partition.high_watermark != replica.notified_high_watermark:
             if not 0 < replica.notified_high_watermark < partition.high_watermark:
-                # The next start compares each log with the checkpoint, to find one that is gone: `data_directory.py`.
+                # At startup, `data_directory.py` detects missing logs by comparing them with the checkpoint.
                 self._checkpoint_is_due.set()
             replica.notified_high_watermark = partition.high_watermark
             self._mark(replica)
@@ -332,7 +335,7 @@ class ReplicaManager:
             self.isr_writer.write(replica, change)
 
     def notify_followers(self, replica: Replica) -> None:
-        """Have `_answer_waiting_followers` send what is new: each follower gets one response for a turn."""
+        """Wake the replica's waiting followers. A separate task responds, so that several appends share a response."""
         self._to_notify.update(self._mark(replica))
         self._there_is_news.set()
 
@@ -346,7 +349,7 @@ class ReplicaManager:
                     session.waiting.answer_if_enough()
 
     def _mark(self, replica: Replica) -> list[FetchSession]:
-        """The next response to each follower has news of this replica. Returns the sessions of these followers."""
+        """Mark the replica as changed in its followers' fetch sessions, and return those sessions."""
         followers = [
             self.sessions[broker] for broker in replica.partition.assignment.replicas if broker in self.sessions
         ]
@@ -357,7 +360,7 @@ class ReplicaManager:
     # --- housekeeping
 
     async def run(self) -> None:
-        """Lagging followers, checkpoints, retention and compaction. Runs until cancelled; then everything is closed."""
+        """Run lag checks, checkpoints, retention, compaction and flushing until cancelled, then close all logs."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._check_lags)
@@ -405,10 +408,10 @@ class ReplicaManager:
             await changed.wait()
 
     async def _delete_old_records(self) -> None:
-        """Apply the retention after each interval, and not at the start.
+        """Delete expired segments at the end of each check interval, but not at startup.
 
-        Records may be older than `retention.ms` when they are written: an application's tests often count their
-        timestamps from 0. As with Apache Kafka, consumers have one interval to read them.
+        Records may already be older than `retention.ms` when written, because application tests often use timestamps
+        from 0. As with Apache Kafka, consumers have one interval to read them.
         """
         while True:
             interval_ms = self._live.present.get(LOG_RETENTION_CHECK_INTERVAL_MS)

@@ -1,10 +1,10 @@
-"""Injects request faults in a broker: finds the rule that strikes a request, and carries out its action.
+"""Injects request faults in a broker: finds the rule that matches a request, and carries out its action.
 
-The supervisor sends the armed rules through the fault table. While there are none, a request costs one truth test.
+The supervisor sends the armed rules through the fault table. With no rules armed, the cost per request is one check.
 
-The broker reports each strike as an event. It does not kill processes itself: for `kill_broker` it stops with SIGSTOP
-at the exact request and the supervisor kills it, so the kill is an ordinary fault with a timeline. For `kill_client` it
-holds the connection until the client is dead.
+The broker reports each triggered fault (a strike) as an event. It never kills a process itself. For `kill_broker` it
+stops with SIGSTOP at the exact request and the supervisor kills it, so the kill is an ordinary fault with a timeline.
+For `kill_client` it holds the connection until the client is dead.
 """
 
 import os
@@ -54,9 +54,9 @@ def apply(rows: list[Mapping[str, Any]] | None) -> None:
 
 
 def _serve(armed: list[_ArmedRule], apis: KafkaApis, request: Request, pending: PendingResponse, serve: Serve) -> None:
-    """Count the request for every rule, and let the oldest rule that is due strike it."""
+    """Count the request against every armed rule, then apply the oldest rule that is due, or serve it normally."""
     if isinstance(request.body, FetchRequest) and request.body.replica.replica_id >= 0:
-        serve()  # replication is not a client's request
+        serve()  # faults apply to clients, not to replication
         return
     facts = _facts(apis, request)
     strike: _Strike | None = None
@@ -97,13 +97,13 @@ def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
 
 
 def _topic_name(apis: KafkaApis, topic: Any) -> str:
-    """Return the name of a topic that a request gives by name or by id."""
+    """Return the name of a topic that a request identifies by name or by id."""
     name = getattr(topic, "name", None) or getattr(topic, "topic", None)
     return name or apis.metadata.names.get(getattr(topic, "topic_id", b""), "")
 
 
 def _missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
-    """Return what `expel` or `expire` would have to change and does not find, or an empty string."""
+    """Return the precondition that an `expel` or `expire` fault is missing, or "" if it can be applied."""
     if point.action is Action.EXPEL and not _members_to_expel(apis, body):
         return "a member of its group"
     if point.action is Action.EXPIRE:
@@ -115,14 +115,14 @@ def _missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
 
 
 def _members_to_expel(apis: KafkaApis, body: Any) -> list[str]:
-    """Return the sender of the request, or all members if the request does not say which one it comes from."""
+    """Return the group member that sent the request, or all members if the request has no member id."""
     shard = apis.groups.now(body.group_id)
     group = None if isinstance(shard, ErrorCode) else shard.groups.get(body.group_id)
     return [member for member in (group.members if group else ()) if body.member_id in ("", member)]
 
 
 class _Strike:
-    """One fault at one request."""
+    """Carries out one fault on one request."""
 
     def __init__(
         self,
@@ -142,14 +142,14 @@ class _Strike:
         self._facts = facts
 
     def begin(self) -> None:
-        """Strike now, or serve the request and strike when its response is ready."""
+        """Apply the fault now or, for an "after" rule, serve the request and apply it when the response is ready."""
         point, acks = self._point, self._facts.acks
         if point.action is Action.ERROR and isinstance(self._request.body, ProduceRequest):
             self._reject_records(self._request.body)
         elif not point.after:
             self._strike(self._serve)
         elif acks == 0 or (point.action is Action.KILL_LEADER_AHEAD and acks == ACKS_ALL):
-            # No response marks the append: there is none, or it would have to wait for the followers.
+            # Do not wait for the response: there is none, or it would have to wait for the followers.
             self._serve()
             self._strike(lambda: None)
         else:
@@ -220,14 +220,14 @@ class _Strike:
         self._serve()
 
     def _note_rejection(self, topics: list[TopicProduceData], error: ErrorCode) -> None:
-        """Reject the batches that are already in flight behind these, as a real cause of the error would."""
+        """Remember the rejection, so that batches already in flight behind these fail too, as with a real error."""
         for topic in topics:
             for data in topic.partition_data:
                 if replica := self._apis.replica_manager.replicas.get((topic.name, data.index)):
                     self._apis.rejected.note(topic.name, data.index, data.records or b"", error, replica.log.producers)
 
     def _expel(self, body: Any) -> None:
-        """Remove members from their group, as the end of their session does."""
+        """Remove members from their group, as a session timeout would."""
         shard = self._apis.groups.now(body.group_id)
         assert not isinstance(shard, ErrorCode)
         group = shard.groups[body.group_id]

@@ -1,11 +1,11 @@
-"""The tally of an armed request fault: two files through which all brokers count together.
+"""The cluster-wide request counter and journal of an armed request fault, kept in two shared files.
 
-A rule strikes the nth matching request of the whole cluster. Each broker appends one byte per matching request to the
-same file. O_APPEND makes the resulting file offset a unique, cluster-wide ordinal, so a broker neither blocks nor asks
-another process. Deleting that file disarms the rule at the same instant in every broker, even in a paused one.
+A rule triggers on the nth matching request in the whole cluster. Each broker appends one byte per matching request to
+the counter file. With O_APPEND the resulting file offset is a unique ordinal, so no broker has to block or contact
+another process. Deleting the file disarms the rule in all brokers at the same instant, even in a paused one.
 
-The second file is a journal of the requests that came while the rule was armed, one JSON object per line. It explains
-why a fault did not strike, and a synchronous test can read it at any time.
+The journal lists the requests that arrived while the rule was armed, one JSON object per line. It explains why a fault
+did not trigger, and a synchronous test can read it at any time.
 """
 
 import json
@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 
 JOURNAL_BYTES_MAX = 1 << 20
-"""Beyond this size the journal records only strikes."""
+"""Beyond this size the journal records only the requests that triggered the fault."""
 
 
 class Tally:
-    """The files of one rule. `path` is the journal; the counter is beside it."""
+    """The counter and journal of one rule. `path` is the journal; the counter has the suffix `.count`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -49,13 +49,13 @@ class Tally:
             os.close(fd)
 
     def record(self, entry: dict[str, Any]) -> None:
-        """Append a request to the journal. A failure to write must not disturb the request."""
+        """Append a request to the journal. Write errors are ignored, so that they cannot affect the request."""
         with suppress(OSError), open(self.path, "ab", buffering=0) as journal:
             if entry.get("struck") or journal.tell() < JOURNAL_BYTES_MAX:
                 journal.write(json.dumps(entry).encode() + b"\n")
 
     def entries(self) -> list[dict[str, Any]]:
-        """Return the journal: the fields of `RequestFacts`, and `struck` or `lacks` where they apply."""
+        """Return the journal's entries: the fields of `RequestFacts`, plus `struck` or `lacks` where they apply."""
         try:
             *lines, _incomplete = self.path.read_bytes().split(b"\n")
         except FileNotFoundError:

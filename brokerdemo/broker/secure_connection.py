@@ -1,6 +1,6 @@
-"""A connection of the secure port: TLS, SASL or both around the protocol that the other port speaks.
+"""Connections on the secure port, which adds TLS, SASL or both to the Kafka protocol.
 
-The clients of this port are told the secure ports of all brokers. Brokers among themselves use the other one.
+Responses on this port advertise the secure ports of all brokers. Inter-broker traffic uses the plaintext port.
 
 Kafka counterpart: SslTransportLayer, SaslServerAuthenticator.
 """
@@ -34,17 +34,18 @@ from brokerdemo.settings.startup import CERTIFICATE, USERS
 from coordination import Secret
 from coordination.faults.sockets import RECEIVE_BYTES, TcpSocket, network
 
-# What is encrypted before the socket has taken it.
+# The most data that is encrypted ahead of what the socket has accepted.
 SEND_BYTES = 64 * 1024
 HANDSHAKE_S = 10.0
-# Kafka's limit for a client that has not proven who it is.
+# Kafka's request size limit for unauthenticated clients.
 UNKNOWN_CLIENT_FRAME_BYTES_MAX = 512 * 1024
 
 
 class TlsSocket(TcpSocket):
-    """Made from the descriptor of an accepted connection. `shake_hands` comes first.
+    """The server side of a TLS connection on an accepted file descriptor. Call `shake_hands` first.
 
-    It is no `ssl.SSLSocket`, because injected network faults hold back what has been encrypted (`coordination.faults`).
+    It is not an `ssl.SSLSocket`, because injected network faults must hold back the encrypted bytes
+    (`coordination.faults`).
     """
 
     def __init__(self, fd: int, context: ssl.SSLContext) -> None:
@@ -52,22 +53,22 @@ class TlsSocket(TcpSocket):
         self._received, self._encrypted = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._received, self._encrypted, server_side=True)
         self._unsent = b""
-        self._taken = 0  # how much of the caller's data `_unsent` stands for
+        self._taken = 0  # the number of plaintext bytes that `_unsent` represents
         self.may_have_more = True
-        """Whether there may be input that the kernel has delivered already, as after a handshake."""
+        """True if input may be buffered inside the TLS layer, where polling the socket would not reveal it."""
 
     def shake_hands(self) -> bool:
-        """Go on with the handshake; True when it is done, False when input has to come. OSError when it fails."""
+        """Continue the handshake. Return True when it is done, or False if it needs input. Raise OSError on failure."""
         try:
             self._tls.do_handshake()
             return True
         except ssl.SSLWantReadError:
             return False
         finally:
-            self._flush()  # a few kilobytes, which a new connection takes
+            self._flush()  # a few kilobytes, which fit a new connection's send buffer
 
     def receive(self) -> None:
-        """Take the input that is there. BlockingIOError if there is none."""
+        """Pass the available input to the TLS layer. Raise BlockingIOError if there is none."""
         data = self.recv(RECEIVE_BYTES)
         if data:
             self._received.write(data)
@@ -87,7 +88,7 @@ class TlsSocket(TcpSocket):
                 return 0
 
     def send(self, data: Any, flags: int = 0) -> int:
-        """Returns how much was sent. After a BlockingIOError the caller sends the same data again, as always."""
+        """Encrypt and send data, and return the bytes consumed. After BlockingIOError, retry with the same data."""
         if not self._taken:
             self._taken = self._tls.write(memoryview(data)[:SEND_BYTES])
         self._flush()
@@ -105,10 +106,10 @@ class TlsSocket(TcpSocket):
 
 
 class Security:
-    """What the secure port asks of its clients, as the files in `directory` say.
+    """The secure port's TLS and SASL configuration, loaded from the files in `directory`.
 
-    With `broker.pem`, a private key and its certificates, it speaks TLS. With `users`, a name and a password on each
-    line, clients authenticate with SASL. Raises `OSError` for files that cannot be used.
+    TLS is enabled if `broker.pem` (a private key and its certificate chain) exists. SASL is required if `users` exists,
+    with one `name:password` per line. Raises `OSError` if a file is unusable.
     """
 
     def __init__(self, apis: KafkaApis, directory: str) -> None:
@@ -137,7 +138,7 @@ def _read_users(path: str) -> dict[str, Secret]:
 
 
 class SecureConnection(Connection):
-    """Made for each accepted socket, which it owns."""
+    """A client connection that requires a TLS handshake, SASL authentication or both before serving requests."""
 
     def __init__(self, client: TcpSocket, address: str, security: Security, nursery: trio.Nursery) -> None:
         frame_bytes_max = UNKNOWN_CLIENT_FRAME_BYTES_MAX if security.users else FRAME_BYTES_MAX
@@ -226,7 +227,7 @@ class SecureConnection(Connection):
 
     @property
     def secure_ports(self) -> dict[int, int]:
-        """By broker."""
+        """The secure port of each broker, by broker id."""
         return {broker: worker.secure_port for broker, worker in self._security.apis.metadata.listed_brokers()}
 
 
@@ -234,7 +235,7 @@ class SecurePendingResponse(PendingResponse):
     __slots__ = ()
 
     def answer(self, response: Any) -> None:
-        """Send the response with the secure port of every broker that it names."""
+        """Send the response, with each broker's port replaced by its secure port."""
         assert isinstance(self.connection, SecureConnection)
         named: list[Any] = []
         match response:

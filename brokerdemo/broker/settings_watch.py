@@ -1,11 +1,11 @@
-"""Reads, changes and watches the settings in the /config znodes.
+"""Reads, changes and watches the dynamic settings in the /config znodes.
 
 A broker watches /config/cluster, its own /config/brokers/<id>, and the children of /config/topics and /config/groups.
-It reports each version of a znode with `config_applied` once the settings are in force, and each setting that it cannot
-use with `config_rejected` before that.
+For each version of a znode it emits `config_rejected` for every invalid setting, and then `config_applied` once the
+settings have taken effect.
 
-(1) A setting that cannot be used keeps its last good value; the other settings of the znode are applied.
-(2) The settings of a deleted znode are taken back.
+* An invalid setting keeps its last valid value. The znode's other settings are still applied.
+* Deleting a znode reverts its settings.
 
 Kafka counterpart: AdminZkClient, DynamicConfigManager and its handlers.
 """
@@ -27,13 +27,14 @@ TRIES = 10
 
 
 class BusyZnodeError(Exception):
-    """Another client changes the znode again and again."""
+    """An update of a znode kept failing because another client writes it concurrently."""
 
 
 async def read_config(zk: "coordination.Client", znode: str) -> tuple[Config, int | None]:
-    """The settings and the data version; version None when there is no such znode.
+    """Return a config znode's settings and data version. The version is None if the znode does not exist.
 
-    A value that cannot be read counts as empty: it is about to be replaced."""
+    An unreadable value is treated as empty, so that the caller can overwrite it.
+    """
     try:
         value, stat = await zk.get(znode)
     except coordination.NoNodeError:
@@ -47,10 +48,10 @@ async def read_config(zk: "coordination.Client", znode: str) -> tuple[Config, in
 async def change_config(
     zk: "coordination.Client", znode: str, change: Callable[[Mapping[str, str]], Mapping[str, str]]
 ) -> "coordination.Stat":
-    """Replace the settings by what `change` makes of them, and create the znode if it is missing.
+    """Replace a znode's settings with `change(settings)`, creating the znode if it is missing.
 
-    `change` is called again if another client was quicker. Raises `BusyZnodeError` after some tries, and the errors of
-    the client.
+    After a version conflict, `change` is called again. Raise `BusyZnodeError` after `TRIES` attempts. Errors of the
+    coordination client propagate.
     """
     for _ in range(TRIES):
         config, version = await read_config(zk, znode)
@@ -68,14 +69,14 @@ async def change_config(
 
 @dataclass(slots=True)
 class LiveSettings:
-    """The settings of one broker process, over all of its sessions. `start` are those that it was started with."""
+    """The current settings of a broker process, kept across sessions. `start` holds its startup values."""
 
     start: Values
     broker_id: int
     znodes: dict[str, dict[str, Value]] = field(default_factory=dict)
-    """Checked values by znode."""
+    """The validated settings of each config znode."""
     answered: dict[str, int] = field(default_factory=dict)
-    """The mzxid of each znode that was reported last."""
+    """For each config znode, the mzxid of the last version that was processed and reported."""
     present: Settings = field(init=False)
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced by a new event, whenever `present` changes."""
@@ -91,13 +92,13 @@ class LiveSettings:
         self.changed = trio.Event()
 
     async def applied(self, znode: str, values: Values) -> None:
-        """Wait until these are the settings of a znode."""
+        """Wait until this broker has applied exactly `values` from `znode`."""
         while self.znodes.get(znode, {}) != values:
             await self.changed.wait()
 
 
 class ConfigWatch:
-    """The watches of one session. `apply(old, new)` puts settings in force; it may take a round trip."""
+    """Watches the config znodes during one session, and awaits `apply(old, new)` to put each change into effect."""
 
     def __init__(
         self,
@@ -113,7 +114,7 @@ class ConfigWatch:
         self._one_at_a_time = trio.Lock()
 
     async def run(self) -> None:
-        """Runs until cancelled or the session is over (`SessionExpiredError`)."""
+        """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch, CLUSTER, znodes.CONFIG_CLUSTER, trio.CancelScope())
             nursery.start_soon(self._watch, BROKER, znodes.broker_config_path(self._live.broker_id), trio.CancelScope())
@@ -143,10 +144,10 @@ class ConfigWatch:
 
     async def _apply_value(self, scope: str, znode: str, value: bytes, stat: "coordination.Stat") -> None:
         if self._live.answered.get(znode) == stat.mzxid:
-            return  # a new session reads what the last one had read
+            return  # a new session rereads versions that were already processed
         fields = {"znode": znode, "version": stat.version, "mzxid": stat.mzxid}
         try:
-            # An empty znode, as `create` without a value makes it, holds no settings and is no mistake.
+            # An empty znode, as left by `create` without a value, is valid and has no settings.
             config = Config.decode(value, znode).config if value else {}
         except ZnodeValueError as error:
             self._live.answered[znode] = stat.mzxid
@@ -164,7 +165,7 @@ class ConfigWatch:
             self._channel.emit("config_rejected", **fields, key=one.name, value=one.value, reason=one.reason)
         changed = await self._put(znode, values)
         self._live.answered[znode] = stat.mzxid
-        if config or stat.version > 0:  # the first start of a cluster leaves an empty /config/cluster: no news
+        if config or stat.version > 0:  # do not report the empty /config/cluster of a new cluster
             self._channel.emit("config_applied", **fields, changed=changed)
 
     async def _withdraw(self, znode: str) -> None:
@@ -175,7 +176,7 @@ class ConfigWatch:
         self._channel.emit("config_applied", znode=znode, version=-1, changed=changed)
 
     async def _put(self, znode: str, values: dict[str, Value]) -> dict[str, object]:
-        """Put one znode's settings in force; returns the settings that changed (None: taken back)."""
+        """Apply one znode's settings. Return those that changed, with None for a removed setting."""
         async with self._one_at_a_time:
             before, old = self._live.znodes.get(znode, {}), self._live.present
             self._live.put(znode, values)

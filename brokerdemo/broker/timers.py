@@ -1,4 +1,4 @@
-"""The clocks of a broker, and its timers: one task and a heap, instead of a task for each request that waits."""
+"""A broker's clocks and timers. One task and a heap serve all delayed requests, instead of one task for each."""
 
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
@@ -6,23 +6,23 @@ from time import time_ns
 
 import trio
 
-# Timers that were cancelled stay in the heap until there are this many, and more than half of all.
+# Cancelled timers stay in the heap until there are this many and they make up more than half of it.
 CANCELLED_MIN = 1000
 
 
 def monotonic_ms() -> int:
-    """Trio's clock, for deadlines within this process."""
-    # 4.561 s are 4560.9999999 ms in floating point: a timer that is due at 4561 ms would find that it is too early.
+    """Return trio's clock in milliseconds, for deadlines within this process."""
+    # In floating point, 4.561 s is 4560.9999999 ms. Without the epsilon, a timer due at 4561 ms would seem early.
     return int(trio.current_time() * 1000 + 1e-3)
 
 
 def wall_ms() -> int:
-    """The time of day, for what is stored or told to others."""
+    """Return the Unix time in milliseconds, for timestamps that are stored or sent to other processes."""
     return time_ns() // 1_000_000
 
 
 class Timer:
-    """A callback that is due at `when_s` of trio's clock."""
+    """A callback scheduled for the time `when_s` on trio's clock."""
 
     __slots__ = ("_timers", "callback", "when_s")
 
@@ -35,14 +35,14 @@ class Timer:
         return self.when_s < other.when_s
 
     def cancel(self) -> None:
-        """Let go of the callback, and of the request that it holds."""
+        """Cancel the timer and release its callback, which may hold a reference to a request."""
         if self.callback is not None:
             self.callback = None
             self._timers.cancelled()
 
 
 class Timers:
-    """The timers of one process."""
+    """A heap of scheduled callbacks, run by a single task."""
 
     def __init__(self) -> None:
         self._due: list[Timer] = []
@@ -50,7 +50,7 @@ class Timers:
         self._earlier = trio.Event()
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Timer:
-        """Call `callback` at `when_s` of trio's clock."""
+        """Schedule `callback` for the time `when_s` on trio's clock."""
         timer = Timer(self, when_s, callback)
         if not self._due or when_s < self._due[0].when_s:
             self._earlier.set()
@@ -65,7 +65,7 @@ class Timers:
             self._cancelled = 0
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Call each callback when it is due, until cancelled."""
         while True:
             self._earlier = trio.Event()
             with trio.move_on_at(self._due[0].when_s if self._due else float("inf")):

@@ -1,7 +1,8 @@
-"""Coordinates the transactional producers whose partition of __transaction_state this broker leads, and asks others.
+"""The transaction coordinator, for the partitions of __transaction_state that this broker leads.
 
-When a transaction is decided, the coordinator writes a marker to each of its partitions, through the partition's
-leader. A new coordinator goes on with what the last one had decided.
+When a transaction commits or aborts, the coordinator has the leader of each of its partitions append a marker. A new
+coordinator completes the transactions that the previous one had decided. This module also allocates producer ids and
+verifies transactional writes.
 
 Kafka counterpart: TransactionCoordinator, TransactionMarkerChannelManager.
 """
@@ -53,10 +54,10 @@ from coordination.faults.sockets import TcpStream, network
 TopicPartition = tuple[str, int]
 Request = TypeVar("Request")
 Response = TypeVar("Response")
-# A leader that has not read of its election yet rejects for a few milliseconds.
+# A new leader rejects requests for a few milliseconds, until it has seen its own election.
 RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.2
-# INVALID_PRODUCER_EPOCH: the producer's next instance writes there already, so the transaction has ended there.
+# INVALID_PRODUCER_EPOCH counts as success: a newer producer already writes there, so the transaction has ended.
 MARKED = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
 # How long a request waits for a coordinator that fails over.
 WAIT_S = 2.0
@@ -65,9 +66,9 @@ BLOCK_SIZE = 1000
 
 
 class BrokerRequests:
-    """Requests to other brokers, and to this one in its other roles, with the clients' protocol.
+    """Sends Kafka requests to other brokers, or to this broker itself.
 
-    One connection to each broker, made at the first request. Kafka counterpart: InterBrokerSendThread.
+    It opens one connection per broker on first use. Kafka counterpart: InterBrokerSendThread.
     """
 
     def __init__(self, broker_id: int, metadata: MetadataCache, nursery: trio.Nursery) -> None:
@@ -80,9 +81,10 @@ class BrokerRequests:
     async def ask_leader(
         self, leader: int, partitions: Collection[TopicPartition], api: Api[Request, Response], request: Request
     ) -> Response | None:
-        """Ask the broker that leads these partitions, until another one leads: a broker that hangs does not answer.
+        """Send a request to the leader of `partitions`, and return its response.
 
-        None: there is no response. The broker may have done what it was asked, or may do so when it goes on.
+        Return None if the connection fails or the leadership moves, since a hung broker would never respond. The
+        request may then still have been executed, or may be executed when that broker resumes.
         """
         responses: list[Response] = []
 
@@ -104,7 +106,7 @@ class BrokerRequests:
         return all(partition is not None and partition.leader == leader for partition in found)
 
     async def _ask(self, broker_id: int, api: Api[Request, Response], request: Request) -> Response:
-        """Raises `OSError` or `ConnectionEnded` where there is no response."""
+        """Send a request and return the response. Raise `OSError` or `ConnectionEnded` if the connection fails."""
         async with self._connecting[broker_id]:
             connection = self._connections.get(broker_id)
             if connection is None or connection.ended:
@@ -122,9 +124,10 @@ class BrokerRequests:
 
 
 class ProducerIds:
-    """One per broker process. An id is never given twice: a block that was asked for without an answer is left out.
+    """Allocates producer ids from blocks that it reserves in a znode.
 
-    Kafka counterpart: ZkProducerIdManager.
+    No id is issued twice: a block whose reservation has an unknown outcome is skipped. Kafka counterpart:
+    ZkProducerIdManager.
     """
 
     def __init__(self) -> None:
@@ -132,7 +135,7 @@ class ProducerIds:
         self._one_at_a_time = trio.Lock()
 
     async def next(self, zk: "coordination.Client | None") -> int:
-        """An unused id. Raises `KafkaError` (retriable) while the coordination service does not answer."""
+        """Return an unused id. Raise a retriable `KafkaError` if the coordination service is unavailable."""
         if zk is None:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         async with self._one_at_a_time:
@@ -153,13 +156,13 @@ class ProducerIds:
             await zk.set(path, ProducerIdBlock(first + BLOCK_SIZE).encode(), stat.version)
             self._block = range(first, first + BLOCK_SIZE)
         except (coordination.BadVersionError, coordination.NodeExistsError):
-            return  # another broker was quicker
+            return  # another broker got there first; the caller retries
         except OUTCOME_UNKNOWN as error:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
 
 
 class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager]):
-    """One per broker process."""
+    """A broker's transaction coordinator: connects the sans-IO transactions to the log, timers and other brokers."""
 
     def __init__(
         self,
@@ -192,7 +195,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
             self.process_outputs(state, transaction)
 
     def process_outputs(self, shard: TransactionStateManager, transaction: Transaction) -> None:
-        """Send answers, store changes, write markers, and see to it that time passes for the transaction."""
+        """Send the transaction's pending responses, append its writes, start its markers and schedule its timeout."""
         transactional_id = transaction.transactional_id
         while transaction.answers:
             answer = transaction.answers.pop(0)
@@ -218,11 +221,11 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
     # --- markers
 
     async def _mark(self, shard: TransactionStateManager, transaction: Transaction) -> None:
-        """Write a marker to every partition of the transaction, however long that takes.
+        """Write a marker to every partition of the transaction, retrying for as long as this broker coordinates it.
 
-        A producer names topics, not topic ids. Where a topic was deleted and made again meanwhile, its records may lie
-        in the new one, and readers of committed records would wait there for ever. So the marker goes to the partition
-        that has the name now. Where there is none, nothing waits for it.
+        Producers identify topics by name. If a topic was deleted and recreated meanwhile, the transaction's records may
+        be in the new one, where they would block read_committed consumers forever. The marker therefore goes to the
+        partition that currently has the name. Partitions that no longer exist are skipped.
         """
         stored = transaction.stored
         assert stored is not None
@@ -252,7 +255,7 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         partitions: set[TopicPartition],
         left: set[TopicPartition],
     ) -> None:
-        """Ask one leader for its markers, and take the partitions that have theirs from `left`."""
+        """Send WriteTxnMarkers to one leader, and remove the partitions that succeeded from `left`."""
         log = self._log_of(shard)
         if log is None:
             return
@@ -283,12 +286,12 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
 
 
 class TransactionVerifier:
-    """Whether a transaction is open, before a partition takes the first records of it.
+    """Verifies with the coordinator that a transaction is open before a partition accepts its first records.
 
-    A batch may arrive late: after the marker of its transaction, which the producer aborted meanwhile. In the log it
-    would begin a transaction that nobody ends, and consumers of committed records would wait there for ever; or it
-    would become a part of the producer's next transaction. The log cannot tell, so the leader asks the transaction's
-    coordinator, once for each transaction and partition.
+    A delayed batch can arrive after the abort marker of its transaction. Appending it would either start a transaction
+    that never ends and blocks read_committed consumers forever, or add the batch to the producer's next transaction.
+    The
+    log alone cannot detect this, so the leader asks the coordinator, once per transaction and partition.
 
     Kafka counterpart: AddPartitionsToTxnManager, VerificationGuard (KIP-890).
     """
@@ -302,17 +305,17 @@ class TransactionVerifier:
         self._brokers = brokers
 
     def is_open(self, producer: Producer, where: TopicPartition) -> bool:
-        """Whether the log holds records of the producer's open transaction. Then they were verified."""
+        """Return True if the partition's log has an open transaction of this producer, which was already verified."""
         replica = self._replicas.replicas.get(where)
         known = replica.log.producers.producers.get(producer.id) if replica is not None else None
         return known is not None and known.epoch == producer.epoch and known.transaction_offset >= 0
 
     def has_doubts(self, body: ProduceRequest) -> bool:
-        """Whether `check` has to ask."""
+        """Return True if the request has transactional batches that `check` must verify with the coordinator."""
         return body.transactional_id is not None and any(self._unverified(body))
 
     async def check(self, body: ProduceRequest) -> ErrorCode:
-        """Whether a producer may write: as `verify`, for all that is not verified yet."""
+        """Call `verify` for the unverified batches of a Produce request. Return the first error, or NONE."""
         partitions: dict[Producer, set[TopicPartition]] = {}
         if body.transactional_id is not None:
             for producer, where in self._unverified(body):
@@ -331,16 +334,16 @@ class TransactionVerifier:
                 try:
                     header = read_header(data.records)
                 except CorruptBatchError:
-                    continue  # it is rejected when it is to be appended
+                    continue  # the append will reject it
                 producer, where = Producer(header.producer_id, header.producer_epoch), (topic.name, data.index)
                 if header.is_transactional and not self.is_open(producer, where):
                     yield producer, where
 
     async def verify(self, transactional_id: str, producer: Producer, partitions: set[TopicPartition]) -> ErrorCode:
-        """NONE if the producer may write to these partitions now. The caller appends without another wait.
+        """Return NONE if the producer may write to these partitions. The caller must then append without awaiting.
 
-        INVALID_PRODUCER_EPOCH for a producer that was replaced, INVALID_TXN_STATE where no transaction is open, and
-        NOT_ENOUGH_REPLICAS, after which producers try again, where the coordinator does not answer.
+        Return INVALID_PRODUCER_EPOCH if the producer was fenced, INVALID_TXN_STATE if no transaction is open, and the
+        retriable NOT_ENOUGH_REPLICAS if the coordinator does not respond.
         """
         with trio.move_on_after(WAIT_S):
             while True:
@@ -355,9 +358,9 @@ class TransactionVerifier:
         return ErrorCode.NOT_ENOUGH_REPLICAS
 
     def _last_markers(self, producer: Producer, partitions: set[TopicPartition]) -> list[tuple[Replica | None, int]]:
-        """Where the producer's last transaction ended in each partition: it may end while the coordinator is asked.
+        """Return each partition's replica and the offset of the producer's last marker in it.
 
-        The partition may also become that of another topic with the same name.
+        `verify` compares the results to detect that the transaction ended, or the topic was recreated, while it waited.
         """
         replicas = [self._replicas.replicas.get(where) for where in sorted(partitions)]
         known = [None if replica is None else replica.log.producers.producers.get(producer.id) for replica in replicas]

@@ -1,4 +1,4 @@
-"""What a broker does with Kafka's requests. Each function registers itself, as with `@handles(PRODUCE)`.
+"""The handlers of Kafka's requests. Each registers itself with a decorator such as `@handles(PRODUCE)`.
 
-The messages and versions of a request are in the file of the same name in `kafka/api/`, where clients use them too.
+The schemas and versions of a request are in the file of the same name in `kafka/api/`, which clients use too.
 """

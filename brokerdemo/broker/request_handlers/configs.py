@@ -1,4 +1,4 @@
-"""Requests that read and change settings, and access control lists, of which there are none.
+"""Handlers for the config APIs, and for the ACL APIs, which report that there is no authorizer.
 
 A change writes the /config znodes, as `brokerdemo config set` does. Kafka counterparts: ConfigHelper, ZkAdminManager.
 """
@@ -63,7 +63,7 @@ UNSUPPORTED_RESOURCES: dict[int, str] = {
 
 @handles(DESCRIBE_CONFIGS)
 async def describe_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer from the settings in force, once they are those of the znodes: another broker may have changed them."""
+    """Describe the current settings. Catch up with the znodes first, since another broker may have changed them."""
     results = []
     for asked in request.body.resources:
         result = DescribeConfigsResult(
@@ -85,7 +85,7 @@ async def describe_configs(apis: KafkaApis, request: Request, pending: PendingRe
 
 
 async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str, str]:
-    """The scope of a client's resource, and its znode. Raises `KafkaError` where there is no such thing."""
+    """Return the settings scope and the znode of a config resource. Raise `KafkaError` if it is invalid or unknown."""
     if resource_type == ConfigResource.TOPIC:
         try:
             znodes.check_topic_name(name)
@@ -111,7 +111,7 @@ async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str,
 
 
 def check_config(scope: str, config: Mapping[str, str]) -> Values:
-    """The values of the settings. Raises `KafkaError` naming the first one that cannot be set in this scope."""
+    """Parse and return the settings. Raise `KafkaError` for the first one that is invalid in this scope."""
     values, rejected = SETTINGS.check(scope, config)
     if rejected and (kind := rejected[0].name.partition(".")[0]) in ("share", "streams"):
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{rejected[0].name}: {kind} groups are not supported")
@@ -121,7 +121,7 @@ def check_config(scope: str, config: Mapping[str, str]) -> Values:
 
 
 async def topic_exists(apis: KafkaApis, name: str) -> bool:
-    """Whether there is a topic. A client may have created it through another broker, before this one heard of it."""
+    """Return True if the topic exists. Check the znode too, since the cache may not have a new topic yet."""
     if name not in apis.metadata.topics and apis.session is not None:
         with suppress(*OUTCOME_UNKNOWN):
             if await apis.session.exists(znodes.topic_path(name)) is not None:
@@ -130,7 +130,7 @@ async def topic_exists(apis: KafkaApis, name: str) -> bool:
 
 
 async def settings_applied(apis: KafkaApis, scope: str, znode: str, config: Mapping[str, str]) -> None:
-    """Wait a moment until this broker has the settings of a znode, so that a client that asks for them finds them."""
+    """Wait briefly until this broker has applied a znode's settings, so that a client can read its own write."""
     with trio.move_on_after(SETTINGS_WITHIN_S):
         await apis.live.applied(znode, SETTINGS.check(scope, config)[0])
 
@@ -163,10 +163,10 @@ def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> lis
 
 
 def describe_topic(settings: Settings, topic: str, names: Collection[str] = ()) -> list[DescribeConfigsResourceResult]:
-    """Every setting of a topic.
+    """Describe all settings of a topic.
 
-    One that Apache Kafka does not have is left out unless it has a value or is among `names`: tools that copy the topic
-    to another cluster send all that they are told.
+    The setting that Apache Kafka lacks is omitted unless it is set or listed in `names`, because tools that mirror a
+    topic to another cluster copy every setting they see.
     """
     found = [_describe(settings, setting, topic) for setting in SETTINGS.all() if TOPIC in setting.scopes]
     return [one for one in found if one.name != REASSIGN_DELAY_MS.name or not one.is_default or one.name in names]
@@ -194,13 +194,13 @@ Config = Mapping[str, str]
 
 @handles(ALTER_CONFIGS)
 async def alter_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Replace all settings of each resource. The ones that the request does not name fall back to their defaults."""
+    """Replace all settings of each resource. Settings that the request omits revert to their defaults."""
     await _alter(apis, request, pending, lambda asked, _: {one.name: _text(one.name, one.value) for one in asked})
 
 
 @handles(INCREMENTAL_ALTER_CONFIGS)
 async def incremental_alter_configs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Change the named settings of each resource, and leave the others."""
+    """Change the given settings of each resource, and keep the others."""
     await _alter(apis, request, pending, _changed)
 
 
@@ -233,7 +233,7 @@ def _text(name: str, value: str | None) -> str:
 async def _alter(
     apis: KafkaApis, request: Request, pending: PendingResponse, change: Callable[[list[Any], Config], Config]
 ) -> None:
-    """Replace the settings of each resource by what `change` makes of the request's and of the present ones."""
+    """Replace each resource's settings with `change(requested, current)`, and respond."""
     responses = []
     for asked in request.body.resources:
         result = AlterConfigsResourceResponse(resource_type=asked.resource_type, resource_name=asked.resource_name)
@@ -253,7 +253,7 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
     def checked(present: Config) -> Config:
         nonlocal changed
         changed = change(present)
-        # What another client wrote by hand may be wrong, and is not this client's fault.
+        # Validate only what this request changes: hand-written values in the znode may be invalid.
         check_config(scope, {name: text for name, text in changed.items() if present.get(name) != text})
         different = {name for name, _ in changed.items() ^ present.items()}
         if conflicts := check_timing(scope, changed, different, apis.live.present.cluster):
@@ -270,7 +270,7 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         checked((await read_config(zk, znode))[0].config)
 
 
-# Access control lists: answered as by a Kafka that has no authorizer.
+# ACL requests get the responses of a Kafka broker without an authorizer.
 DISABLED = ErrorCode.SECURITY_DISABLED
 REASON = "there are no ACLs: every client may do everything"
 

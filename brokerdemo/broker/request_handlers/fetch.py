@@ -1,11 +1,11 @@
-"""Fetch: records for consumers up to the high watermark, and for followers up to the end of the log.
+"""The Fetch handler: consumers read up to the high watermark, and followers up to the log end.
 
-Consumers that read committed records only get them up to the last stable offset, where the first open transaction
-begins, and with them a list of aborted transactions whose records they skip.
+Consumers with read_committed read only up to the last stable offset, where the first open transaction begins. They
+also get a list of aborted transactions, whose records they skip.
 
-A fetch that finds less than it asks for waits until there is more, its time is over, or another request arrives after
-it. A follower names what changed, and is told what changed (`brokerdemo/replication/fetch_session.py`). Consumers are
-declined a session, which every client accepts: each of their requests names all partitions.
+A fetch that finds fewer than `min_bytes` waits until there is enough data, its timeout expires, or another request
+arrives on its connection. Followers use incremental fetch sessions (`brokerdemo/replication/fetch_session.py`).
+Consumers are declined a session, which every client accepts, so each of their requests lists all partitions.
 
 Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, DelayedFetch.
 """
@@ -36,7 +36,8 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.fetch_session import FetchSession, Key, session_of
 from brokerdemo.replication.leader_epochs import EpochEnd, diverging
 
-# The versions whose clients read message sets, and the magic byte that these have. Converting keeps others waiting.
+# The magic byte for each Fetch version that needs legacy message sets. Conversion blocks the event loop, so it is
+# capped.
 MESSAGE_SETS = {0: 0, 1: 0, 2: 1, 3: 1}
 CONVERTED_BYTES_MAX = 100_000
 HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
@@ -44,7 +45,7 @@ HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
 
 @handles(FETCH)
 def fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer now, or as soon as there is enough."""
+    """Respond with records, immediately or as soon as `min_bytes` are available."""
     _Fetch(apis, request, pending).run()
 
 
@@ -58,11 +59,11 @@ class _Fetch:
         self._follower = body.replica.replica_id
         self._read_committed = body.isolation_level == READ_COMMITTED
         self._found_bytes = 0
-        self._urgent = False  # an error, or something else that the client has to know at once
+        self._urgent = False  # respond without waiting, for example to report an error
         self._endpoints: dict[int, NodeEndpoint] = {}
-        self._session: FetchSession | None = None  # of a follower
-        self._up_to_date: list[Key] = []  # partitions of which the response tells a follower everything
-        self._watched: list[Replica] = []  # by a consumer
+        self._session: FetchSession | None = None  # only for a follower
+        self._up_to_date: list[Key] = []  # partitions in which this response fully updates the follower
+        self._watched: list[Replica] = []  # only for a consumer
         self._timer: Timer | None = None
 
     def run(self) -> None:
@@ -115,7 +116,7 @@ class _Fetch:
                 self._session.unmark(key)
         self._pending.answer(response)
 
-    # --- what is there
+    # --- reading
 
     def _topic_name(self, topic: FetchTopic) -> str | None:
         return topic.topic if topic.topic_id == NO_UUID else self._apis.metadata.names.get(topic.topic_id)
@@ -124,7 +125,7 @@ class _Fetch:
         return self._apis.replica_manager.replicas.get((self._topic_name(topic) or "", asked.partition))
 
     def _advance_high_watermarks(self, session: FetchSession) -> None:
-        """The offsets that a follower asks for say what it has. That commits records, and acknowledges them."""
+        """Record the follower's fetch offsets, which may advance high watermarks and acknowledge records."""
         epoch = self._body.replica.replica_epoch
         self._apis.replica_manager.heard_ms[self._follower] = monotonic_ms()
         for topic in session.news():
@@ -188,11 +189,11 @@ class _Fetch:
         return data
 
     def _read_records(self, replica: Replica, asked: FetchPartition, data: PartitionData) -> None:
-        """Add what the sender may have from its offset on. Raises `KafkaError`."""
+        """Add to `data` the records that the sender may read from its fetch offset on. May raise `KafkaError`."""
         log = replica.log
         if self._follower >= 0:
             end = log.log_end_offset
-            # A follower deletes what its leader has deleted, as soon as it knows that it is committed.
+            # Report a new log start offset promptly, so that the follower deletes the same records.
             self._urgent |= asked.log_start_offset < log.log_start_offset <= asked.fetch_offset
         else:
             end = data.last_stable_offset if self._read_committed else data.high_watermark

@@ -1,4 +1,4 @@
-"""Requests of the members of consumer groups: to find their coordinator, to join, to stay and to leave."""
+"""Handlers for FindCoordinator and for group membership: joining, syncing, heartbeats and leaving."""
 
 import uuid
 
@@ -44,7 +44,7 @@ MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
 
 @handles(FIND_COORDINATOR)
 async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer at once, unless the topic is new or an election is under way."""
+    """Respond with the coordinator of each key. Create its internal topic or wait for an election if necessary."""
     if await apis.disconnect_if_fenced(pending):
         return
     keys, key_type = request.body.all_keys, request.body.key_type
@@ -79,11 +79,11 @@ async def find_coordinator(apis: KafkaApis, request: Request, pending: PendingRe
 
 @handles(JOIN_GROUP)
 def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when the next generation begins."""
+    """Add the member to the group, and respond when the next generation starts."""
     body: JoinGroupRequest = request.body
 
     def join(shard: GroupMetadataManager) -> None:
-        # A member that the group does not know makes no new group.
+        # A join with an unknown member id must not create a group.
         group = shard.known_group(body.group_id) if body.member_id else shard.group(body.group_id)
         if isinstance(group, MixedGroup) and not group.members:
             group = shard.classic_group(group, monotonic_ms())
@@ -110,7 +110,7 @@ def join_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
 
 @handles(SYNC_GROUP)
 def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when the leader's assignment is stored."""
+    """Respond with the member's assignment once the group leader's assignment has been stored."""
     body: SyncGroupRequest = request.body
 
     def sync(shard: GroupMetadataManager) -> None:
@@ -125,7 +125,7 @@ def sync_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> N
 
 @handles(HEARTBEAT)
 def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer whether the member has to join again."""
+    """Keep the member's session alive, and tell it whether it must rejoin."""
     body: HeartbeatRequest = request.body
 
     def answer(error: ErrorCode) -> None:
@@ -142,7 +142,7 @@ def heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> No
 
 @handles(LEAVE_GROUP)
 def leave_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """The members go at once, and the others share their partitions."""
+    """Remove the members from their group immediately, which starts a rebalance."""
     body: LeaveGroupRequest = request.body
 
     def leave(shard: GroupMetadataManager) -> None:
@@ -164,7 +164,7 @@ def leave_group(apis: KafkaApis, request: Request, pending: PendingResponse) -> 
 
 @handles(CONSUMER_GROUP_HEARTBEAT)
 def consumer_group_heartbeat(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when everything is stored that the member is told."""
+    """Handle a KIP-848 heartbeat. Respond once the epoch and assignment in the response have been stored."""
     body: ConsumerGroupHeartbeatRequest = request.body
 
     def beat(shard: GroupMetadataManager) -> None:

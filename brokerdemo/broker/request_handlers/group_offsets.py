@@ -1,4 +1,4 @@
-"""OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete: how far consumer groups have read."""
+"""Handlers for the committed offsets of groups: OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
 
 from collections.abc import Awaitable
 from functools import partial
@@ -42,7 +42,7 @@ AnyCommit = OffsetCommitRequest | TxnOffsetCommitRequest
 
 @handles(OFFSET_COMMIT)
 def offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
-    """Answer when every in-sync replica has the offsets."""
+    """Store the offsets, and respond when every in-sync replica has them."""
 
     async def commit_later() -> None:
         _commit(apis, request, pending, await _learn_topics(apis, request.body))
@@ -56,7 +56,7 @@ def offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -
 
 @handles(TXN_OFFSET_COMMIT)
 def txn_offset_commit(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
-    """Answer when every in-sync replica has the offsets. They count when the producer's transaction is committed."""
+    """Store offsets that take effect when the producer's transaction commits. Respond once they are replicated."""
     body: TxnOffsetCommitRequest = request.body
     producer = Producer(body.producer_id, body.producer_epoch)
 
@@ -72,9 +72,9 @@ def txn_offset_commit(apis: KafkaApis, request: Request, pending: PendingRespons
 
 
 def _doubtful_topics(apis: KafkaApis, body: AnyCommit) -> set[str]:
-    """The names that may mean a later topic than this broker knows.
+    """Return the topics in a commit that may have been recreated without this broker knowing yet.
 
-    Leader epochs rise from each topic of a name to the next one. So an epoch that this broker knows tells the topic.
+    A recreated topic continues with higher leader epochs, so a known leader epoch identifies the topic.
     """
 
     def is_known(topic: str, number: int, leader_epoch: int) -> bool:
@@ -92,7 +92,7 @@ def _doubtful_topics(apis: KafkaApis, body: AnyCommit) -> set[str]:
 
 
 async def _learn_topics(apis: KafkaApis, body: AnyCommit) -> ErrorCode:
-    """NONE when this broker has the state of the group, and knows the topics that the client means."""
+    """Wait for the group's shard and for current metadata of the committed topics. Return NONE or an error code."""
     shard = await apis.groups.ready(body.group_id)
     if isinstance(shard, ErrorCode):
         return shard
@@ -103,9 +103,9 @@ async def _learn_topics(apis: KafkaApis, body: AnyCommit) -> ErrorCode:
 def _commit(
     apis: KafkaApis, request: Request, pending: PendingResponse, error: ErrorCode, producer: Producer = NO_PRODUCER
 ) -> None:
-    """Confirm that the sender may commit, and to which topics, and append the offsets.
+    """Validate the sender and the topics, and append the offsets.
 
-    This is a plain function, which cannot wait: a member may be expelled, and a topic deleted, during any wait.
+    This function is deliberately synchronous: during any wait, the member could be expelled or a topic deleted.
     """
     body: AnyCommit = request.body
     shard = apis.groups.now(body.group_id)
@@ -146,7 +146,7 @@ def _commit(
 
 
 def _group_error(apis: KafkaApis, shard: GroupMetadataManager, request: Request) -> ErrorCode:
-    """Whether the sender may commit offsets for the group."""
+    """Return NONE if the sender may commit offsets for the group, otherwise the error code."""
     body, group = request.body, shard.known_group(request.body.group_id)
     known = apis.metadata.topics
     partitions = [
@@ -160,7 +160,7 @@ def _group_error(apis: KafkaApis, shard: GroupMetadataManager, request: Request)
     epoch = body.generation_id_or_member_epoch
     if epoch >= 0 and body.group_id not in shard.groups:
         return ErrorCode.GROUP_ID_NOT_FOUND if request.version >= MEMBER_EPOCHS_SINCE else ErrorCode.ILLEGAL_GENERATION
-    # A client without members makes a group by its first commit.
+    # A client that does not use group membership creates the group with its first commit.
     return group.commit_error(body.member_id, body.group_instance_id, epoch, monotonic_ms(), partitions)
 
 
@@ -171,7 +171,7 @@ def _offset_error(
     if topic is None or asked.partition_index not in topic.partitions:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     if 0 <= asked.committed_leader_epoch < topic.first_leader_epoch and name in apis.metadata.deleted:
-        # The client has read an earlier topic of this name. Where there was none, it is one that always sends 0.
+        # The offset is from a deleted topic of this name. If none was deleted, the client just always sends epoch 0.
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     too_long = len(asked.committed_metadata or "") > METADATA_LENGTH_MAX
     return ErrorCode.OFFSET_METADATA_TOO_LARGE if too_long else ErrorCode.NONE
@@ -179,10 +179,10 @@ def _offset_error(
 
 @handles(OFFSET_FETCH)
 async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer with the committed offsets; -1 where there is none.
+    """Respond with the committed offsets, or -1 for a partition that has none.
 
-    A consumer may ask for stable offsets only, because the partition's last reader is about to commit another one in a
-    transaction. It has to ask again while that is open (KIP-447).
+    With `require_stable`, a partition whose offset is part of an open transaction gets UNSTABLE_OFFSET_COMMIT, and the
+    consumer retries (KIP-447).
     """
     groups: list[OffsetFetchRequestGroup] = request.body.all_groups
     names: set[str] = set()
@@ -206,7 +206,10 @@ async def offset_fetch(apis: KafkaApis, request: Request, pending: PendingRespon
 def _fetch(
     apis: KafkaApis, group: OffsetFetchRequestGroup, shard: GroupMetadataManager | ErrorCode, request: Request
 ) -> OffsetFetchResponseGroup:
-    """aiokafka reads the errors of partitions only, so they have that of the group, too."""
+    """Return one group's committed offsets.
+
+    A group error is repeated per partition, since aiokafka reads only those.
+    """
     stored, unstable = {}, set()
     if isinstance(shard, ErrorCode):
         error = shard
@@ -233,7 +236,7 @@ def _fetch(
             found.committed_offset, found.committed_leader_epoch = committed.offset, committed.leader_epoch
             found.metadata = committed.metadata
         elif request.version == 0:
-            found.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # so it says that there is no offset
+            found.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # how version 0 reports a missing offset
         return found
 
     topics = [
@@ -245,7 +248,7 @@ def _fetch(
 
 @handles(OFFSET_DELETE)
 async def offset_delete(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Delete offsets of topics that no member of the group reads. The group stays, even if it is empty."""
+    """Delete a group's offsets for topics that no member subscribes to. The group is kept even if it is empty."""
     body: OffsetDeleteRequest = request.body
     shard = await apis.groups.ready(body.group_id)
     error, read = ErrorCode.NONE, set[str]()

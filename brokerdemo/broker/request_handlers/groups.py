@@ -1,4 +1,4 @@
-"""Requests of administrators that list, describe and delete consumer groups."""
+"""Handlers for the admin requests that list, describe and delete consumer groups."""
 
 from functools import partial
 from typing import Any
@@ -31,7 +31,7 @@ NOT_FOUND_SINCE = 6  # version of DescribeGroups
 
 @handles(LIST_GROUPS)
 def list_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """The groups that this broker coordinates; a client asks every broker."""
+    """List the groups that this broker coordinates. A client asks every broker for the complete list."""
     shards = apis.groups.shards
     if not all(shard.loaded for shard in shards):
         pending.answer(ListGroupsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, groups=[]))
@@ -54,14 +54,14 @@ def list_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> 
 
 @handles(DESCRIBE_GROUPS)
 async def describe_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """State and members of groups of the classic protocol. As in Kafka, any other group is described as dead."""
+    """Describe the state and members of classic groups. As in Kafka, any other group is described as dead."""
     groups = [await _describe(apis, request, name, DescribedGroup(group_id=name)) for name in request.body.groups]
     pending.answer(DescribeGroupsResponse(groups=groups))
 
 
 @handles(CONSUMER_GROUP_DESCRIBE)
 async def consumer_group_describe(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Epochs and members of groups of the consumer protocol."""
+    """Describe the epochs and members of groups that use the consumer protocol (KIP-848)."""
     groups = [
         await _describe(apis, request, name, DescribedConsumerGroup(group_id=name)) for name in request.body.group_ids
     ]
@@ -69,7 +69,7 @@ async def consumer_group_describe(apis: KafkaApis, request: Request, pending: Pe
 
 
 async def _describe(apis: KafkaApis, request: Request, name: str, described: Any) -> Any:
-    """The group of this name; `described`, with an error, if there is none of the request's protocol."""
+    """Describe a group. If none of the request's protocol has this name, return the placeholder `described`."""
     protocol = ClassicGroup if request.api is DESCRIBE_GROUPS else MixedGroup
     shard = await apis.groups.ready(name)
     if isinstance(shard, ErrorCode):
@@ -86,7 +86,7 @@ async def _describe(apis: KafkaApis, request: Request, name: str, described: Any
 
 @handles(DELETE_GROUPS)
 async def delete_groups(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Delete groups without members, and their offsets."""
+    """Delete empty groups and their offsets."""
     results = []
     for name in request.body.groups_names:
         shard = await apis.groups.ready(name)

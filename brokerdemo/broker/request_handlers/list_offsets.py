@@ -1,4 +1,4 @@
-"""ListOffsets: the first, the last and the timestamp's offset of a partition.
+"""Handlers for ListOffsets and OffsetForLeaderEpoch, which look up offsets by position, timestamp or epoch.
 
 Kafka counterpart: KafkaApis.handleListOffsetRequest, Partition.fetchOffsetForTimestamp.
 """
@@ -33,7 +33,7 @@ PLACES_SINCE = {LATEST: 0, EARLIEST: 0, MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LAT
 
 @handles(LIST_OFFSETS)
 def list_offsets(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer from the logs that this broker leads."""
+    """Respond with the earliest offset, the latest offset, or the offset for a timestamp in each partition."""
     topics = []
     for topic in request.body.topics:
         partitions = [_offset(apis, request, topic.name, asked) for asked in topic.partitions]
@@ -84,7 +84,7 @@ def _offset(apis: KafkaApis, request: Request, topic: str, asked: ListOffsetsPar
 
 @handles(OFFSET_FOR_LEADER_EPOCH)
 def offset_for_leader_epoch(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Where a leader epoch ends, so that a client finds out whether its records were truncated."""
+    """Respond with the end offset of a leader epoch, from which a client detects log truncation."""
     topics = []
     for topic in request.body.topics:
         partitions = [_end_offset(apis, topic.topic, asked) for asked in topic.partitions]

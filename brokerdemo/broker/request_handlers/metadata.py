@@ -1,4 +1,4 @@
-"""Requests about the cluster: its brokers, the leaders of partitions, and the logs on disk.
+"""Handlers that describe the cluster: its brokers, partition leaders and log directories.
 
 Kafka counterpart: KafkaApis.handleTopicMetadataRequest, AutoTopicCreationManager.
 """
@@ -54,9 +54,9 @@ LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
 
 @handles(METADATA)
 def metadata(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
-    """Answer from the cache at once, unless the answer is about to change."""
+    """Respond from the metadata cache. Wait first if it is stale, or for a pending election or topic creation."""
     if apis.knows_cluster() and not _missing(apis, request.body):
-        # Often a client asks because its leader has just died, and its request is read before the broken connection is.
+        # Clients often ask because their leader just died, before this broker's fetcher has noticed the death.
         apis.replica_manager.notice_deaths()
         if not _awaits_election(apis, request.body):
             pending.answer(_response(apis, request, pending, {}))
@@ -65,7 +65,7 @@ def metadata(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awa
 
 
 def _missing(apis: KafkaApis, body: MetadataRequest) -> list[str]:
-    """The topics to create on their first use, if the client and the settings allow it."""
+    """Return the requested topics that should be auto-created, if the client and the settings allow that."""
     if not (body.allow_auto_topic_creation and apis.live.present.get(AUTO_CREATE_TOPICS)):
         return []
     names = [topic.name for topic in body.topics or () if topic.name is not None and topic.topic_id == NO_UUID]
@@ -86,10 +86,10 @@ async def _answer_later(apis: KafkaApis, request: Request, pending: PendingRespo
         try:
             await create_topic(apis, name, check_topic(apis, name))
         except KafkaError as error:
-            # A topic that has no leaders yet, and one that another broker has just created, are asked for again.
+            # The client should retry if the topic has no leaders yet, or another broker has just created it.
             exists = error.code in (ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.REQUEST_TIMED_OUT)
             errors[name] = ErrorCode.LEADER_NOT_AVAILABLE if exists else error.code
-    # An answer that names a dead leader costs the client another 100 ms.
+    # A response that names a dead leader would cost the client another 100 ms.
     await apis.metadata.until(lambda: not _awaits_election(apis, request.body), ELECTION_WAIT_S)
     pending.answer(_response(apis, request, pending, errors))
 
@@ -100,8 +100,9 @@ def _response(
     cache = apis.metadata
     body: MetadataRequest = request.body
     everything = body.topics is None or (request.version == 0 and not body.topics)
-    # A broker that has just left is listed for clients that look for leaders, because librdkafka fails over faster
-    # then. Admin clients name no topic. They would send requests to every listed broker, and wait for the dead one.
+    # A broker that has just left is still listed for clients that look for leaders, because librdkafka then fails over
+    # faster. Admin clients, which request no topics, would send requests to every listed broker and wait for the dead
+    # one.
     looks_for_leaders = LIBRDKAFKA.search(pending.connection.client_software) if everything else body.topics
     topics = [_topic(apis, topic) for topic in cache.topics.values()] if everything else [*_topics(apis, body, errors)]
     if body.include_topic_authorized_operations:
@@ -133,7 +134,10 @@ def _topics(apis: KafkaApis, body: MetadataRequest, errors: dict[str, ErrorCode]
 
 
 def _why_unknown(name: str) -> ErrorCode:
-    """A consumer waits for a topic that is unknown, and gives up one that can never exist."""
+    """Return the error for a missing topic.
+
+    Consumers keep waiting for an unknown topic, but not for an invalid name.
+    """
     try:
         znodes.check_topic_name(name)
     except ValueError:
@@ -167,7 +171,7 @@ def _partition(apis: KafkaApis, number: int, partition: PartitionMetadata) -> Me
 
 @handles(DESCRIBE_CLUSTER)
 def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer from the metadata cache."""
+    """Respond with the cluster id, the controller and the live brokers."""
     body: DescribeClusterRequest = request.body
     if body.endpoint_type != BROKERS:
         error, message = ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, f"there is no endpoint type {body.endpoint_type}"
@@ -192,7 +196,7 @@ def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse
 
 @handles(DESCRIBE_LOG_DIRS)
 def describe_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """There is one directory for each broker."""
+    """Describe the broker's only log directory and the size of each replica in it."""
     body: DescribeLogDirsRequest = request.body
     wanted = None if body.topics is None else {(t.topic, number) for t in body.topics for number in t.partitions}
     topics: dict[str, list[DescribeLogDirsPartition]] = {}
@@ -215,9 +219,9 @@ def describe_log_dirs(apis: KafkaApis, request: Request, pending: PendingRespons
 
 @handles(ALTER_REPLICA_LOG_DIRS)
 def alter_replica_log_dirs(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Accept a move to the broker's only directory, which changes nothing. A rollback plan of Kafka's tool asks for it.
+    """Accept a move to the broker's only log directory as a no-op. Rollback plans of Kafka's tool request this.
 
-    As in Kafka, a replica that is not here yet gets REPLICA_NOT_AVAILABLE, and the tool asks again when it has moved.
+    As in Kafka, a replica that is not on this broker yet gets REPLICA_NOT_AVAILABLE, and the tool retries later.
     """
     body: AlterReplicaLogDirsRequest = request.body
     manager = apis.replica_manager

@@ -1,4 +1,4 @@
-"""Produce: append record batches, and acknowledge them as the producer asks (acks).
+"""The Produce handler: appends record batches and acknowledges them as required by `acks`.
 
 Kafka counterpart: KafkaApis.handleProduceRequest, DelayedProduce.
 """
@@ -32,17 +32,17 @@ from brokerdemo.replication.producer_state_manager import ProducerStateManager
 ELECTION_WAIT_S = 0.5
 
 ACKS_NONE, ACKS_LEADER = 0, 1
-BATCHES_SINCE = 3  # the version from which on the records are a record batch
+BATCHES_SINCE = 3  # the first Produce version with record batches instead of message sets
 
 
 @handles(PRODUCE)
 def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awaitable[None] | None:
-    """Append everything at once, and answer when the last partition is acknowledged.
+    """Append the request's batches, and respond when all partitions are acknowledged.
 
-    A request waits while a partition that it names is about to get another leader: a client that reads
-    NOT_LEADER_OR_FOLLOWER pauses for longer than an election takes. With the first records of a transaction it waits
-    until the coordinator has confirmed them. Later requests of the connection wait behind it: an idempotent producer's
-    batches would be rejected if they reached the log in another order.
+    The request is held while one of its partitions awaits an election, because a client's backoff after
+    NOT_LEADER_OR_FOLLOWER is longer than the election. The first records of a transaction are held until the
+    coordinator has verified them. Later Produce requests on the connection queue behind a held one, since an idempotent
+    producer's batches would be rejected out of order.
     """
     others_wait = apis.produces.waits(pending.connection)
     if not others_wait and _is_led(apis, request.body) and not apis.verifier.has_doubts(request.body):
@@ -58,14 +58,14 @@ def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awai
 
 
 def _is_led(apis: KafkaApis, body: ProduceRequest) -> bool:
-    """Whether this broker may serve, and no partition of the request is about to get another leader."""
+    """Return True if this broker is not fenced and none of the request's partitions awaits an election."""
     return apis.replica_manager.may_serve() and not any(
         _awaits_election(apis, topic.name, data.index) for topic in body.topic_data for data in topic.partition_data
     )
 
 
 def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
-    """Whether the leader is dead, or is this broker, which stops and hands over what it leads."""
+    """Return True if the partition's leader is dead, or is this broker and is handing over its leadership."""
     known = apis.metadata.partition(topic, number)
     if known is not None and apis.metadata.awaits_election(known):
         return True
@@ -76,7 +76,7 @@ def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
 
 
 class _Produce:
-    """`rejection` is why a transactional producer may not write."""
+    """A Produce request in progress. If transaction verification failed, `rejection` is the error to return."""
 
     def __init__(
         self, apis: KafkaApis, request: Request, pending: PendingResponse, rejection: ErrorCode = ErrorCode.NONE
@@ -86,7 +86,7 @@ class _Produce:
         self._has_message_sets = request.version < BATCHES_SINCE
         self._pending = pending
         self._rejection = rejection
-        self._waiting: dict[int, tuple[str, bytes]] = {}  # topic and header of each batch that is not acknowledged
+        self._waiting: dict[int, tuple[str, bytes]] = {}  # topic and header of each unacknowledged batch
         self._timer: Timer | None = None
         self._partitions: list[PartitionProduceResponse] = []
         self._endpoints: dict[int, NodeEndpoint] = {}
@@ -98,7 +98,7 @@ class _Produce:
             self._response.responses.append(TopicProduceResponse(name=topic.name, partition_responses=answers))
         if self._waiting:
             self._timer = self._apis.timers.call_at(trio.current_time() + self._body.timeout_ms / 1000, self._time_out)
-            # The records are written; a request that waits must not keep them in memory.
+            # The records are in the log now, so do not keep them in memory while waiting.
             self._body.topic_data = []
         else:
             self._answer()
@@ -146,7 +146,7 @@ class _Produce:
         return answer
 
     def _check(self, topic: str, data: PartitionProduceData) -> None:
-        """Reject what no partition would take."""
+        """Raise `KafkaError` for errors that do not depend on the replica's state."""
         if self._body.acks not in (ACKS_NONE, ACKS_LEADER, ACKS_ALL):
             raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
         if topic in INTERNAL_TOPICS:
@@ -154,7 +154,7 @@ class _Produce:
         if self._apis.metadata.partition(topic, data.index) is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         if self._body.transactional_id is None and data.records and is_transactional(data.records):
-            # No coordinator would end the transaction, and consumers of committed records would wait there for ever.
+            # No coordinator would ever end this transaction, so it would block read_committed consumers forever.
             raise KafkaError(
                 ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "a transactional batch without a transactional id"
             )
@@ -170,10 +170,10 @@ class _Produce:
                 self._endpoints[endpoint.node_id] = endpoint
 
     def _acknowledge(self, number: int, error: ErrorCode) -> None:
-        """The partition at `number` of the request is committed, or cannot be."""
+        """Record the outcome for the request's partition at index `number`, and respond if it was the last."""
         waited = self._waiting.pop(number, None)
         if waited is None:
-            return  # it had timed out
+            return  # already timed out
         if error is not ErrorCode.NONE:
             self._reject(self._partitions[number], *waited, error)
         if self._timer is not None and not self._waiting:
@@ -192,7 +192,7 @@ class _Produce:
             self._response.node_endpoints = list(self._endpoints.values())
             self._pending.answer(self._response)
         elif any(answer.error_code for answer in self._partitions):
-            # The only way to tell a producer that waits for no response: it asks for the leader again.
+            # With acks=0, closing the connection is the only way to make the producer refresh its metadata.
             self._pending.disconnect("a produce request with acks=0 failed")
         else:
             self._pending.complete([])

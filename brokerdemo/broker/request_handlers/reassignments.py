@@ -1,7 +1,7 @@
-"""Requests that move partitions and leaderships.
+"""Handlers for partition reassignments and leader elections.
 
-One write of the topic's znode begins a move. The controller carries on from there, whichever broker that is. It also
-elects: the preferred replica, or in an unclean election any live replica of a partition that has no leader.
+The handler starts a reassignment with one write to the topic's znode, and the controller completes it. Elections are
+passed to the controller, which elects the preferred replica or, if unclean, any live replica of a leaderless partition.
 
 Kafka counterparts: KafkaController.alterPartitionReassignments, KafkaController.electLeaders.
 """
@@ -50,7 +50,7 @@ TopicPartition = tuple[str, int]
 
 @handles(ALTER_PARTITION_REASSIGNMENTS)
 async def alter_partition_reassignments(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when the moves have begun. Partitions that cannot move do not keep the others from it."""
+    """Start or cancel reassignments, and respond without waiting for them. Each partition fails independently."""
     body: AlterPartitionReassignmentsRequest = request.body
     responses = [await _alter(apis, topic) for topic in body.topics]
     pending.answer(AlterPartitionReassignmentsResponse(responses=responses))
@@ -84,7 +84,7 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
             known = {number: apis.metadata.partition(asked.name, number) for number in begun}
             return all(one is None or one.assignment != before[number] for number, one in known.items())
 
-        # A client that lists the moves now finds them.
+        # Wait for the cache, so that an immediate ListPartitionReassignments shows the change.
         await apis.metadata.until(seen, SEEN_WITHIN_S)
     return ReassignableTopicResponse(name=asked.name, partitions=list(results.values()))
 
@@ -92,7 +92,7 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
 def _moved(
     partitions: Mapping[int, ReplicaAssignment], asked: ReassignablePartition, known: Collection[int]
 ) -> ReplicaAssignment:
-    """The assignment that begins a move, or takes it back. Raises `KafkaError`."""
+    """Return the assignment that starts or cancels a reassignment. Raise `KafkaError` if the request is invalid."""
     assignment = partitions.get(asked.partition_index)
     if assignment is None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {asked.partition_index}")
@@ -106,7 +106,7 @@ def _moved(
 
 @handles(LIST_PARTITION_REASSIGNMENTS)
 def list_partition_reassignments(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """The partitions whose replicas are on their way."""
+    """List the reassignments in progress."""
     body: ListPartitionReassignmentsRequest = request.body
     wanted = None if body.topics is None else {topic.name: topic.partition_indexes for topic in body.topics}
     topics = []
@@ -128,7 +128,7 @@ def list_partition_reassignments(apis: KafkaApis, request: Request, pending: Pen
 
 @handles(ELECT_LEADERS)
 async def elect_leaders(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Have the controller hold preferred or unclean elections, and respond when they are over."""
+    """Ask the controller for preferred or unclean leader elections, and respond when they are done."""
     body: ElectLeadersRequest = request.body
     if body.topic_partitions is None:
         asked = [(topic.name, number) for topic in apis.metadata.topics.values() for number in topic.partitions]
@@ -151,7 +151,7 @@ async def elect_leaders(apis: KafkaApis, request: Request, pending: PendingRespo
 
 
 def _rejection(apis: KafkaApis, topic: str, number: int, election_type: int) -> KafkaError | None:
-    """Why there is no election; None if one is due."""
+    """Return the reason why the election is unnecessary or impossible, or None if it should be held."""
     partition = apis.metadata.partition(topic, number)
     if partition is None:
         return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {topic}/{number}")
@@ -198,7 +198,7 @@ async def _elect(
                     await zk.create(znodes.PREFERRED_REPLICA_ELECTION, request)
                     break
                 except coordination.NodeExistsError:
-                    # The controller has another request to answer first.
+                    # Wait until the controller has processed the previous request.
                     async with zk.watch_exists(znodes.PREFERRED_REPLICA_ELECTION) as changes:
                         async for stat in changes:
                             if stat is None:

@@ -1,6 +1,6 @@
-"""Creates, changes and deletes topics for Kafka's clients, through the znodes. Kafka counterpart: ZkAdminManager.
+"""Handlers that create, grow and delete topics, and that delete records. Kafka counterpart: ZkAdminManager.
 
-Any broker does this, not only the controller: a topic is a znode, and the controller answers it.
+Any broker can create or delete a topic: it writes the znodes, and the controller reacts to them.
 """
 
 import os
@@ -66,18 +66,18 @@ INTERNAL_NUM_PARTITIONS = {
 }
 CREATE_TIMEOUT_S = 3.0
 NO_CONFIG: Mapping[str, str] = {}
-ALL_COMMITTED = -1  # DeleteRecords, instead of an offset
+ALL_COMMITTED = -1  # in DeleteRecords, stands for the high watermark
 NO_OFFSET = -1
 
 
 def check_new_name(name: str, others: Iterable[str], data_dir: str | os.PathLike[str]) -> None:
-    """Raise ValueError unless a topic of this name can be made beside the others.
+    """Raise ValueError if the topic name is invalid or collides with one of `others`.
 
-    The logs of a topic lie in directories of its name. Where a file system ignores case, as on macOS, `orders` and
-    `Orders` would share them. `data_dir` belongs to a running broker.
+    Log directories are named after their topic, so on a case-insensitive file system, as on macOS, `orders` and
+    `Orders` would share them. `data_dir` must belong to a running broker.
     """
     znodes.check_topic_name(name, others)
-    if os.path.exists(os.path.join(data_dir, ".LOCK")):  # the broker's own file has a name in lower case
+    if os.path.exists(os.path.join(data_dir, ".LOCK")):  # the broker's file is `.lock`, so case is ignored
         for other in others:
             if other != name and other.lower() == name.lower():
                 raise ValueError(f"topic {name} cannot be stored beside {other}: this file system ignores case")
@@ -90,7 +90,7 @@ def check_topic(
     replication_factor: int = DEFAULT,
     assignment: Mapping[int, tuple[int, ...]] = NO_ASSIGNMENT,
 ) -> Topic:
-    """The topic's znode as a client asks for it; -1 stands for the defaults. Raises `KafkaError`."""
+    """Validate a new topic and return the value for its znode. -1 selects a default. May raise `KafkaError`."""
     try:
         check_new_name(name, apis.metadata.topics, apis.replica_manager.data_dir)
     except ValueError as error:
@@ -110,7 +110,7 @@ def check_topic(
     if partitions == DEFAULT:
         partitions = present.get(INTERNAL_NUM_PARTITIONS.get(name, NUM_PARTITIONS))
     if replication_factor == DEFAULT:
-        # A small cluster is no reason to reject a client that did not ask for a number.
+        # Cap the default at the cluster's size instead of rejecting the request.
         replication_factor = min(present.get(DEFAULT_REPLICATION_FACTOR), max(1, len(live)))
     _check_size(apis, name, partitions, min(replication_factor, len(live) + len(apis.metadata.absent_brokers())))
     if 1 <= replication_factor <= len(live):
@@ -147,7 +147,7 @@ def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[in
 
 
 def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]], first: int = 0) -> None:
-    """Raise `KafkaError` unless the new partitions, from number `first` on, can have these replicas."""
+    """Raise `KafkaError` if this is not a valid assignment for new partitions numbered from `first`."""
     problem = ""
     live = apis.metadata.brokers.keys()
     known = {*live, *apis.metadata.absent_brokers()}
@@ -164,7 +164,7 @@ def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]]
 
 
 def check_replicas(partition: int, replicas: tuple[int, ...], known: Collection[int]) -> None:
-    """Raise `KafkaError` unless a partition can have these replicas. `known` are the brokers, live or not."""
+    """Raise `KafkaError` if a partition's replica list is invalid. `known` holds all brokers, live or not."""
     problem = ""
     if not replicas or len(set(replicas)) != len(replicas):
         problem = f"partition {partition} needs replicas on different brokers, not {list(replicas)}"
@@ -177,15 +177,15 @@ def check_replicas(partition: int, replicas: tuple[int, ...], known: Collection[
 async def create_topic(
     apis: KafkaApis, name: str, topic: Topic, config: Mapping[str, str] = NO_CONFIG, timeout_s: float = CREATE_TIMEOUT_S
 ) -> None:
-    """Write the topic and wait until each of its partitions has a leader. Raises `KafkaError`."""
+    """Create the topic's znodes and wait until every partition has a leader. May raise `KafkaError`."""
     zk = apis.session_for_writes()
     operations: list[coordination.Create | coordination.Set | coordination.Delete | coordination.Check] = []
     if config:
         operations.append(coordination.Create(znodes.topic_config_path(name), Config(config).encode()))
     operations.append(coordination.Create(znodes.topic_path(name), topic.encode()))
-    apis.metadata.being_created[name] = _size_of(topic).partitions  # no `await` since the check of the limits
+    apis.metadata.being_created[name] = _size_of(topic).partitions  # no `await` since the limits were checked
     try:
-        with suppress(*OUTCOME_UNKNOWN):  # it may be there; the wait tells
+        with suppress(*OUTCOME_UNKNOWN):  # the wait below shows whether it succeeded
             await zk.multi(operations)
         topics = apis.metadata.topics
         if not await apis.metadata.until(lambda: name in topics and topics[name].led, timeout_s):
@@ -201,9 +201,9 @@ async def create_topic(
 
 
 async def change_topic(apis: KafkaApis, name: str, change: Callable[[Topic], Topic], *, write: bool = True) -> Topic:
-    """Replace a topic's value by what `change` makes of it; returns the value before. Raises `KafkaError`.
+    """Replace a topic's znode value with `change(topic)`, and return the previous value. May raise `KafkaError`.
 
-    `change` is called again if the controller or another client was quicker. `write` False only checks.
+    After a version conflict, `change` is called again. With `write=False` the change is only validated.
     """
     zk, path = apis.session_for_writes(), znodes.topic_path(name)
     while True:
@@ -225,7 +225,7 @@ async def change_topic(apis: KafkaApis, name: str, change: Callable[[Topic], Top
 
 
 async def create_internal_topic(apis: KafkaApis, name: str) -> None:
-    """Create a coordinator's topic if there is none, and wait until it has leaders; at most a few seconds."""
+    """Create a coordinator's topic if it is missing, and wait up to a few seconds for its leaders."""
     topics = apis.metadata.topics
     if name in topics and topics[name].partitions:
         return
@@ -244,7 +244,7 @@ async def create_internal_topic(apis: KafkaApis, name: str) -> None:
 
 @handles(CREATE_TOPICS)
 async def create_topics(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when every topic has its leaders, or cannot be created."""
+    """Create topics, and respond when each has leaders for all partitions or has failed."""
     body: CreateTopicsRequest = request.body
     # A broker that has just started does not know how many others there are.
     await apis.metadata.until(lambda: apis.metadata.complete, body.timeout_ms / 1000)
@@ -287,7 +287,7 @@ async def _create(
 
 @handles(DELETE_TOPICS)
 async def delete_topics(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when the topics are gone."""
+    """Delete topics, and respond when the controller has removed them."""
     body: DeleteTopicsRequest = request.body
     results = []
     async with trio.open_nursery() as nursery:
@@ -318,7 +318,7 @@ async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: Deletabl
 
 @handles(CREATE_PARTITIONS)
 async def create_partitions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when every new partition has a leader. They are placed like those of a new topic, or by the client."""
+    """Add partitions to topics, and respond when each has a leader. The client may specify their replicas."""
     asked = {topic.name: topic for topic in request.body.topics}
     results = {name: CreatePartitionsTopicResult(name=name) for name in asked}
     async with trio.open_nursery() as nursery:
@@ -377,7 +377,7 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
 
 @handles(DELETE_RECORDS)
 async def delete_records(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when every in-sync replica has deleted the records, so that no later leader shows them again."""
+    """Advance log start offsets. Respond once all in-sync replicas have done so, so no new leader can undo it."""
     body: DeleteRecordsRequest = request.body
     topics = []
     async with trio.open_nursery() as nursery:
@@ -428,6 +428,6 @@ async def _delete_from(
 
 
 def _low_watermark(replica: Replica) -> int:
-    """The offset before which no in-sync replica has records."""
+    """Return the lowest log start offset among the in-sync replicas."""
     starts = [replica.follower_starts.get(b, 0) for b in replica.partition.isr if b != replica.partition.broker_id]
     return min([replica.log.log_start_offset, *starts])

@@ -1,4 +1,4 @@
-"""Requests of idempotent and transactional producers, of their coordinators, and about them."""
+"""Handlers for idempotent and transactional producers, transaction markers, and the related admin requests."""
 
 from collections.abc import Callable
 from functools import partial
@@ -56,13 +56,13 @@ from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.partition import ACKS_ALL, Acknowledge
 
-# Versions of InitProducerId and of the others. Older clients know INVALID_PRODUCER_EPOCH only.
+# The first versions with PRODUCER_FENCED, for InitProducerId and the other APIs. Earlier: INVALID_PRODUCER_EPOCH.
 INIT_FENCED_SINCE, PRODUCER_FENCED_SINCE = 4, 2
 
 
 @handles(INIT_PRODUCER_ID)
 async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer with an id that no other producer has."""
+    """Respond with a producer id and epoch: a new id, or that of the transactional id with a higher epoch."""
     body: InitProducerIdRequest = request.body
 
     def answer(error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
@@ -84,7 +84,7 @@ async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingRe
 
 @handles(ADD_PARTITIONS_TO_TXN)
 def add_partitions_to_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when the coordinator has stored to which partitions the transaction writes: all of them, or none."""
+    """Add partitions to a transaction, all or none, and respond once the coordinator has stored them."""
     body: AddPartitionsToTxnRequest = request.body
     partitions = frozenset((topic.name, number) for topic in body.topics for number in topic.partitions)
     unknown = {where for where in partitions if apis.metadata.partition(*where) is None}
@@ -110,7 +110,7 @@ def add_partitions_to_txn(apis: KafkaApis, request: Request, pending: PendingRes
 
 @handles(ADD_OFFSETS_TO_TXN)
 async def add_offsets_to_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """The transaction is about to commit offsets of a group: their partition of __consumer_offsets belongs to it."""
+    """Add the group's partition of __consumer_offsets to the transaction, before it commits offsets there."""
 
     def answer(error: ErrorCode, _producer: Producer = NO_PRODUCER) -> None:
         pending.answer(AddOffsetsToTxnResponse(error_code=error))
@@ -125,7 +125,7 @@ async def add_offsets_to_txn(apis: KafkaApis, request: Request, pending: Pending
 
 @handles(END_TXN)
 def end_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """Answer when the decision is stored. The markers follow."""
+    """Commit or abort a transaction, and respond once the decision is stored. The markers are written afterwards."""
 
     def answer(error: ErrorCode, _producer: Producer) -> None:
         pending.answer(EndTxnResponse(error_code=error))
@@ -134,7 +134,7 @@ def end_txn(apis: KafkaApis, request: Request, pending: PendingResponse) -> None
 
 
 def _ask(apis: KafkaApis, request: Request, answer: Reply, method: Callable[..., None], *arguments: object) -> None:
-    """Call a method of the transaction that the request is about."""
+    """Call `method` on the request's transaction once its shard is loaded, and pass the result to `answer`."""
     body = request.body
 
     def reply(error: ErrorCode, producer: Producer = NO_PRODUCER) -> None:
@@ -153,7 +153,7 @@ def _ask(apis: KafkaApis, request: Request, answer: Reply, method: Callable[...,
 
 @handles(WRITE_TXN_MARKERS)
 def write_txn_markers(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """A coordinator ends transactions. Answer when every in-sync replica of each partition has its marker."""
+    """Append a coordinator's commit or abort markers, and respond when every in-sync replica has them."""
     body: WriteTxnMarkersRequest = request.body
     results: list[WritableTxnMarkerPartitionResult] = []
     response = WriteTxnMarkersResponse(markers=[])
@@ -201,12 +201,12 @@ def _write(apis: KafkaApis, asked: WritableTxnMarker, topic: str, number: int, a
         apis.replica_manager.appended(replica, written, acknowledge)
 
 
-# --- what administrators see, and brokers ask
+# --- requests from admin clients and other brokers
 
 
 @handles(DESCRIBE_TRANSACTIONS)
 async def describe_transactions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """State, producer and partitions of each transactional id."""
+    """Describe the state, producer and partitions of each transactional id."""
     states = []
     for name in request.body.transactional_ids:
         described = TransactionState(transactional_id=name)
@@ -228,7 +228,7 @@ async def describe_transactions(apis: KafkaApis, request: Request, pending: Pend
 
 @handles(LIST_TRANSACTIONS)
 def list_transactions(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """The transactional ids that this broker coordinates; a client asks every broker."""
+    """List the transactional ids that this broker coordinates. A client asks every broker for the complete list."""
     body: ListTransactionsRequest = request.body
     shards = apis.transactions.shards
     if not all(shard.loaded for shard in shards):
@@ -257,7 +257,7 @@ def list_transactions(apis: KafkaApis, request: Request, pending: PendingRespons
 
 @handles(DESCRIBE_PRODUCERS)
 def describe_producers(apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
-    """List the producers of partitions. A follower answers, too: `kafka-transactions find-hanging` asks it."""
+    """List the producers of partitions. Followers respond too, because `kafka-transactions find-hanging` asks them."""
     topics = [
         DescribeProducersTopicResponse(
             name=topic.name, partitions=[_producers(apis, topic.name, number) for number in topic.partition_indexes]
