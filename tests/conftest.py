@@ -1,33 +1,73 @@
-"""For all tests: an environment that says nothing about colours, clusters or pytest, and settings of hypothesis."""
+"""Settings for all tests: a clean environment, the Hypothesis profile, and measures that keep the suite fast."""
 
+import gc
+import importlib
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-# A loaded machine makes any example slow, and time is nothing these tests are about; a test that hangs has pytest's
-# timeout.
+from brokerdemo.pytest_plugin.fixtures import Clusters
+
+# Any example can be slow on a loaded machine, so Hypothesis must not judge time. pytest-timeout catches hangs.
 settings.register_profile("brokerdemo", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.load_profile("brokerdemo")
 
-# What a developer or a CI may have set for their own commands; those of the tests, also in processes, know nothing of
-# it.
-ABOUT_US = ("NO_COLOR", "FORCE_COLOR", "PY_COLORS", "PYTEST_ADDOPTS", "COORDINATION_CONNECT")
+# Variables that a developer or a CI system may have set, and that must not affect the tests or their subprocesses.
+IGNORED_VARIABLES = ("NO_COLOR", "FORCE_COLOR", "PY_COLORS", "PYTEST_ADDOPTS", "COORDINATION_CONNECT")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
+    """Collect without garbage collection, and exempt the collected objects from it for the rest of the session."""
+    gc.disable()
+    try:
+        if worker := getattr(session.config, "workerinput", None):
+            _import_share(session.config, int(worker["workerid"].removeprefix("gw")), worker["workercount"])
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def _import_share(config: pytest.Config, worker: int, workers: int) -> None:
+    """Import this xdist worker's share of the test modules, which caches their bytecode for the other workers.
+
+    All workers collect the same files in the same order. In a fresh clone each would otherwise rewrite the assertions
+    of every file.
+    """
+    files = sorted(file for argument in config.args for file in Path(argument).resolve().rglob("test_*.py"))
+    for file in files[worker::workers]:
+        with suppress(Exception, pytest.skip.Exception):  # reported when the file is collected
+            importlib.import_module(".".join(file.relative_to(config.rootpath).with_suffix("").parts))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _stop_clusters(_broker_clusters: Clusters, pytestconfig: pytest.Config) -> Iterator[None]:
+    """Stop the clusters of the `brokers` fixture at the end of each module, instead of at the end of the session.
+
+    An idle cluster takes a tenth of a core, and each worker would accumulate several of them.
+    """
+    yield
+    if not pytestconfig.getoption("--brokers-bootstrap"):
+        _broker_clusters.close()
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _plain_environment() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
-        for name in (*ABOUT_US, *(name for name in os.environ if name.startswith("BROKERDEMO_"))):
+        for name in (*IGNORED_VARIABLES, *(name for name in os.environ if name.startswith("BROKERDEMO_"))):
             patch.delenv(name, raising=False)
         yield
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _ctrl_c_is_heard() -> Iterator[None]:
-    """A shell's background job begins with SIGINT ignored, and so would every process that a test starts in one."""
+def _default_sigint_handler() -> Iterator[None]:
+    """Restore SIGINT. A shell's background job starts with it ignored, and subprocesses would inherit that."""
     before = signal.getsignal(signal.SIGINT)
     if before is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
