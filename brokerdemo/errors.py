@@ -1,6 +1,7 @@
 """Errors that a user can act on, and the exit codes of the commands.
 
-They are plain values: the supervisor raises them, the control socket carries them and the command line prints them.
+The errors are serializable: the supervisor raises them, the control socket carries them as JSON, and the CLI prints
+them.
 """
 
 import enum
@@ -10,37 +11,52 @@ from typing import Any
 
 
 class Code(enum.IntEnum):
-    """Exit codes of every command."""
+    """The exit codes of all commands. They also classify a `ClusterError`."""
 
     OK = 0
+    """Success."""
     BUG = 1
+    """An internal error in brokerdemo."""
     USAGE = 2
+    """An argument, option or setting is invalid."""
     NOT_FOUND = 3
+    """The cluster, broker, topic or other named object does not exist."""
     CONFLICT = 4
+    """The request conflicts with the current state: for example, a topic already exists or a port is in use."""
     TIMED_OUT = 5
+    """The operation did not finish within its timeout."""
     UNHEALTHY = 6
+    """The cluster failed a health check."""
     ENVIRONMENT = 7
+    """The machine prevents the operation: for example, a disk is full or a dependency is missing."""
     THRESHOLD = 10
+    """A threshold or an assertion failed, or a program failed its check."""
     SCENARIO_BROKEN = 11
+    """A scenario or a check could not run."""
     INTERRUPTED = 130
+    """The command was interrupted, for example by Ctrl-C."""
 
 
 class ClusterError(Exception):
-    """An error with what happened, why, and what the user can do; `str()` has one line for each."""
+    """An error that a user can act on. `str()` shows `what`, `why` and `do` on separate lines."""
 
     def __init__(
         self, code: int, what: str, why: str = "", do: str = "", *, result: Mapping[str, Any] | None = None
     ) -> None:
         self.code = int(code)
+        """The kind of error, as a value of `Code`. A command exits with this code."""
         self.what = what
+        """What went wrong."""
         self.why = why
+        """The cause, or an empty string."""
         self.do = do
+        """A suggested command or action, or an empty string."""
         self.result = None if result is None else dict(result)
-        """A partial result, such as the stages of a recovery that took too long."""
+        """A partial result, such as the completed stages of a recovery that timed out, or None."""
         super().__init__("\n  ".join(part for part in (what, why, f"try: {do}" if do else "") if part))
 
     def to_json(self) -> dict[str, Any]:
-        """The error as the control socket carries it."""
+        """Serialize the error for the control socket."""
         payload: dict[str, Any] = {"code": self.code, "what": self.what, "why": self.why, "do": self.do}
         if self.result is not None:
             payload["result"] = self.result
@@ -48,7 +64,7 @@ class ClusterError(Exception):
 
     @classmethod
     def from_json(cls, said: Mapping[str, Any]) -> "ClusterError":
-        """The error that `to_json` has written; missing parts are empty."""
+        """Deserialize the output of `to_json`. Missing fields get defaults."""
         return cls(
             int(said.get("code", Code.BUG)),
             str(said.get("what", "an error without a text")),
@@ -66,7 +82,7 @@ _ENVIRONMENT_ERRORS = {
     errno.EACCES: "check the permissions",
     errno.EMFILE: "raise the limit: ulimit -n",
 }
-"""What to do about the errors of the operating system that are not our bugs."""
+"""The suggested fix for each errno that indicates a problem with the machine, not a bug in brokerdemo."""
 
 
 def cause(error: BaseException) -> ClusterError | None:

@@ -1,7 +1,7 @@
-"""`AnyLoopCluster`: a `Cluster` that can be awaited under asyncio as well as under trio. It is `brokers.aio`.
+"""`AnyLoopCluster`: the `Cluster` behind `brokers.aio`, which can be awaited under both asyncio and trio.
 
-`Cluster` is written for trio. Under asyncio each call runs in a trio loop in a thread of its own, so the asyncio loop
-keeps serving the test's other tasks. Cancelling the asyncio task cancels the call.
+`Cluster` is written for trio. Under asyncio, each call runs in a trio loop on a separate thread, so the asyncio loop
+keeps running the test's other tasks. Cancelling the asyncio task cancels the call.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 
 
 def in_asyncio() -> bool:
-    """Return whether the caller runs in an asyncio loop, and not in a trio loop that blocks it."""
+    """Return True if the caller runs under asyncio, and not in a trio loop nested inside an asyncio loop."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
@@ -34,7 +34,7 @@ def in_asyncio() -> bool:
 
 
 async def _run(work: Callable[[], Awaitable[_T]]) -> _T:
-    """Await a trio function under either library."""
+    """Await a trio function from either trio or asyncio."""
     if not in_asyncio():
         return await work()
     scope = trio.CancelScope()
@@ -49,7 +49,7 @@ async def _run(work: Callable[[], Awaitable[_T]]) -> _T:
         with suppress(trio.RunFinishedError):
             token.result().run_sync_soon(scope.cancel)
 
-    # Not the default executor, whose few threads the service under test may occupy.
+    # Avoid the default executor: the service under test may occupy all of its threads.
     executor = ThreadPoolExecutor(1, "brokers.aio")
     try:
         result: _T = await asyncio.get_running_loop().run_in_executor(executor, trio.run, main)
@@ -57,14 +57,14 @@ async def _run(work: Callable[[], Awaitable[_T]]) -> _T:
         token.add_done_callback(cancel)
         raise
     except (AssertionError, ClusterError) as error:
-        raise error.with_traceback(None) from None  # trio's frames would hide the line of the test
+        raise error.with_traceback(None) from None  # trio's frames would bury the failing line of the test
     finally:
         executor.shutdown(wait=False)
     return result
 
 
 class _Block(AbstractAsyncContextManager[_T]):
-    """A trio context manager, entered and left through `_run`."""
+    """Adapts a trio context manager so that it can also be used under asyncio."""
 
     def __init__(self, block: AbstractAsyncContextManager[_T]) -> None:
         self._block = block
@@ -79,7 +79,7 @@ class _Block(AbstractAsyncContextManager[_T]):
 
 
 def _bridged(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a method of `Cluster`, so that it, or the context manager that it returns, works under asyncio."""
+    """Wrap a `Cluster` method so that the method, or the context manager it returns, also works under asyncio."""
 
     @wraps(method)
     async def coroutine(*args: Any, **kwargs: Any) -> Any:
@@ -94,10 +94,10 @@ def _bridged(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class AnyLoopCluster(Cluster):
-    """A `Cluster` for trio and asyncio."""
+    """A `Cluster` whose methods can be awaited under both trio and asyncio."""
 
     async def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
-        """Wait as `Cluster.until` does. The condition runs in the caller's loop, whose objects it may use."""
+        """Like `Cluster.until`, but run the condition in the caller's event loop, so it can use that loop's objects."""
         if not in_asyncio():
             return await super().until(holds, what, within=within)
         loop = asyncio.get_running_loop()

@@ -1,7 +1,7 @@
-"""Checker for any run: what must hold of a replicated log, whatever was killed meanwhile.
+"""Checks the invariants of the replicated log, which must hold after any sequence of faults.
 
-The prober's own verdict covers what a client can see: acknowledged records are there, once and in order, and no offset
-ever shows two records. This module adds what only the brokers' events and disks tell. Jepsen counterpart: a checker.
+The prober checks what a client can see: acknowledged records are stored once and in order, and no offset ever holds two
+different records. This module adds the checks that need the brokers' events and log files. Jepsen calls this a checker.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,7 +15,7 @@ SHOWN_MAX = 5
 
 
 def problems_of(found: Mapping[str, Any], status: Mapping[str, Any], events: Iterable[Event]) -> list[str]:
-    """What is wrong, in sentences. `found` is the answer of the prober."""
+    """Return a message for each violated invariant. `found` is the prober's `records_checked` event."""
     problems = [*found.get("problems", ()), *leaders_of_one_epoch(events)]
     if found["unreadable"]:
         problems.append(f"{found['unreadable']} acknowledged records cannot be read")
@@ -24,18 +24,18 @@ def problems_of(found: Mapping[str, Any], status: Mapping[str, Any], events: Ite
     for row, end_offset in zip(topic["partitions"], found["end_offsets"], strict=True):
         name = f"{topic['name']}-{row['partition']}"
         logs = {b: Path(rows[b]["data_dir"]) / name for b in row["isr"] if rows[b].get("data_dir")}
-        if logs:  # an external cluster does not show them
+        if logs:  # an external cluster does not expose its log directories
             problems += differing_replicas(logs, end_offset)
     return problems
 
 
 def leaders_of_one_epoch(events: Iterable[Event]) -> list[str]:
-    """A sentence for each leader epoch that two brokers led."""
+    """Return a message for each leader epoch in which two different brokers led the same partition."""
     leaders: dict[tuple[str, int, int], int] = {}
     found = []
     for event in events:
         if event["event"] == "topic_deleted":
-            # A topic that is created again begins at epoch 0.
+            # A recreated topic starts again at epoch 0.
             leaders = {key: broker for key, broker in leaders.items() if key[0] != event["topic"]}
         elif event["event"] == "leader_started":
             key = (event["topic"], event["partition"], event["leader_epoch"])
@@ -46,10 +46,11 @@ def leaders_of_one_epoch(events: Iterable[Event]) -> list[str]:
 
 
 def differing_replicas(logs: Mapping[int, Path], end_offset: int) -> list[str]:
-    """A sentence if the logs of these brokers differ before `end_offset`, which is at most the high watermark.
+    """Return a message for each replica that differs from the first one below `end_offset`.
 
-    `logs` are the directories of one partition's replicas. They may be written to meanwhile. Compared are the bytes of
-    each batch; segments may begin at different offsets, and retention may have deleted more on one broker.
+    `logs` maps broker ids to the log directories of one partition, which may be written to concurrently. `end_offset`
+    must not exceed the high watermark. Batches are compared byte for byte, starting at the first offset that all
+    replicas have: segment boundaries may differ, and retention may have deleted more on one broker.
     """
     batches = {broker: _batches(directory) for broker, directory in logs.items()}
     start = max((min(found, default=end_offset) for found in batches.values()), default=end_offset)
@@ -66,7 +67,7 @@ def differing_replicas(logs: Mapping[int, Path], end_offset: int) -> list[str]:
 
 
 def _batches(directory: Path) -> dict[int, int]:
-    """A hash of each batch's bytes, by its base offset."""
+    """Return a hash of each record batch in a log directory, keyed by base offset."""
     found = {}
     for segment in sorted(directory.glob("*.log")):
         try:
@@ -79,6 +80,6 @@ def _batches(directory: Path) -> dict[int, int]:
 
 
 def shown(problems: Sequence[str]) -> str:
-    """The first problems, one on a line."""
+    """Format the first `SHOWN_MAX` problems, one per line, followed by the number of omitted ones."""
     more = len(problems) - SHOWN_MAX
     return "\n".join([*problems[:SHOWN_MAX], *([f"and {more} more"] if more > 0 else [])])

@@ -1,12 +1,12 @@
-"""`Cluster`: the running cluster that a scenario gets, with methods to inject faults and to wait for their effects.
+"""`Cluster`: the API with which a scenario injects faults into a running cluster and waits for their effects.
 
-The pytest fixture offers the same methods, blocking as `brokers` and async as `brokers.aio`. A new public method needs
-its blocking twin in `synchronous_cluster.py`. A context manager must be a class, not a generator, because the fixture
-enters it in one run of trio and leaves it in another.
+The pytest fixture offers the same methods, blocking as `brokers` and async as `brokers.aio`. Each new public method
+needs a blocking wrapper in `synchronous_cluster.py`. Context managers must be classes, not generators, because the
+fixture enters and exits them in separate calls of `trio.run`.
 
-The run's own generator chooses `"random"` targets, so the seed fixes the choices. Restarts and changes of settings are
-recorded as built-in metrics when they happen. The metrics of a recovery are read after the run, because clients may
-wait for longer than the new leaders need.
+`"random"` targets are chosen by the run's random generator, so a seed reproduces them. Restarts and settings changes
+are recorded as built-in metrics immediately. Recovery metrics are read after the run, because clients may still be
+waiting when the new leaders are already serving.
 """
 
 import random
@@ -33,12 +33,22 @@ from brokerdemo.kafka.request_faults import Rule
 from brokerdemo.observe.fault_kinds import damage_of
 
 Record = Callable[[str, float, str], None]
-# `heal` waits so long for brokers that it has started. They may need one that was still about to end.
+# Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
+# that was still exiting.
 HEAL_STEP_MS = 3_000
 
 
 class Cluster(ClusterObserver):
-    """A running cluster. `ClusterObserver` has the methods that read its state and wait for its events."""
+    """A running cluster: inject faults, wait for their effects, and inspect the state.
+
+    Each scenario receives a `Cluster`. In pytest it is available as `brokers.aio`.
+
+    A `target` is a broker id, or a string such as `"controller"`, `"leader:orders/0"`, `"follower:orders/0"`,
+    `"coordinator:GROUP"`, `"random"` or `"coordination"`. A duration is a string such as `"500ms"` or `"2s"`.
+
+    Methods raise `ClusterError` if the cluster rejects the request, for example because the target does not exist.
+    They raise `NotInTime` if the timeout `within` expires.
+    """
 
     def __init__(
         self,
@@ -52,21 +62,34 @@ class Cluster(ClusterObserver):
         super().__init__(client, patience_ms=patience_ms, client_settings=client_settings)
         self._record = record
         self.awaited: dict[str, None] = {}
-        """The faults that were passed to `recovered`, in this order."""
+        """The ids of the faults that were passed to `recovered`, in order. Used as an ordered set."""
         self.watches: list[Watch] = []
+        """The watches that `watch` has created. The report of a failed test shows their verdicts."""
         self.unique_topics: list[str] = []
-        """The names that `topic` has generated."""
+        """The unique topic names that `topic` has generated."""
         self.random = rng or random.Random()
+        """The seeded random generator that chooses `"random"` targets. Use it to make your own choices reproducible."""
         self.config = Config(self)
+        """Reads and changes dynamic settings."""
 
     # --- faults
 
     async def kill(
         self, target: int | str, *, signal: str = "KILL", lose_disk: bool = False, power_cut: bool = False
     ) -> Fault:
-        """Send a signal to one process and return at once; `recovered` waits for the recovery.
+        """Send a signal to one process. Returns immediately; use `recovered` to wait for the failover.
 
-        With `lose_disk` a broker comes back with an empty directory. With `power_cut` it loses what it had not synced.
+        Args:
+            target: The broker or coordination server to signal.
+            signal: `"KILL"`, `"TERM"`, `"INT"` or `"STOP"`.
+            lose_disk: Also delete the broker's data. Requires `"KILL"`.
+            power_cut: Also discard the records that the broker has not synced to disk. Requires `"KILL"`.
+
+        Returns:
+            The injected fault.
+
+        Raises:
+            ClusterError: If `target` does not exist, or can match several processes.
         """
         _check_names_one("kill", target)
         (fault,) = await self.kill_together(target, signal=signal, lose_disk=lose_disk, power_cut=power_cut)
@@ -75,17 +98,33 @@ class Cluster(ClusterObserver):
     async def kill_together(
         self, *targets: int | str, signal: str = "KILL", lose_disk: bool = False, power_cut: bool = False
     ) -> tuple[Fault, ...]:
-        """Send a signal to several processes back to back; one Fault for each."""
+        """Send a signal to several processes at once. The keyword arguments are the same as for `kill`.
+
+        Returns:
+            One fault for each process.
+        """
         damage = damage_of(lose_disk=lose_disk, power_cut=power_cut)
         chosen = [await self._choose(target) for target in targets]
         return await self._inject("kill", targets=chosen, signal=signal, wait=False, damage=damage)
 
     async def terminate(self, target: int | str) -> Fault:
-        """Send SIGTERM: the broker hands over what it leads, closes its session and exits."""
+        """Stop a broker gracefully with SIGTERM: it hands over its leaderships, closes its session and exits.
+
+        Returns:
+            The injected fault. The method does not wait for the broker to exit.
+        """
         return await self.kill(target, signal="TERM")
 
     async def pause(self, target: int | str, *, for_: str | None = None) -> Fault:
-        """Send SIGSTOP: the process keeps its connections and is silent. It resumes after `for_`, if that is given."""
+        """Pause a process with SIGSTOP. Its connections stay open, but it stops responding.
+
+        Args:
+            target: The broker or coordination server to pause.
+            for_: Resume the process after this duration. By default it stays paused until `resume` or `heal`.
+
+        Returns:
+            The injected fault. The method does not wait for a failover.
+        """
         _check_names_one("pause", target)
         (fault,) = await self._inject(
             "pause", targets=[await self._choose(target)], for_ms=parse_ms(for_) if for_ else None, wait=False
@@ -93,11 +132,11 @@ class Cluster(ClusterObserver):
         return fault
 
     async def resume(self, target: int | str) -> None:
-        """Send SIGCONT. If its session has ended meanwhile, return when the broker has registered again."""
+        """Resume a paused process with SIGCONT. If a broker's session has expired, wait until it registers again."""
         await self._do("resume", targets=[target], within_ms=parse_ms(WITHIN))
 
     def paused(self, target: int | str) -> FaultBlock:
-        """Pause a process for the duration of the block."""
+        """Return a context manager that pauses a process on entry, yields the `Fault`, and resumes it on exit."""
 
         async def begin() -> tuple[Fault, ...]:
             return (await self.pause(target),)
@@ -108,39 +147,70 @@ class Cluster(ClusterObserver):
         return FaultBlock(begin, end)
 
     def cut(self, target: int | str, peer: int | str | None = None, *, one_way: bool = False) -> FaultBlock:
-        """Cut the links between two ends for the duration of the block; without `peer`, all links of `target`.
+        """Return a context manager that cuts network links on entry, yields the `Fault`, and heals them on exit.
 
-        Each end is a target, or `clients`. With `one_way`, only what `target` sends is lost.
+        Args:
+            target: One end of the link: a target, or `"clients"` for all external Kafka clients.
+            peer: The other end. By default, all links of `target` are cut.
+            one_way: Block only the traffic that `target` sends.
         """
         return self._lasting("cut", target, peers=peer, one_way=one_way)
 
     def slow(
         self, target: int | str, peer: int | str | None, delay: str, *, jitter: str = "0ms", one_way: bool = False
     ) -> FaultBlock:
-        """Delay everything on the links between two ends for the duration of the block."""
+        """Return a context manager that adds latency to network links, yields the `Fault`, and heals them on exit.
+
+        Args:
+            target: One end of the link: a target, or `"clients"` for all external Kafka clients.
+            peer: The other end, or None for all links of `target`.
+            delay: The added latency in each direction, such as `"50ms"`.
+            jitter: The maximum random variation of the latency. Must not exceed `delay`.
+            one_way: Delay only the traffic that `target` sends.
+        """
         delays = {"delay_ms": parse_ms(delay), "jitter_ms": parse_ms(jitter)}
         return self._lasting("slow", target, peers=peer, one_way=one_way, **delays)
 
     def disk(self, target: int | str, kind: str, delay: str | None = None) -> FaultBlock:
-        """Make the disk of a process `slow` (by `delay`), `full` or `failing` for the duration of the block.
+        """Return a context manager that injects a disk fault on entry, yields the `Fault`, and heals it on exit.
 
-        A process whose disk is full or failing stops at its next write. `restart` or `heal` starts it again.
+        A process with a full or failing disk exits at its next write. Start it again with `restart` or `heal`.
+
+        Args:
+            target: The broker or coordination server whose disk is affected.
+            kind: `"slow"`, `"full"` or `"failing"`.
+            delay: The added latency of each write, such as `"200ms"`. Required for `"slow"`, and invalid otherwise.
         """
         return self._lasting("disk", target, kind=kind, delay_ms=parse_ms(delay) if delay else None)
 
     def on(
         self, request: str, *, topic: str = "", group: str = "", client: str = "", nth: int = 1, times: int = 1
     ) -> SelectedRequest:
-        """Select a Kafka request such as `Produce`; a method of the result chooses the fault and returns its block.
+        """Select a Kafka request for a fault. Call a method of the result to choose the fault.
 
-        Requests are counted over all brokers from the start of the block. Only those count that name the `topic` and
-        the `group` and come from the `client` id, where these are given. The fault strikes `times` requests in a row,
-        from the `nth` on. A block whose fault has not struck raises `NotStruck`.
+        For example: `with brokers.on("Produce", topic="orders", nth=3).drop_reply(): ...`. Matching requests are
+        counted
+        across all brokers from the start of the block. The block raises `NotStruck` if the fault was never triggered.
+
+        Args:
+            request: The name of the Kafka request, such as `"Produce"` or `"OffsetCommit"`.
+            topic: Match only requests for this topic.
+            group: Match only requests for this consumer group.
+            client: Match only requests with this client id.
+            nth: The first matching request that triggers the fault, counting from 1.
+            times: The number of consecutive matching requests that trigger it.
         """
         return SelectedRequest(request, topic, group, client, nth, times, self)
 
     async def struck(self, fault: RequestFault, *, within: str = WITHIN) -> Fault:
-        """Wait until a request fault has struck, and return its first strike. Raises `NotInTime`."""
+        """Wait until a request fault has been triggered.
+
+        Returns:
+            The `Fault` for the first affected request, which can be passed to `recovered`.
+
+        Raises:
+            NotInTime: If the fault is not triggered before `within` expires.
+        """
         strikes = await self._ask("strikes", rule=fault.id, at_least=1, within_ms=parse_ms(within))
         if not strikes["faults"]:
             raise NotInTime(f"the fault {fault.rule} to strike", parse_ms(within), await self.events())
@@ -162,17 +232,36 @@ class Cluster(ClusterObserver):
         return FaultBlock(partial(self.begin, verb, target, **args), self.end)
 
     async def begin(self, /, verb: str, target: int | str, **args: Any) -> tuple[Fault, ...]:
-        """Begin a fault of the network or of a disk, which lasts until `end`; it is in force when this returns."""
+        """Inject a network or disk fault that lasts until `end` is called. Prefer `cut`, `slow` and `disk`.
+
+        Args:
+            verb: `"cut"`, `"slow"` or `"disk"`.
+            target: The affected process.
+            **args: Further arguments of the control request: `peers`, `one_way`, `delay_ms`, `jitter_ms` or `kind`.
+
+        Returns:
+            One fault for each affected process. The faults are already in effect.
+        """
         return await self._inject(verb, targets=await self._choose(target), **args)
 
     async def end(self, faults: tuple[Fault, ...]) -> None:
-        """Heal what `begin` has begun."""
+        """Heal the faults that `begin` returned."""
         await self._do("heal", faults=[fault.id for fault in faults])
 
     async def restart(
         self, target: int | str, *, rolling: bool = False, clean: bool = False, within: str = "20s"
     ) -> tuple[Restarted, ...]:
-        """Stop and start brokers, or start dead ones; returns when they are registered and in sync again."""
+        """Restart running brokers or start dead ones, and wait until they are registered and in sync.
+
+        Args:
+            target: The brokers or coordination servers to restart, such as `2`, `"1-3"` or `"all"`.
+            rolling: Restart one broker at a time, and wait until it is in sync before restarting the next.
+            clean: Delete each broker's data before starting it.
+            within: The timeout.
+
+        Returns:
+            One result for each restarted process.
+        """
         found = await self._do(
             "restart", targets=[await self._choose(target)], rolling=rolling, clean=clean, within_ms=parse_ms(within)
         )
@@ -184,28 +273,45 @@ class Cluster(ClusterObserver):
         return done
 
     async def heal(self) -> None:
-        """End every fault, resume paused brokers, start dead ones, and wait for the steady state."""
+        """Undo all faults, resume paused processes, restart dead brokers, and wait for the steady state.
+
+        Raises:
+            NotInTime: If the cluster does not reach the steady state within 20 seconds.
+        """
         await self._ask("heal")
         await self.refresh()
         if not self.external:
-            # The coordination servers, too: without them nobody else comes back.
+            # This includes the coordination servers, which brokers need in order to register again.
             await self._ask("resume", targets=["all"], within_ms=HEAL_WITHIN_MS)
 
         async def look() -> list[str]:
             rows = (await self.refresh()).status.get("brokers", ())
             if paused := [b["id"] for b in rows if b["state"] == "paused"]:
                 await self._ask("resume", targets=paused, within_ms=HEAL_WITHIN_MS)
-            # Dead according to the process table: the coordination service may need a session timeout to notice.
+            # Go by the process table: the coordination service may take a session timeout to notice a dead broker.
             if gone := [b["id"] for b in rows if b.get("pid") is None and b.get("local", True)]:
                 with suppress(NotInTime):
                     await self._ask("restart", targets=gone, within_ms=HEAL_STEP_MS)
             return (await self.refresh()).not_steady()
 
-        # Checked again after every event, because the effect of the last signal may still be to come.
+        # Repeat after every event, because the last signal may not have taken effect yet.
         await self._waiter.view(look, since=self._since, within_ms=HEAL_WITHIN_MS)
 
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
-        """Wait until every affected partition has a leader again; NotRecovered with the stages seen so far."""
+        """Wait until every partition that a fault affected is being served again.
+
+        If a load is running, also wait until the acknowledged records have been read back.
+
+        Args:
+            fault: The result of `kill`, `pause` or another method that injects a fault.
+            within: The timeout.
+
+        Returns:
+            The timings of the recovery.
+
+        Raises:
+            NotRecovered: If the timeout expires. The message shows the stages that were completed.
+        """
         within_ms = parse_ms(within)
         self.awaited[fault.id] = None
         try:
@@ -239,7 +345,18 @@ class Cluster(ClusterObserver):
         config: Mapping[str, str] | None = None,
         within: str = WITHIN,
     ) -> None:
-        """Create a topic; returns when every partition has a leader."""
+        """Create a topic, and wait until every partition has a leader.
+
+        Args:
+            name: The topic name.
+            partitions: The number of partitions.
+            rf: The replication factor.
+            config: Topic settings, such as `{"cleanup.policy": "compact"}`.
+            within: The timeout.
+
+        Raises:
+            ClusterError: If the topic already exists, or an argument is invalid.
+        """
         await self._do(
             "topics_create",
             name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within),
@@ -254,7 +371,18 @@ class Cluster(ClusterObserver):
         config: Mapping[str, str] | None = None,
         exact: bool = False,
     ) -> str:
-        """Create a topic and return its name, which gets a unique suffix unless `exact` is set."""
+        """Create a topic with a unique name, and wait until every partition has a leader.
+
+        Args:
+            name: The prefix of the topic name. A random suffix is appended.
+            partitions: The number of partitions.
+            rf: The replication factor.
+            config: Topic settings, such as `{"cleanup.policy": "compact"}`.
+            exact: Use `name` without a suffix.
+
+        Returns:
+            The name of the new topic.
+        """
         if not exact:
             name = f"{name}-{uuid.uuid4().hex[:8]}"
             self.unique_topics.append(name)
@@ -262,10 +390,21 @@ class Cluster(ClusterObserver):
         return name
 
     async def delete_topic(self, name: str, *, within: str = WITHIN) -> None:
+        """Delete a topic, and wait until the deletion is complete."""
         await self._do("topics_delete", name=name, within_ms=parse_ms(within))
 
     async def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
-        """Write settings and wait until every live broker has applied them. Warn about those that brokers reject."""
+        """Change settings, and wait until every live broker has applied or rejected them.
+
+        Each rejected setting causes a `UserWarning`.
+
+        Args:
+            scope: `"cluster"`, `"broker:ID"`, `"topic:NAME"` or `"group:ID"`.
+            settings: The new values, by setting name.
+
+        Returns:
+            How long each broker took to apply the change, and the rejected settings.
+        """
         change = await self.config.set(scope, settings)
         change.warn_if_rejected()
         return change
@@ -275,25 +414,42 @@ class Cluster(ClusterObserver):
     def watch(
         self, expect: Mapping[str, str] | None = None, *, id_field: str | None = None, group: str | None = None
     ) -> Watch:
-        """Judge what all clients do inside the block. The verdict is available after the block.
+        """Return a context manager that checks the clients inside the block for lost and duplicated records.
 
-        `expect={"invoices": "orders"}`: each record of `orders` that was read must have a copy in `invoices`.
-        `id_field` is the JSON field that they share and `group` the service's group; by default both are inferred.
+        It yields a `Seen` object, whose results are available after the block.
+
+        Args:
+            expect: Maps output topics to input topics. `{"invoices": "orders"}` requires a record in `invoices` for
+                each record that was consumed from `orders`.
+            id_field: The JSON field that links an output record to its input record. Inferred by default.
+            group: The consumer group of the service under test. Inferred by default.
         """
         self.watches.append(Watch(self, expect, id_field=id_field, group=group))
         return self.watches[-1]
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
-        """Have the prober write so much from now on; returns at its first acknowledgement. `"0"` ends it.
+        """Start, change or stop the write load of the prober, the built-in client that measures outages.
 
-        It writes to a topic of its own, unless `topic` names another one.
+        Unless the load is stopped, wait for the first acknowledgement.
+
+        Args:
+            rate: Writes per second, such as `"200/s"`. `"0"` stops the load.
+            topic: An existing topic to write to. By default the prober uses its own topic.
         """
         await self._do("load", rate_per_s=parse_load(rate), topic=topic)
 
     async def check(self) -> Checked:
-        """Read everything back, and compare what the brokers did and stored. AssertionError if anything is not right.
+        """Read back the prober's records, and verify the brokers' logs and leader epochs.
 
-        Needs a load, and a cluster in its steady state: only then every acknowledged record can be read.
+        Requires a running `load`. Call `steady` first, so that every acknowledged record is readable.
+
+        Returns:
+            The numbers of acknowledged, lost and duplicated records.
+
+        Raises:
+            AssertionError: If records are lost, duplicated, reordered or unreadable, if in-sync replicas differ, or if
+                two brokers led a partition in the same epoch.
+            ClusterError: If no load is running.
         """
         found = await self._ask("check")
         view, events = await self.refresh(), await self.events(since=0)
@@ -302,28 +458,38 @@ class Cluster(ClusterObserver):
         return Checked(found["acked"], found["lost"], found["duplicates"], found["unavailable_ms"], found)
 
     async def last_check(self, since_ns: int, *, within_ms: float) -> Event:
-        """The event `records_checked` about everything since then, once no write waits and all records were read back,
-        or after `within_ms`. ClusterError without a load."""
+        """Wait until the prober has no pending writes and has read back its records. Unlike `check`, assert nothing.
+
+        Args:
+            since_ns: The start of the period to report on, as a value of `time.monotonic_ns()`.
+            within_ms: After this many milliseconds, return the results so far.
+
+        Returns:
+            The prober's `records_checked` event.
+
+        Raises:
+            ClusterError: If no load is running.
+        """
         found: Event = await self._ask("check", since_ns=since_ns, within_ms=within_ms)
         return found
 
     async def mark(self, label: str) -> None:
-        """Add an event `mark` with this label to the event log."""
+        """Add a `mark` event with this label to the event log. By default, later waits ignore earlier events."""
         self._since = await self.now()
         await self.emit({"event": "mark", "label": label})
 
     async def emit(self, event: Event) -> None:
-        """Add an event to the event log."""
+        """Add a custom event to the event log. Its `"event"` key holds the name of the event."""
         await self._ask("emit", event=dict(event))
 
     def metric(self, name: str, value: float) -> None:
-        """Record a value of a metric that the scenario has declared."""
+        """Record a sample of a custom metric, declared with `@scenario(metrics=...)`."""
         self._record(name, value, "")
 
     # --- requests to the supervisor
 
     async def _do(self, verb: str, **args: Any) -> Any:
-        """Change something, and read the state afterwards. Later waits look at the events since then."""
+        """Send a request that changes the cluster, then refresh the view. Later waits ignore earlier events."""
         self._since = await self.now()
         found = await self._ask(verb, **args)
         await self.refresh()
@@ -343,7 +509,7 @@ class Cluster(ClusterObserver):
 
 
 def _check_names_one(verb: str, target: int | str) -> None:
-    """ClusterError (usage) when `target` may name several processes: the result is one fault."""
+    """Raise ClusterError if `target` can match several processes, for methods that return a single `Fault`."""
     parts = targets.parse(target)
     if len(parts) > 1 or parts[0].kind == "all" or len(parts[0].ids) > 1:
         do = f'kill_together("{target}")' if verb == "kill" else f"{verb} them one by one"
@@ -351,23 +517,32 @@ def _check_names_one(verb: str, target: int | str) -> None:
 
 
 class Config:
-    """`cluster.config`: live settings."""
+    """Reads and changes the dynamic settings of a cluster. Available as `cluster.config`.
+
+    A scope is `"cluster"`, `"broker:ID"`, `"topic:NAME"` or `"group:ID"`.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
     async def get(self, scope: str = "cluster") -> dict[str, str]:
-        """The settings that are set for `cluster`, `broker:3` or `topic:orders`."""
+        """Return the settings that are explicitly set in `scope`, without defaults and inherited values."""
         found = await self._cluster._ask("config_get", scope=scope)
         return dict(found.get("config") or {})
 
     async def in_force(self, scope: str, name: str) -> str:
-        """The value of a setting, whether it is set or not."""
+        """Return the effective value of a setting in `scope`, which may be inherited or the default."""
         (setting,) = (await self._cluster._ask("config_get", scope=scope, key=name))["settings"]
         return str(setting["value"])
 
     async def set(self, scope: str, settings: Mapping[str, str], *, within: str = WITHIN) -> ConfigChange:
-        """Write settings and wait until every live broker has applied them, or told why it rejects them."""
+        """Change settings, and wait until every live broker has applied or rejected them.
+
+        Unlike `Cluster.configure`, this does not warn about rejected settings.
+
+        Returns:
+            How long each broker took to apply the change, and the rejected settings.
+        """
         cluster = self._cluster
         found = await cluster._do(
             "config_set", scope=scope, settings=dict(settings), check=False, within_ms=parse_ms(within)

@@ -1,4 +1,4 @@
-"""The folder in which a failed test keeps its report and logs."""
+"""The directory in which the report and logs of a failed test are saved."""
 
 import hashlib
 import re
@@ -13,10 +13,10 @@ OWNER_FILE = "test.txt"
 
 
 def folder_for(test: str, reports: Path) -> Path:
-    """Create a folder in `reports` that is named after a test and belongs to it alone, and return it.
+    """Create and return a subdirectory of `reports` that is named after the test and unique to it.
 
-    The name loses punctuation and may be shortened, and some file systems ignore case. So each folder records its test,
-    and a test that finds its name taken adds a hash.
+    Names can collide, because punctuation is dropped, long names are truncated, and some file systems ignore case. Each
+    directory therefore records its test id, and a test whose directory name is taken appends a hash.
     """
     test_id = test.encode(errors="backslashreplace")
     name = re.sub(r"[^\w.-]+", "-", test).strip("-").encode()[-NAME_BYTES_MAX:].decode(errors="ignore")

@@ -1,4 +1,4 @@
-"""What a failed test shows of its cluster: a text for the report of pytest, and a folder with everything else.
+"""The cluster diagnostics for a failed test: a section in pytest's report, and a directory with logs and an HTML page.
 
 Both are created before the cluster is healed.
 """
@@ -33,7 +33,7 @@ CLIENTS_SHOWN = 20
 
 
 async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mapping[str, Any]] = ()) -> list[str]:
-    """Describe the faults since `start`, what is wrong with the cluster now, and what the clients did.
+    """Describe the faults since `start`, the cluster's current problems, and the clients' activity.
 
     `verdicts` are the results (`Seen.as_json()`) of the test's own watches.
     """
@@ -78,14 +78,14 @@ def _section(title: str, lines: Sequence[str]) -> list[str]:
 
 
 def save(name: str, test: str, text: str, reports: Path, start: WatchStart) -> Path:
-    """Write the text, the page with the faults and the last requests, the events and the logs. Return the folder."""
+    """Save the report text, an HTML report, the events and the logs in a subdirectory of `reports`, and return it."""
     folder = folder_for(test, reports)
     (reports / ".gitignore").write_text("*\n")
     place = state_dir.layout(name)
     recording, external = Recording(state_dir.recorded_events(place)), not place.cluster_json.exists()
     messages = _last_requests(place, start)
     diagram = sequence_diagram.image_source(messages) if messages else ""
-    message = re.sub(r"The last requests:\n?(  .*\n?)*", "", text)  # the page draws them
+    message = re.sub(r"The last requests:\n?(  .*\n?)*", "", text)  # the page shows them as a diagram
     page = page_with(test, [recording], status="failed", message=message, diagram=diagram, external=external)
     (folder / "report.html").write_text(page, encoding="utf-8")
     (folder / "brokers.txt").write_text(text + "\n", encoding="utf-8")
@@ -104,7 +104,7 @@ def _brokers(view: View) -> Iterator[str]:
 
 
 async def _partitions(cluster: Cluster, view: View) -> list[str]:
-    """The partitions that take no writes, or none with acks=all."""
+    """Describe the partitions that are offline, or that have too few in-sync replicas to accept `acks=all` writes."""
     found = []
     for topic in (*view.status["topics"], *view.status["internal_topics"]):
         short = [row for row in topic["partitions"] if set(row["replicas"]) - set(row["isr"]) or row["leader"] < 0]
@@ -126,7 +126,7 @@ def _clients(requests: Iterable[Line]) -> tuple[list[str], list[str]]:
     rejected: Counter[tuple[str, str, str, str]] = Counter()
     wrote: Counter[tuple[str, str]] = Counter()
     read: dict[tuple[str, str], list[int]] = {}
-    """How many records, and the first offset that was asked for."""
+    """For each client and topic: the number of records read, and the lowest offset fetched."""
     for line in requests:
         client, connection = str(line["client_id"]), (line["client"], line["correlation_id"])
         for batch in line.get("batches", ()):

@@ -1,4 +1,4 @@
-"""A cluster that belongs to this process: for one test session, one run of a scenario, or one command."""
+"""A temporary cluster that is owned by this process, for one pytest session, scenario run or command."""
 
 import shutil
 import socket
@@ -17,7 +17,10 @@ _EVERY_ADDRESS = {"0.0.0.0", "::"}
 
 @contextmanager
 def fresh_cluster(options: UpOptions) -> Iterator[str]:
-    """Start a cluster, yield its name, and remove it and its files afterwards, also if this process is killed."""
+    """Start a cluster and yield its name, then stop it and delete its files.
+
+    It also stops if this process is killed.
+    """
     place = state_dir.layout(options.name)
     _check_addresses(options)
     with state_dir.own(place):
@@ -26,17 +29,17 @@ def fresh_cluster(options: UpOptions) -> Iterator[str]:
         try:
             yield options.name
         finally:
-            # Forced, because the scenario may have left its brokers in any state.
+            # Force the shutdown, because the scenario may have left the brokers in any state.
             with suppress(ClusterError), ControlClient.find(options.name).request("down", force=True) as answers:
                 _ = answers.result
                 answers.wait_closed()
             state_dir.wait_released(place)
-            # Logs of a failed run were copied before.
+            # The logs of a failed run have already been copied.
             shutil.rmtree(place.state_dir, ignore_errors=True)
 
 
 def _check_addresses(options: UpOptions) -> None:
-    """Raise ClusterError if the brokers could not reach each other. Such a cluster would start, and never replicate."""
+    """Raise ClusterError if brokers could not reach the advertised address: they would start, but never replicate."""
     if options.advertise is None:
         return
     why = "brokers reach each other at the address that they advertise to clients"

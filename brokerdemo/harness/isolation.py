@@ -1,11 +1,11 @@
-"""Isolation of tests that share a cluster: what a test has changed is found by comparison, and undone.
+"""Isolates tests that share a cluster, by comparing the cluster with a baseline and undoing the differences.
 
     before = await Baseline.read(cluster)
     ...                                    # the test
     await before.restore(cluster)
 
-It does not matter who made a change, or how: the znodes of topics and settings are compared, and the groups that the
-brokers know. The cluster must be in its steady state at both times.
+The comparison covers the topic and config znodes and the brokers' consumer groups, so it finds changes made through any
+client. The cluster must be in the steady state for both calls.
 """
 
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ _NO_SETTINGS = znodes.Config().encode()
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """The size of a topic, and the replicas and the leader of each partition. `placement` is None if it is unknown."""
+    """A topic's partition count, replication factor and, if known, the replicas and leader of each partition."""
 
     partitions: int
     rf: int
@@ -39,7 +39,7 @@ class Topic:
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
-    """Settings by znode, topics and consumer groups of a cluster at one time."""
+    """A snapshot of a cluster's config znodes, topics and consumer groups, to be restored after a test."""
 
     settings: dict[str, bytes]
     topics: dict[str, Topic]
@@ -47,7 +47,7 @@ class Baseline:
 
     @classmethod
     async def read(cls, cluster: Cluster) -> "Baseline":
-        """The baseline now."""
+        """Take a snapshot of the cluster."""
         await cluster.refresh()
         async with coordination.connect(cluster.zookeeper) as zk:
             topics = await _topics(zk)
@@ -60,19 +60,22 @@ class Baseline:
 
     @classmethod
     def at_start(cls, topics: Mapping[str, Topic]) -> "Baseline":
-        """Return the baseline of a cluster that was started with these topics and without data."""
+        """Return the baseline of a new, empty cluster that was started with these topics."""
         return cls({znodes.CONFIG_CLUSTER: _NO_SETTINGS}, dict(topics), frozenset())
 
     def limited_to(self, first: "Baseline") -> "Baseline":
-        """The same without what was not there at `first`: a client of an earlier test may have made it since."""
+        """Return a copy with the settings and groups of `first`, and only the topics that `first` also has.
+
+        This excludes anything that a client left running by an earlier test has created since `first` was taken.
+        """
         topics = {name: topic for name, topic in self.topics.items() if name in first.topics}
         return Baseline(first.settings, topics, first.groups)
 
     async def restore(self, cluster: Cluster, *, keep_records: bool) -> None:
-        """Remove new topics and groups, bring back topics that are gone, and restore settings.
+        """Delete new topics and groups, recreate deleted topics, and restore the settings.
 
-        Unless `keep_records`, the other topics are created again if anything was written to them, or if their replicas
-        or leaders have moved. The topic of a running prober is left alone.
+        Unless `keep_records` is set, existing topics are also recreated if they contain records, or if their replicas
+        or leaders have moved. The topic of a running prober is not touched.
         """
         await cluster.refresh()
         async with coordination.connect(cluster.zookeeper) as zk:
@@ -85,13 +88,13 @@ class Baseline:
             for name in self.topics.keys() - (topics.keys() - unwanted):
                 await cluster.create_topic(name, partitions=self.topics[name].partitions, rf=self.topics[name].rf)
             await self._restore_settings(cluster, zk, {znodes.topic_config_path(name) for name in spared})
-        if OFFSETS_TOPIC in self.topics:  # else the groups went with it
+        if OFFSETS_TOPIC in self.topics:  # otherwise the groups were deleted along with the offsets topic
             async with _admin(cluster) as admin:
                 for group in await _groups(admin) - self.groups:
                     await admin.remove_group(group)
 
     async def _used(self, cluster: Cluster, topics: dict[str, Topic]) -> set[str]:
-        """The topics that a test has written to, or whose partitions have moved."""
+        """Return the baseline's user topics that contain records, or whose replicas or leaders have changed."""
         known = topics.keys() & self.topics.keys() - set(INTERNAL_TOPICS)
         used = {name for name in known if topics[name] != self.topics[name]}
         if asked := {(name, number): _LATEST for name in known - used for number in range(topics[name].partitions)}:
@@ -111,7 +114,7 @@ class Baseline:
             else:
                 await zk.create(znode, value, makepath=True)
                 version = 0
-            if version or value != _NO_SETTINGS:  # brokers do not report a new znode without settings
+            if version or value != _NO_SETTINGS:  # brokers emit no event for a new, empty config znode
                 named = znode.removeprefix(f"{znodes.CONFIG_BROKERS}/")
                 for broker in cluster.live if named == znode else (int(named),):
                     await cluster.event("config_applied", since=since, znode=znode, version=version, broker=broker)
@@ -143,13 +146,13 @@ async def _settings(zk: coordination.Client) -> dict[str, bytes]:
 
 
 async def _delete(zk: coordination.Client, topics: set[str]) -> None:
-    """Ask the controller to delete these topics, and wait until they are gone.
+    """Ask the controller to delete these topics, and wait until it has done so.
 
-    A client that the test has left running may create one again at once, which counts as gone.
+    A topic also counts as deleted if a client that the test left running has already recreated it.
     """
     made = {name: await zk.exists(znodes.topic_path(name)) for name in topics}
     for name in topics:
-        with suppress(coordination.NodeExistsError):  # the test has asked for it
+        with suppress(coordination.NodeExistsError):  # the test has already requested the deletion
             await zk.create(znodes.delete_topic_path(name), b"", makepath=True)
     with trio.move_on_after(_WITHIN_S) as scope:
         for name, before in made.items():

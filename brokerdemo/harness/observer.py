@@ -1,8 +1,8 @@
 """`ClusterObserver`: reads the state of a running cluster and waits for its events, without changing anything.
 
-It is the base class of `Cluster`, and all that the judge of clients needs from a cluster.
+It is the base class of `Cluster`, and the only part that `watch.py` needs to check clients.
 
-A wait ends with the event that it waits for, or at its deadline with the last events as evidence. Only conditions are
+Waits are driven by events. On timeout they raise an error that shows the most recent events. Conditions are also
 polled, because they may depend on a program outside the cluster.
 """
 
@@ -24,10 +24,10 @@ WITHIN = "10s"
 
 
 class ClusterObserver:
-    """A read-only handle of a running cluster.
+    """A read-only handle to a running cluster.
 
-    Properties such as `controller` use the state that was read last, by `refresh()` or by a wait for a state.
-    `patience_ms` (the minimum duration of every wait) and `client_settings` are for clusters that run elsewhere.
+    Properties such as `controller` use the cached `view`, which `refresh()` and the waits for a state update.
+    `patience_ms` (a lower bound for all timeouts) and `client_settings` are used for external clusters.
     """
 
     def __init__(
@@ -36,87 +36,111 @@ class ClusterObserver:
         self._client = client
         self._client_settings = client_settings or {}
         self._waiter = Waiter(client, patience_ms)
-        self._since = 0  # the newest event before the last command; waits look at later ones
+        self._since = 0  # sequence number of the last event before the latest command; waits start after it
         self.view = View({})
+        """The cached snapshot of the cluster's state. `refresh` updates it."""
 
     # --- state
 
     async def refresh(self) -> View:
-        """Read the state of the cluster again."""
+        """Fetch the current state of the cluster, and return it as a `View`."""
         self.view = View(await self._ask("status"))
         return self.view
 
     @property
     def external(self) -> bool:
-        """Whether the cluster runs elsewhere, with software of somebody else."""
+        """True if this is an external cluster, such as Apache Kafka, that brokerdemo did not start."""
         return bool(self.view.status.get("external"))
 
     @cached_property
     def place(self) -> state_dir.StateDir:
-        """The state directory, which holds the logs of the brokers. It is known after the first `refresh()`."""
+        """The cluster's state directory, which holds the brokers' logs. Available after the first `refresh()`.
+
+        Raises:
+            ClusterError: If the cluster is external.
+        """
         if self.external:
             raise only_here("the files of the brokers")
         return state_dir.layout(self.view.status["cluster"])
 
     @property
     def controller(self) -> int:
-        """Broker id of the controller; AssertionError while there is none."""
+        """The broker id of the controller.
+
+        Raises:
+            AssertionError: If there is currently no controller.
+        """
         found = self.view.controller
         assert found is not None, "there is no controller now: await cluster.steady() first"
         return found
 
     @property
     def controller_epoch(self) -> int:
+        """The controller epoch, which increases with each controller election."""
         return self.view.controller_epoch
 
     @property
     def brokers(self) -> tuple[int, ...]:
+        """The ids of all brokers, including dead ones."""
         return self.view.brokers
 
     @property
     def live(self) -> tuple[int, ...]:
+        """The ids of the live brokers."""
         return self.view.live
 
     @property
     def bootstrap(self) -> str:
-        """`host:port,...` of the live brokers, for a client of your own."""
+        """The addresses of the live brokers as `host:port,...`, for a client's `bootstrap.servers`."""
         rows = self.view.status.get("brokers", ())
         return ",".join(f"{b['host']}:{b['port']}" for b in rows if b["state"] == "live")
 
     @property
     def secure_settings(self) -> dict[str, str]:
-        """Settings for librdkafka's clients: the address, and what TLS and SASL need if the cluster has them."""
+        """The librdkafka client settings: `bootstrap.servers`, plus TLS and SASL settings if they are enabled."""
         if self.external:
             return {**self._client_settings, "bootstrap.servers": self.bootstrap}
         return read_client_settings(self.place.security_dir) or {"bootstrap.servers": self.bootstrap}
 
     @property
     def zookeeper(self) -> str:
-        """The coordination service's connect string."""
+        """The ZooKeeper connect string of the coordination service.
+
+        Raises:
+            ClusterError: If the cluster is external.
+        """
         if self.external:
             raise only_here("the coordination service")
         return str(self.view.status["coordination"]["connect"])
 
     def leader(self, topic: str, partition: int) -> int | None:
-        """Broker id of the partition's leader; None when it is offline."""
+        """Return the broker id of a partition's leader in the cached `view`, or None if the partition is offline."""
         return self.view.leader(topic, partition)
 
     def isr(self, topic: str, partition: int) -> tuple[int, ...]:
+        """Return the broker ids of a partition's in-sync replicas in the cached `view`."""
         return self.view.isr(topic, partition)
 
     async def timeline(self, fault: str) -> Mapping[str, Any]:
-        """The `brokerdemo.fault/1` object of a fault, with the stages seen so far."""
+        """Return the `brokerdemo.fault/1` object for a fault id, with the recovery stages completed so far."""
         found: Mapping[str, Any] = await self._ask("timeline", fault=fault)
         return found
 
     # --- waiting
 
     async def steady(self, *, within: str = WITHIN) -> None:
-        """Wait for the steady state: a controller, every broker live, every partition led, every ISR full."""
+        """Wait for the steady state.
+
+        In the steady state there is a controller, all brokers are live, every partition has a leader and a full ISR,
+        and no replicas are being moved.
+
+        Raises:
+            NotInTime: If `within` expires. The message lists the conditions that are not met.
+        """
         await self._until(View.not_steady, within)
 
     async def in_sync(self, *, within: str = WITHIN) -> None:
-        """Wait until every ISR is full."""
+        """Wait until all replicas of all partitions are in sync."""
         await self._until(View.not_in_sync, within)
 
     async def led(self, *, within: str = WITHIN) -> None:
@@ -124,12 +148,19 @@ class ClusterObserver:
         await self._until(View.not_led, within)
 
     async def controller_is(self, broker: int, *, within: str = WITHIN) -> None:
+        """Wait until the given broker is the controller."""
         await self._until(lambda v: [] if v.controller == broker else [f"broker {broker} to be the controller"], within)
 
     async def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
-        """Wait until `holds` returns true; `what` completes the error text "waited 2s for ...".
+        """Wait until `holds` returns a true value. It is checked after each event, and about ten times a second.
 
-        `holds` may be async. If it has a parameter, it gets the state of the cluster.
+        Args:
+            holds: The condition, which may be async. If it has a parameter, it receives the current `View`.
+            what: Describes the condition in the error message "waited 10s for ...".
+            within: The timeout.
+
+        Raises:
+            NotInTime: If the timeout expires.
         """
 
         async def missing() -> list[str]:
@@ -138,7 +169,18 @@ class ClusterObserver:
         await self._waiter.view(missing, since=self._since, within_ms=parse_ms(within))
 
     async def event(self, /, name: str, *, within: str = WITHIN, since: int | None = None, **fields: Any) -> Event:
-        """Wait for an event with these fields, after the event number `since` (default: since the last command)."""
+        """Wait for a matching event, and return it.
+
+        Args:
+            name: The name of the event, such as `"leader_started"`.
+            within: The timeout.
+            since: Consider only events after this sequence number. By default, consider the events since the last
+                call that changed the cluster, such as `kill`.
+            **fields: Required field values, such as `broker=3`. A list matches any of its items.
+
+        Raises:
+            NotInTime: If the timeout expires.
+        """
         pattern = {"event": name, **fields}
         wanted = " ".join([name, *(f"{key}={value}" for key, value in fields.items())])
         return await self._waiter.event(
@@ -147,14 +189,19 @@ class ClusterObserver:
         )  # fmt: skip
 
     async def events(self, *, since: int | None = None) -> list[Event]:
-        """The events after the event number `since` (default: since the last command), without waiting."""
+        """Return the recorded events, without waiting for new ones.
+
+        Args:
+            since: Return only events after this sequence number. By default, return the events since the last call
+                that changed the cluster, such as `kill`.
+        """
         found: list[Event] = []
         start = self._since if since is None else since
         await self._client.call("events", lambda answer: found.append(answer["event"]), since=start)
         return found
 
     async def now(self) -> int:
-        """The sequence number of the newest event, for `since`."""
+        """Return the sequence number of the latest event, for use as `since`."""
         return await self._waiter.last_seq()
 
     async def _ask(self, verb: str, **args: Any) -> Any:

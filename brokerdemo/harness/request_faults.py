@@ -1,4 +1,4 @@
-"""`brokers.on(...)`: a fault at an exact request, for the duration of a block.
+"""`brokers.on(...)`: faults that are triggered by a specific Kafka request inside a `with` block.
 
 with brokers.on("Produce", topic=orders, nth=3).drop_reply():
     shop.sell(5)
@@ -35,18 +35,24 @@ class RuleOwner(Protocol):
 
 
 Blocking = Callable[[Callable[[], Awaitable[Any]]], Any]
-"""Runs an async function to its end, for a synchronous test."""
+"""A function that runs an async function to completion, for use in synchronous tests."""
 
 
 class NotStruck(AssertionError):
-    """A block has ended, and its request fault has not struck."""
+    """Raised at the end of an `on(...)` block if no request triggered the fault.
+
+    The message lists the requests that the brokers did receive.
+    """
 
 
 class RequestFault:
-    """A request fault that is armed inside a `with` or `async with` block.
+    """A context manager that arms a request fault on entry and disarms it on exit.
 
-    Leaving the block disarms it, waits for the kills that its strikes have caused, and raises `NotStruck` if it has not
-    struck. A broker that it has killed stays dead, as after `kill`.
+    It supports both `with` and `async with`. On exit it waits until any kills that it triggered have happened. A broker
+    that it killed stays dead, as after `kill`.
+
+    Raises:
+        NotStruck: On exit, if no request triggered the fault and the block raised no other exception.
     """
 
     def __init__(
@@ -59,10 +65,11 @@ class RequestFault:
         must_strike: bool = True,
     ) -> None:
         self.rule = rule
+        """The requests that the fault matches, and its action."""
         self.id = ""
-        """The name by which `status` lists it, such as `r1`."""
+        """The id under which `brokerdemo status` lists the fault, such as `r1`. Set on entry."""
         self.faults: tuple[Fault, ...] = ()
-        """One fault for each strike, known after the block. `recovered` accepts them."""
+        """One `Fault` for each affected request, to pass to `recovered`. Set on exit."""
         self._pid = pid
         self._owner = owner
         self._blocking = blocking
@@ -71,12 +78,12 @@ class RequestFault:
 
     @property
     def struck(self) -> int:
-        """How often the fault has struck so far."""
+        """The number of requests that have triggered the fault so far."""
         return sum("struck" in entry for entry in self._requests())
 
     @property
     def seen(self) -> Counter[str]:
-        """How many requests of each kind clients have sent while the fault was armed."""
+        """The number of client requests received while the fault was armed, by request name."""
         return Counter(entry["request"] for entry in self._requests())
 
     def _requests(self) -> list[dict[str, Any]]:
@@ -121,9 +128,9 @@ class RequestFault:
 
 @dataclass(frozen=True, slots=True)
 class SelectedRequest:
-    """The result of `on(...)`. Each method chooses what happens to the request, and returns the block.
+    """A selection of requests, as returned by `on(...)`. Each method chooses a fault and returns a `RequestFault`.
 
-    The methods raise `ValueError` for a fault that Apache Kafka cannot produce at this request.
+    The methods raise `ValueError` if Apache Kafka could not produce that fault for the selected request.
     """
 
     request: str
@@ -144,33 +151,45 @@ class SelectedRequest:
         return self._fault(Action.DROP, after=True)
 
     def error(self, name: str, *, after: bool = False) -> RequestFault:
-        """Respond with an error such as `NOT_COORDINATOR`, instead of the effect or `after` it."""
+        """Respond with a Kafka error code.
+
+        Args:
+            name: The name of the error, such as `"NOT_COORDINATOR"`.
+            after: Let the request take effect first. By default it has no effect.
+        """
         return self._fault(Action.ERROR, after=after, error=name)
 
     def delay(self, duration: str) -> RequestFault:
-        """Let the request take effect, and send the response `duration` later."""
+        """Let the request take effect, and delay the response by `duration`, such as `"3s"`."""
         return self._fault(Action.DELAY, after=True, duration=duration)
 
     def throttle(self, duration: str) -> RequestFault:
-        """Respond with this throttle time and stop reading the connection for as long, as a quota does."""
+        """Throttle the client as a quota would: report `duration` as the throttle time, and mute the connection."""
         return self._fault(Action.THROTTLE, after=True, duration=duration)
 
     def kill_broker(self, *, after: bool = True) -> RequestFault:
-        """Kill the broker that has the request, before it responds."""
+        """Kill the broker that received the request, before it responds.
+
+        Args:
+            after: Let the request take effect first.
+        """
         return self._fault(Action.KILL_BROKER, after=after)
 
     def kill_leader_ahead(self) -> RequestFault:
-        """Kill the leader when it has appended a Produce request and no follower has fetched it.
+        """Kill the leader after it has appended a Produce request, but before any follower has fetched the records.
 
-        With `acks=1` the client first gets its acknowledgement, so acknowledged records are lost.
+        With `acks=1` the client gets its acknowledgement first, so acknowledged records are lost.
         """
         return self._fault(Action.KILL_LEADER_AHEAD, after=True)
 
     def kill_client(self, process: Process | int, *, after: bool = True, delay: str = "") -> RequestFault:
-        """Hold the request (or `after` its effect the response), and kill `process` with SIGKILL.
+        """Hold back the response or the request, and kill a client process with SIGKILL.
 
-        The process keeps running for `delay` (250 ms by default), so it finishes whatever does not wait for the
-        response. If it leads a process group, the whole group is killed.
+        Args:
+            process: The process or its pid. If it is a process group leader, the whole group is killed.
+            after: Let the request take effect, and hold back the response. If False, hold back the request.
+            delay: How long the process keeps running before it is killed, so that it can finish work that does not
+                depend on the response. The default is 250 ms.
         """
         pid = process if isinstance(process, int) else process.pid
         if pid is None:
@@ -178,11 +197,11 @@ class SelectedRequest:
         return self._fault(Action.KILL_CLIENT, after=after, duration=delay, pid=pid)
 
     def expel(self) -> RequestFault:
-        """Remove the member from its group, as if its session had expired, and then serve the request."""
+        """Remove the member from its group, as if its session had expired, and then process the request."""
         return self._fault(Action.EXPEL, after=False)
 
     def expire(self) -> RequestFault:
-        """Time out the producer's open transaction, and then serve the request."""
+        """Time out the producer's open transaction, and then process the request."""
         return self._fault(Action.EXPIRE, after=False)
 
     def _fault(

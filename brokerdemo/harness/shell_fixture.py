@@ -1,7 +1,7 @@
-"""The pytest fixture's work for tests in other languages: the commands `run`, `reset` and `watch`.
+"""The equivalent of the pytest fixture for other languages: implements the commands `run`, `reset` and `watch`.
 
-Each command is a process of its own, so what the fixture keeps in memory is in two files of the state directory:
-`watch.json` is the open watch, and `run.ndjson` has a line for each reset and each verdict, for the report of `run`.
+Each command is a separate process, so the fixture's state is kept in two files in the state directory: `watch.json`
+describes the open watch, and `run.ndjson` has one line per reset and per verdict, for the failure report of `run`.
 """
 
 import json
@@ -30,7 +30,7 @@ _T = TypeVar("_T")
 
 
 class ShellFixture:
-    """A running cluster, as one of these commands sees it. Its methods block, and raise ClusterError."""
+    """The operations of `run`, `reset` and `watch` on a running cluster. Methods block, and raise ClusterError."""
 
     def __init__(self, place: state_dir.StateDir) -> None:
         self._place = place
@@ -65,8 +65,8 @@ class ShellFixture:
 
         entries = [json.loads(line) for line in self._journal.read_text().splitlines()]
         starts = [WatchStart.from_json(entry["start"]) for entry in entries if "start" in entry]
-        # Any test may have failed, so all faults are shown. But the records from before the last reset are deleted,
-        # and must not be judged.
+        # Any test may have failed, so show all faults. Records from before the last reset have been deleted, so they
+        # must not be checked.
         start = replace(starts[-1], seq=starts[0].seq)
         verdicts = [entry["verdict"] for entry in entries if "verdict" in entry]
         text = "\n".join(_run(partial(failure_report.explain, self._cluster, start, verdicts)))
@@ -84,11 +84,11 @@ class ShellFixture:
     # --- reset
 
     def heal(self) -> None:
-        """End all faults, and wait for the steady state."""
+        """Undo all faults, and wait for the steady state."""
         _run(self._cluster.heal)
 
     def reset(self, topics: Iterable[Sequence[Any]]) -> None:
-        """Heal the cluster, and leave it with only these topics (name, partitions, replicas), all empty."""
+        """Heal the cluster, and reset it to these empty topics, given as (name, partitions, replication factor)."""
         from brokerdemo.harness.isolation import Baseline, Topic
 
         self._watch_file.unlink(missing_ok=True)
@@ -102,17 +102,17 @@ class ShellFixture:
     # --- watch
 
     def begin_watch(self, options: Mapping[str, Any]) -> None:
-        """Begin a watch, in place of any open one. `options` are keyword arguments of `judge`."""
+        """Start a watch, replacing any open one. `options` are keyword arguments for `judge`."""
         start = self._now()
         if not start["request_logs"]:
             what, do = "the brokers of this cluster do not log requests", "brokerdemo up --log-requests"
             raise ClusterError(Code.CONFLICT, what, "`watch` judges clients by these logs", do)
-        self._cluster.watch(**options)  # rejects wrong options before the test
+        self._cluster.watch(**options)  # validate the options before the test runs
         watch = {"supervisor": self._supervisor(), "start": start, "options": options}
         self._watch_file.write_text(json.dumps(watch))
 
     def end_watch(self, options: Mapping[str, Any]) -> Seen:
-        """Judge what clients have done since `begin_watch`. `options` replace those that were given there."""
+        """Close the watch and return the verdict on the clients. `options` override those given to `begin_watch`."""
         watch = json.loads(self._watch_file.read_text()) if self._watch_file.exists() else {}
         if watch.get("supervisor") != self._supervisor():
             why = "`watch end` and `reset` close a watch"
@@ -123,7 +123,7 @@ class ShellFixture:
         return seen
 
     def _supervisor(self) -> int:
-        """Return the supervisor's pid, which tells this cluster from an earlier one of the same name."""
+        """Return the supervisor's pid, which distinguishes this cluster from an earlier one with the same name."""
         return int(state_dir.read_cluster_json(self._place).get("pid", 0))
 
 

@@ -1,7 +1,7 @@
-"""`Brokers`: the cluster that the pytest fixture `brokers` gives to a test.
+"""`Brokers`: the object that the pytest fixture `brokers` provides.
 
-It is the synchronous interface of a scenario's `Cluster`: each method runs the async one in an event loop of its own.
-`ExternalBrokers` is the same on a cluster that runs elsewhere.
+It is a blocking wrapper around `Cluster`: each method runs the async method in a new trio event loop.
+`ExternalBrokers` is the variant for an external cluster, such as Apache Kafka.
 """
 
 import fcntl
@@ -48,13 +48,13 @@ def _explains_itself(caught: Any) -> bool:
 
 
 __tracebackhide__ = _explains_itself
-"""Tells pytest to leave the frames of this module out of such a failure."""
+"""Makes pytest hide this module's frames in the traceback of an AssertionError or a ClusterError."""
 
 
 def _blocking(
     method: Callable[Concatenate[Cluster, _P], Awaitable[_T]],
 ) -> "Callable[Concatenate[Brokers, _P], _T]":
-    """A method of `Cluster` for synchronous tests."""
+    """Wrap an async method of `Cluster` as a blocking method of `Brokers`."""
 
     @wraps(method)
     def blocking(self: "Brokers", /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
@@ -66,7 +66,7 @@ def _blocking(
 def _blocking_block(
     method: Callable[Concatenate[Cluster, _P], AbstractAsyncContextManager[_T]],
 ) -> "Callable[Concatenate[Brokers, _P], AbstractContextManager[_T]]":
-    """The same for a method that returns a context manager."""
+    """Wrap a `Cluster` method that returns an async context manager, for use in a plain `with` statement."""
 
     @wraps(method)
     @contextmanager
@@ -84,7 +84,7 @@ def _blocking_block(
 
 
 class _Current(Generic[_T]):
-    """The property of `Cluster` with the same name, evaluated on a fresh state."""
+    """A descriptor that refreshes the cluster state and then returns the `Cluster` property of the same name."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
@@ -98,29 +98,35 @@ class _Current(Generic[_T]):
 
 
 class Brokers:
-    """A running cluster, for synchronous tests; `brokers.aio` is the same for trio and asyncio."""
+    """A running cluster with a blocking API, as provided by the `brokers` fixture.
+
+    It has the methods of `Cluster`, called without `await` and used in `with` instead of `async with`. Its properties
+    always read the current state. Async tests use `brokers.aio` instead.
+    """
 
     def __init__(
         self, name: str, seed: int, patience_ms: float = 0, client_settings: Mapping[str, str] | None = None
     ) -> None:
         self.name = name
+        """The name of the cluster, as accepted by `brokerdemo --cluster`."""
         self.socket_path = state_dir.layout(name).socket_path
+        """The path of the supervisor's control socket."""
         self.aio: Cluster = AnyLoopCluster(
             AsyncControlClient(self.socket_path),
             rng=random.Random(seed),
             patience_ms=patience_ms,
             client_settings=client_settings,
         )
-        """The async interface: `await brokers.aio.kill("controller")`, `async with brokers.aio.paused(3): ...`"""
+        """The async API, for trio and asyncio tests: `await brokers.aio.kill("controller")`."""
         self._first: Baseline | None = None
         self._before: Baseline | None = None
         self._begin = WatchStart(0, 0, {})
         self.failed = False
-        """Whether the present test has failed."""
+        """True if the current test has failed."""
         self.isolate = True
-        """Whether all changes of a test are undone. If not, only the topics with generated names are deleted."""
+        """If True, all changes are undone after each test. If False, only topics with generated names are deleted."""
         self.kept = False
-        """Whether a fixture of the whole session uses the cluster: then tests leave its records alone."""
+        """True if a session-scoped fixture uses the cluster. Existing topics then keep their records between tests."""
 
     def _run(self, work: Callable[[], Awaitable[_T]], name: str = "...") -> _T:
         if trio.lowlevel.in_trio_run():
@@ -128,10 +134,10 @@ class Brokers:
         try:
             return trio.run(work)
         except (AssertionError, ClusterError) as error:
-            # The message says it all; trio's frames would hide the line of the test.
+            # The message is enough; trio's frames would bury the failing line of the test.
             raise error.with_traceback(None) from None
 
-    # --- as in `Cluster`
+    # --- blocking wrappers of the methods of `Cluster`
 
     kill = _blocking(Cluster.kill)
     kill_together = _blocking(Cluster.kill_together)
@@ -176,13 +182,23 @@ class Brokers:
     timeline = _blocking(Cluster.timeline)
 
     def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
-        """Write settings and wait until every live broker has applied them. Warn about those that brokers reject."""
+        """Change settings, and wait until every live broker has applied or rejected them. See `Cluster.configure`."""
         change = self._run(partial(self.aio.config.set, scope, settings), "configure")
-        change.warn_if_rejected()  # outside trio, so that the warning names the line of the test
+        change.warn_if_rejected()  # outside trio, so that the warning points to the test
         return change
 
     def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
-        """Wait until `holds` returns true. A condition without parameters may call any method of this object."""
+        """Wait until `holds` returns a true value. It is checked about ten times a second.
+
+        Args:
+            holds: The condition. If it has a parameter, it receives the current `View`. If it has none, it may call
+                the methods of this object.
+            what: Describes the condition in the error message "waited 10s for ...".
+            within: The timeout.
+
+        Raises:
+            NotInTime: If the timeout expires.
+        """
         try:
             if wants_view(holds):
                 self._run(partial(self.aio.until, holds, what, within=within), "until")
@@ -203,7 +219,7 @@ class Brokers:
             result.close()
             raise TypeError("the condition is async: await brokers.aio.until(...) instead")
 
-    # --- the cluster as it is now
+    # --- current state
 
     view = refresh = _blocking(Cluster.refresh)
 
@@ -217,40 +233,44 @@ class Brokers:
 
     @property
     def secure_settings(self) -> dict[str, str]:
-        """Settings for librdkafka's clients: the address, and what TLS and SASL need if the cluster has them."""
+        """The librdkafka client settings: `bootstrap.servers`, plus TLS and SASL settings if they are enabled."""
         if not trio.lowlevel.in_trio_run():  # trio tests read this property, too
             self.refresh()
         return self.aio.secure_settings
 
     def leader(self, topic: str, partition: int) -> int | None:
-        """Return the broker id of a partition's leader; None when it is offline."""
+        """Return the broker id of a partition's current leader, or None if the partition is offline."""
         return self.view().leader(topic, partition)
 
     def isr(self, topic: str, partition: int) -> tuple[int, ...]:
+        """Return the broker ids of a partition's current in-sync replicas."""
         return self.view().isr(topic, partition)
 
     # --- before and after each test
 
     def keep(self) -> None:
-        """A fixture of the whole session uses the cluster."""
+        """Mark the cluster as used by a session-scoped fixture. Called by the plugin."""
         self.kept = True
 
     def begin_test(self) -> None:
-        """Remember what the cluster holds before a test; `clean_up` brings it back to that."""
+        """Record the topics, groups and settings that `clean_up` will restore. Called by the plugin before a test."""
         self.failed = False
-        self.aio.unique_topics.clear()  # those of a fixture of the session stay
+        self.aio.unique_topics.clear()  # keep the topics of session-scoped fixtures
         self.refresh()
         if self.isolate:
             now = self._run(partial(Baseline.read, self.aio))
             self._first = self._first or now
             self._before = now if self.kept else now.limited_to(self._first)
             if now.topics.keys() - self._before.topics.keys() or now.groups - self._before.groups:
-                self._undo()  # a client that the test before has left running has made them
+                self._undo()  # a client that the previous test left running has created them
         self._begin = self._run(partial(WatchStart.now, self.aio))
         self.aio.watches.clear()
 
     def explain(self, test: str, reports: Path) -> str:
-        """Why the present test may have failed. Everything else that is known goes into a folder in `reports`."""
+        """Mark the test as failed, and return the `brokers` section of its report. Called by the plugin.
+
+        The HTML report, the events and the logs are saved in a subdirectory of `reports`.
+        """
         self.failed = True
         verdicts = [watch.seen.as_json() for watch in self.aio.watches if watch.seen.is_known]
         lines = self._run(partial(failure_report.explain, self.aio, self._begin, verdicts))
@@ -259,9 +279,13 @@ class Brokers:
         return f"{text}\nreport.html, events and logs: {folder}"
 
     def clean_up(self) -> str:
-        """Heal the cluster and undo what the test has changed. Returns what is wrong then, or an empty text."""
-        # Clients that only a cycle still holds, such as the traceback in `pytest.raises`, end now. Later they would
-        # create the deleted topics again, in the middle of the next test.
+        """Heal the cluster and undo the test's changes. Called by the plugin after a test.
+
+        Returns:
+            An error message if the cleanup failed, otherwise an empty string.
+        """
+        # Finalize clients that are only kept alive by a reference cycle, such as the traceback in `pytest.raises`.
+        # Otherwise they would auto-create the deleted topics again during the next test.
         gc.collect()
         try:
             self.heal()
@@ -278,7 +302,7 @@ class Brokers:
         return ""
 
     def _undo(self) -> None:
-        """Undo what the test has changed."""
+        """Restore the topics, groups and settings that `begin_test` recorded."""
         if self._before is not None:
             self._run(partial(self._before.restore, self.aio, keep_records=self.kept))
 
@@ -289,16 +313,16 @@ def _message_of(error: BaseException) -> str:
     return str(error) if _explains(error) else f"{type(error).__name__}: {error}"
 
 
-# --- on a cluster that runs elsewhere
+# --- external clusters
 
 DEFAULT_TOPICS = {"demo": (6, 3)}
 
 
 class ExternalBrokers(Brokers):
-    """A cluster that runs elsewhere. All tests share it, also those of other xdist workers, so a lock lets one test run
-    at a time.
+    """`Brokers` for an external cluster, such as Apache Kafka.
 
-    `shape` holds the arguments of the present test's marker.
+    All tests share the cluster, even across xdist workers, so a file lock allows one test at a time. `shape` holds the
+    arguments of the current test's `brokers` marker.
     """
 
     def __init__(self, name: str, seed: int, options: ExternalOptions) -> None:
@@ -310,12 +334,12 @@ class ExternalBrokers(Brokers):
         self._of_session: set[str] = set()
 
     def keep(self) -> None:
-        """Make the topics now, which the fixture of the session may need."""
+        """Mark the cluster as used by a session-scoped fixture, and create the topics that the fixture may need."""
         super().keep()
         self._of_session |= self._make_topics()
 
     def begin_test(self) -> None:
-        """Remember what there is, and make what the marker asks for."""
+        """Acquire the lock, record the cluster's state, and apply the topics and settings of the test's marker."""
         self.failed = False
         self._lock.enter_context(one_at_a_time(self._options))
         try:
@@ -344,7 +368,7 @@ class ExternalBrokers(Brokers):
         return set(wanted)
 
     def clean_up(self) -> str:
-        """As for other clusters; then the next test may begin."""
+        """Heal and restore the cluster, then release the lock for the next test."""
         try:
             return super().clean_up()
         finally:
@@ -365,7 +389,7 @@ class ExternalBrokers(Brokers):
 
 @contextmanager
 def one_at_a_time(options: ExternalOptions) -> Iterator[None]:
-    """Keep the tests of other processes of this user away from the cluster."""
+    """Hold a per-cluster file lock, so that this user's other pytest processes do not use the cluster meanwhile."""
     mark = hashlib.sha256(",".join(sorted(options.bootstrap.split(","))).encode()).hexdigest()[:8]
     state_dir.home().mkdir(parents=True, exist_ok=True)
     with (state_dir.home() / f"external-{mark}.lock").open("w") as file:

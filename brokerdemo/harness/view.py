@@ -1,6 +1,6 @@
-"""Records that scenarios work with: the state of the cluster at one instant, faults, recoveries and restarts.
+"""The result types of `Cluster`: state snapshots, faults, recoveries and restarts.
 
-They wrap the JSON that the supervisor answers with.
+They wrap the JSON responses of the supervisor.
 """
 
 import warnings
@@ -21,24 +21,33 @@ HEAL_WITHIN_MS = 20_000
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault that was injected. `seq` is the newest event before it."""
+    """An injected fault. Pass it to `recovered` to wait for the recovery."""
 
     id: str
+    """The fault id, such as `f7`, as accepted by `brokerdemo timeline`."""
     kind: str
+    """The kind of fault, such as `kill`, `pause`, `cut`, `slow` or `disk`."""
     target: int | str
+    """The affected process: a broker id, or a name such as `coordination`."""
     roles: tuple[str, ...]
+    """The roles that the process had: any of `controller`, `leader`, `follower` and `coordination`."""
     seq: int
+    """An event sequence number to pass as `since`: the effects of the fault come after this event."""
     raw: JSON = field(repr=False)
+    """The supervisor's JSON description of the fault."""
 
     @classmethod
     def of(cls, raw: JSON, seq: int) -> "Fault":
+        """Create a `Fault` from the supervisor's JSON description."""
         return cls(str(raw["fault"]), str(raw["kind"]), raw["target"], tuple(raw.get("roles", ())), seq, raw)
 
 
 class FaultBlock(AbstractAsyncContextManager[Fault]):
-    """A fault that lasts as long as a block. It is healed at the end, shielded from cancellation for a limited time.
+    """An async context manager that injects a fault on entry and heals it on exit.
 
-    It is a class and no generator, so that the fixture can begin it in one run of trio and end it in another.
+    Healing is shielded from cancellation, up to a timeout. This is a class rather than a generator, so that the
+    blocking
+    fixture can enter and exit it in separate calls of `trio.run`.
     """
 
     def __init__(
@@ -61,30 +70,49 @@ class FaultBlock(AbstractAsyncContextManager[Fault]):
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The stages of a recovery, in ms since just before the signal. None: it did not happen, or is not known yet."""
+    """The timings of the recovery from one fault, as returned by `recovered`.
+
+    Stage times are in milliseconds since just before the fault was injected. A value is None if the stage did not occur
+    or is not known yet.
+    """
 
     fault: str
+    """The fault id, such as `f7`."""
     target: int | str
+    """The affected process: a broker id, or a name such as `coordination`."""
     detected_by: str
+    """How the failure was detected, such as `certificate` (the process exited), `goodbye` (the broker closed its
+    session) or `session_timeout`. Empty if it was not detected."""
     detected_ms: float | None
+    """When the failure was detected."""
     controller_ms: float | None
+    """When a controller was ready to act. This includes the election, if the target was the controller."""
     reassigned_ms: float | None
+    """When the controller had written the last new partition leader."""
     serving_ms: float | None
+    """When all affected partitions were being served again."""
     new_controller: int | None
+    """The broker id of the newly elected controller, or None if there was no election."""
     first_ack_ms: float | None
-    """None without a load, and if the broker led nothing that the prober writes to."""
+    """When the last new leader first acknowledged a write. None without a load, or if the broker led no partition
+    that the prober writes to.
+    """
     unavailable_ms: float | None
-    """The longest time that a due write had to wait. None while one still waits; None, like the next ones, without a
-    load."""
+    """The longest time that a write waited for its acknowledgement, in milliseconds. None without a load, or while a
+    write is still pending.
+    """
     acked: int | None
+    """The number of the prober's records that were acknowledged. None without a load."""
     acked_lost: int | None
-    """None while some acknowledged records cannot be read, like `duplicates`."""
+    """The number of acknowledged records that were lost. None without a load, or while some records are unreadable."""
     duplicates: int | None
+    """The number of records that were stored more than once. None in the same cases as `acked_lost`."""
     raw: JSON = field(repr=False)
+    """The complete `brokerdemo.fault/1` object, as printed by `brokerdemo timeline --json`."""
 
     @classmethod
     def of(cls, raw: JSON) -> "Recovery":
-        """The recovery in a `brokerdemo.fault/1` object."""
+        """Create a `Recovery` from a `brokerdemo.fault/1` object."""
         stages = raw["stages_ms"]
         return cls(
             fault=str(raw["fault"]),
@@ -108,47 +136,63 @@ class Recovery:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """What a check of the whole cluster found, in records."""
+    """The result of `check`: what the prober found when it read back its records."""
 
     acked: int
+    """The number of acknowledged records."""
     lost: int
+    """The number of acknowledged records that were lost."""
     duplicates: int
+    """The number of records that were stored more than once."""
     unavailable_ms: float
+    """The longest time that a write waited for its acknowledgement, in milliseconds."""
     raw: JSON = field(repr=False)
+    """The prober's complete `records_checked` event."""
 
 
 @dataclass(frozen=True, slots=True)
 class Restarted:
-    """One process that was started again."""
+    """The result of `restart` for one process."""
 
     process: int | str
+    """The broker id, or the name of the coordination server."""
     pid: int
+    """The new process id."""
     registered_ms: float | None
+    """Milliseconds from the restart request until the broker registered. None for a coordination server."""
     in_sync_ms: float | None
+    """Milliseconds from the restart request until the broker's partitions had full ISRs, or None if not measured."""
     raw: JSON = field(repr=False)
+    """The supervisor's JSON result for this process."""
 
     @classmethod
     def of(cls, raw: JSON) -> "Restarted":
+        """Create a `Restarted` from the supervisor's JSON result."""
         process = raw.get("process", "coordination") if raw.get("broker") is None else raw["broker"]
         return cls(process, int(raw.get("pid") or 0), raw.get("registered_ms"), raw.get("in_sync_ms"), raw)
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigChange:
-    """A change of settings: after how many ms each broker applied it, and the settings that brokers rejected."""
+    """The result of changing settings with `configure` or `config.set`."""
 
     scope: str
+    """The scope that was changed, such as `cluster` or `topic:orders`."""
     applied_ms: Mapping[int, float]
+    """For each broker id, the milliseconds from writing the change until the broker applied it."""
     rejected: tuple[JSON, ...]
+    """The settings that brokers rejected. Each entry has the fields `key`, `value` and `reason`."""
 
     @property
     def slowest_ms(self) -> float:
+        """The milliseconds until the last broker applied the change, or 0 if no broker did."""
         return max(self.applied_ms.values(), default=0.0)
 
     def warn_if_rejected(self) -> None:
-        """Warn the caller of `configure` about each setting that has no effect.
+        """Emit a `UserWarning` for each rejected setting, attributed to the caller of `configure`.
 
-        The warning is shown even where warnings are errors, because tests may provoke a rejection to inspect it.
+        The warning is only displayed, even if warnings are configured as errors, because a test may provoke a rejection
+        on purpose.
         """
         for problem in dict.fromkeys(f"{one['key']}={one['value']}: {one['reason']}" for one in self.rejected):
             try:
@@ -159,38 +203,48 @@ class ConfigChange:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The supervisor's answer to `status` at one instant, with the questions that scenarios and tests ask of it."""
+    """An immutable snapshot of the cluster's state: brokers, controller and partitions.
+
+    Methods that take a topic or a partition raise `LookupError` if it does not exist.
+    """
 
     status: JSON = field(repr=False)
+    """The complete status object, as printed by `brokerdemo status --json`."""
 
     @property
     def controller(self) -> int | None:
-        """Broker id of the controller; None while there is none."""
+        """The broker id of the controller, or None if there is no controller."""
         found = (self.status.get("controller") or {}).get("id")
         return None if found is None else int(found)
 
     @property
     def controller_epoch(self) -> int:
+        """The controller epoch, which increases with each controller election. 0 if it is unknown."""
         return int((self.status.get("controller") or {}).get("epoch") or 0)
 
     @property
     def brokers(self) -> tuple[int, ...]:
-        """Every broker of the cluster, dead or alive."""
+        """The ids of all brokers, including dead ones."""
         return tuple(broker["id"] for broker in self.status.get("brokers", ()))
 
     @property
     def live(self) -> tuple[int, ...]:
+        """The ids of the live brokers."""
         return tuple(broker["id"] for broker in self.status.get("brokers", ()) if broker["state"] == "live")
 
     def broker(self, broker: int) -> JSON:
-        """One broker's row of the status; LookupError when there is none."""
+        """Return a broker's entry in the status, with fields such as `state`, `host`, `port` and `pid`.
+
+        Raises:
+            LookupError: If the broker does not exist.
+        """
         rows: dict[int, JSON] = {row["id"]: row for row in self.status.get("brokers", ())}
         if broker in rows:
             return rows[broker]
         raise LookupError(f"there is no broker {broker}: the cluster has {self.brokers}")
 
     def topic(self, name: str) -> dict[int, JSON]:
-        """Partition number -> its row; LookupError for a topic there is not."""
+        """Return a topic's partitions by number, each with fields such as `leader`, `replicas` and `isr`."""
         for topic in (*self.status.get("topics", ()), *self.status.get("internal_topics", ())):
             if topic["name"] == name:
                 return {p["partition"]: p for p in topic["partitions"]}
@@ -198,31 +252,42 @@ class View:
         raise LookupError(f"there is no topic {name!r}: the cluster has {names or 'none'}")
 
     def leader(self, topic: str, partition: int) -> int | None:
-        """Broker id of the partition's leader; None when it is offline."""
+        """Return the broker id of a partition's leader, or None if the partition is offline."""
         leader = self.topic(topic)[partition]["leader"]
         return None if leader is None or leader < 0 else int(leader)
 
     def leader_epoch(self, topic: str, partition: int) -> int:
+        """Return a partition's leader epoch."""
         return int(self.topic(topic)[partition]["leader_epoch"])
 
     def isr(self, topic: str, partition: int) -> tuple[int, ...]:
+        """Return the broker ids of a partition's in-sync replicas."""
         return tuple(self.topic(topic)[partition]["isr"])
 
     def replicas(self, topic: str, partition: int) -> tuple[int, ...]:
+        """Return the broker ids of a partition's assigned replicas. The first is the preferred leader."""
         return tuple(self.topic(topic)[partition]["replicas"])
 
     def partitions(self, *, internal: bool = False) -> Iterator[tuple[str, JSON]]:
-        """`topic/partition` and its row, for the topics of users, or for `internal` ones, too."""
+        """Yield the name (`topic/partition`) and the status entry of each partition.
+
+        Args:
+            internal: Include internal topics, such as `__consumer_offsets`.
+        """
         for topic in (*self.status.get("topics", ()), *(self.status.get("internal_topics", ()) if internal else ())):
             for row in topic["partitions"]:
                 yield f"{topic['name']}/{row['partition']}", row
 
     def assignment(self) -> dict[str, tuple[int | None, int]]:
-        """Leader and leader epoch of every partition, by `topic/partition`."""
+        """Return `(leader, leader_epoch)` for each partition of the user topics, keyed by `topic/partition`."""
         return {name: (row["leader"], row["leader_epoch"]) for name, row in self.partitions()}
 
     def not_steady(self) -> list[str]:
-        """What the steady state lacks, in words: a controller, live brokers, leaders, full ISRs, replicas at rest."""
+        """Describe each condition of the steady state that is not met. An empty list means the cluster is steady.
+
+        In the steady state there is a controller, all brokers are live, every partition has a leader and a full ISR,
+        and no replicas are being moved.
+        """
         # Kafka's protocol does not tell clients who the controller is.
         missing = [] if self.controller is not None or self.status.get("external") else ["a controller"]
         dead = [f"{b['id']} ({b['state']})" for b in self.status.get("brokers", ()) if b["state"] != "live"]
@@ -231,17 +296,17 @@ class View:
         return missing + self.not_led() + self.not_in_sync() + self.not_spread()
 
     def not_led(self) -> list[str]:
-        """Names the partitions without a leader, if there are any."""
+        """Describe the partitions that have no leader. Return an empty list if there are none."""
         names = [n for n, (leader, _) in self.assignment().items() if leader is None or leader < 0]
         return [f"a leader for {some(names)}"] if names else []
 
     def not_in_sync(self) -> list[str]:
-        """Names the partitions whose ISR is not full, if there are any."""
+        """Describe the under-replicated partitions, including internal ones. Return an empty list if there are none."""
         names = [name for name, row in self.partitions(internal=True) if set(row["replicas"]) - set(row["isr"])]
         return [f"{some(names)} to be in sync"] if names else []
 
     def not_spread(self) -> list[str]:
-        """Names the partitions whose replicas are moving, and the brokers that wait for their share of replicas."""
+        """Describe ongoing reassignments, and new brokers still waiting for replicas. Return an empty list if none."""
         moving = [name for name, row in self.partitions() if row.get("adding")]
         due = [one["broker"] for one in self.status.get("replica_moves_due", ()) if one["reason"] == "broker_joined"]
         return [f"the replicas of {some(moving)} to have moved"] * bool(moving) + [

@@ -1,7 +1,7 @@
-"""Waits for events and for states of the cluster, driven by the supervisor's event stream.
+"""Waiting for cluster events and states, driven by the supervisor's event stream.
 
-A state is read again after each event, so no change is missed, and regularly, because conditions may depend on more
-than the cluster. Every wait has a deadline; its error names what was missing and shows the last events.
+The state is checked after each event, so that no change is missed. It is also polled, because a condition may depend on
+things outside the cluster. Every wait has a timeout, whose error describes the unmet condition and the latest events.
 """
 
 import inspect
@@ -22,15 +22,20 @@ Condition = Callable[[View], object] | Callable[[], object]
 
 EVENTS_SHOWN = 10
 ASK_AGAIN_S = 0.1
-"""After this time a condition is asked again, also if nothing has happened in the cluster."""
+"""The polling interval for conditions while no event arrives."""
 
 
 class NotInTime(AssertionError):
-    """A deadline has passed. It is an AssertionError, because the deadline is part of what the scenario asserts."""
+    """Raised when a wait times out. The message shows the unmet condition and the latest events.
+
+    It is an `AssertionError`, because a timeout is part of what a test asserts.
+    """
 
     def __init__(self, waited_for: str, within_ms: float, events: list[Event]) -> None:
         self.waited_for = waited_for
+        """A description of the unmet condition."""
         self.events = events
+        """The latest events before the timeout."""
         shown = "\n".join(f"  {event_line.line(event)}" for event in events[-EVENTS_SHOWN:])
         super().__init__(
             f"waited {format_ms(within_ms)} for {waited_for}\n"
@@ -39,25 +44,26 @@ class NotInTime(AssertionError):
 
 
 class NotRecovered(AssertionError):
-    """A fault was not over by its deadline; the text holds its waterfall as far as it got."""
+    """Raised when `recovered` times out. This `AssertionError` shows the stages that were completed."""
 
     def __init__(self, why: str, raw: Mapping[str, Any]) -> None:
         self.raw = raw
+        """The `brokerdemo.fault/1` object at the time of the timeout."""
         super().__init__(why + "\n" + "\n".join(drawn(raw)))
 
 
 def drawn(fault: Mapping[str, Any]) -> list[str]:
-    """The waterfall of a fault, without the commands at its end: the cluster ends with the run."""
+    """Render a fault's waterfall chart without the suggested commands, which need a cluster that is still running."""
     lines = waterfall.render(fault, width=100)
     return list(takewhile(lambda line: not line.startswith("  next: "), lines))
 
 
 def wants_view(holds: Condition) -> bool:
-    """Return whether a condition takes the state of the cluster as its first argument.
+    """Return True if a condition should receive the current `View` as its first argument.
 
     A parameter with a default may serve another purpose: `lambda n=n: ...` captures a variable, and `timeout=None`
-    belongs to a method such as `Event.wait`. It gets the state if it is called `view`, or if it is any other optional
-    parameter of a plain function with the default None.
+    belongs to a method such as `Event.wait`. An optional parameter therefore gets the view only if it is named `view`,
+    or if it belongs to a plain function, defaults to None and is not named `timeout`.
     """
     try:
         first = next(iter(inspect.signature(holds).parameters.values()), None)
@@ -77,22 +83,25 @@ async def evaluate(holds: Condition, view: View) -> bool:
 
 
 class Waiter:
-    """Waits on the event stream of one cluster."""
+    """Waits for events and states by following one cluster's event stream."""
 
     def __init__(self, client: AsyncControlClient, patience_ms: float = 0) -> None:
         self._client = client
         self._patience_ms = patience_ms
-        """No wait ends before this time; deadlines of scenarios are made for clusters of this project."""
+        """A lower bound for all timeouts. External clusters fail over more slowly than scenarios' timeouts assume."""
 
     async def last_seq(self) -> int:
-        """The sequence number of the newest event."""
+        """Return the sequence number of the latest event."""
         result = await self._client.call("events", since=_NEWEST)
         return int(result["last_seq"])
 
     async def event(
         self, matches: Callable[[Event], bool], *, since: int, within_ms: float, waited_for: Callable[[], str]
     ) -> Event:
-        """The first event after `since` that matches."""
+        """Wait for the first matching event after sequence number `since`, and return it.
+
+        Raise NotInTime on timeout.
+        """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
         within_ms = max(within_ms, self._patience_ms)
         with trio.move_on_after(within_ms / 1000):
@@ -107,9 +116,9 @@ class Waiter:
         raise NotInTime(waited_for(), within_ms, list(seen))
 
     async def view(self, look: Callable[[], Awaitable[list[str]]], *, since: int, within_ms: float) -> None:
-        """Return once `look` returns an empty list. It is called at the start, after new events, and regularly.
+        """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.
 
-        Events after `since` that are older than the first call are only kept for the error text.
+        Earlier events, back to sequence number `since`, are only collected for the message of `NotInTime`.
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
         missing: list[str] = []
@@ -132,4 +141,5 @@ class Waiter:
         raise NotInTime("; ".join(missing) or "an answer", within_ms, list(seen))
 
 
-_NEWEST = 1 << 62  # larger than every sequence number: no event is streamed, only the result of `events`
+# larger than any sequence number, so the `events` request streams nothing and returns only its result
+_NEWEST = 1 << 62

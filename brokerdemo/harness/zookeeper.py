@@ -1,4 +1,4 @@
-"""The coordination service that the pytest fixture `zookeeper` gives to a test."""
+"""The ZooKeeper-compatible server behind the pytest fixture `zookeeper`."""
 
 import os
 from collections.abc import Iterator
@@ -9,15 +9,17 @@ from typing import Any
 
 @dataclass(slots=True)
 class ZooKeeper:
-    """A coordination service: `hosts` is a connect string for any ZooKeeper client."""
+    """The address of a ZooKeeper-compatible service, as provided by the `zookeeper` fixture."""
 
     hosts: str
+    """The connect string for any ZooKeeper client. It includes the test's chroot."""
     external: bool = False
+    """True if the service is an existing ensemble, given with `pytest --zookeeper`."""
     _tests: int = 0
 
     @contextmanager
     def for_test(self) -> Iterator["ZooKeeper"]:
-        """The same service with a chroot for one test, which is removed afterwards."""
+        """Create a chroot for one test, yield a `ZooKeeper` that points to it, and delete it afterwards."""
         from kazoo.client import KazooClient
 
         self._tests += 1

@@ -1,12 +1,12 @@
-"""Explores a pytest test: after it has passed, it is run again once for each point that its requests offer.
+"""The `explore` marker: after a test passes, run it again once for each fault point in the requests that it sent.
 
     @pytest.mark.explore(client="billing")
     def test_every_order_is_billed(brokers): ...
 
-The test's own assertions judge each run, and pytest sees one result. Faults that a correct program may exit on, and
-kills of the client, are tried only if `at` names them.
+The test's own assertions decide each run, and pytest sees a single result. Faults that a correct program may exit on
+are tried only if `at` names them. The fault `kill_client` is not supported.
 
-Pytest loads this module wherever brokerdemo is installed, so it imports the rest of the package only when it is used.
+Pytest loads this module wherever brokerdemo is installed, so it imports the rest of the package lazily.
 """
 
 from collections.abc import Generator, Iterable
@@ -25,19 +25,24 @@ if TYPE_CHECKING:
 
 _MARKER = (
     "explore(client='', at=(), accept=(), first=False, strict=False): "
-    "run the test again with each fault at each kind of Kafka request that it sends"
+    "rerun the test once for each fault that can be injected into the Kafka requests it sends"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Options:
-    """The arguments of the marker. `client` limits the faults to one client id; the others are those of the command."""
+    """The arguments of the `explore` marker."""
 
     client: str = ""
+    """Inject faults only into requests with this client id."""
     at: Iterable[str] | str = ()
+    """Try only these fault points, such as `"Produce#1:after:drop"`."""
     accept: Iterable[str] | str = ()
+    """Fault points at which a failure is accepted."""
     first: bool = False
+    """Stop at the first failure."""
     strict: bool = False
+    """Also fail on known client library bugs, and on failures that do not recur in a second run."""
 
 
 @dataclass(slots=True)
@@ -57,8 +62,15 @@ _RUN = pytest.StashKey[_Run]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("brokerdemo")
-    group.addoption("--brokers-explore", action="store_true", help="explore every test that uses a cluster")
-    group.addoption("--brokers-explore-at", action="append", metavar="POINT", help="explore only this point")
+    group.addoption(
+        "--brokers-explore", action="store_true", help="Apply the `explore` marker to every test that uses a cluster"
+    )
+    group.addoption(
+        "--brokers-explore-at",
+        action="append",
+        metavar="POINT",
+        help="Explore only this fault point, e.g. 'Produce#1:after:drop' (repeatable)",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -67,7 +79,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
-    """Explore the test if it asks for that. Each run calls this hook again, so that other plugins wrap each run."""
+    """Explore the test if requested. Each run re-enters this hook, so that other plugins wrap every run."""
     if (run := item.stash.get(_RUN, None)) is not None:
         run.reports = runtestprotocol(item, log=False, nextitem=nextitem)
         return True
@@ -78,9 +90,9 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
         return None
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
     if cancel_timer := getattr(item.ihook, "pytest_timeout_cancel_timer", None):
-        cancel_timer(item=item)  # pytest-timeout limits each run instead
+        cancel_timer(item=item)  # pytest-timeout applies to each run instead
     *reports, teardown = _explore(item, marker)
-    # The runs have kept the fixtures of the module and of the session, which the next test may not need.
+    # The runs kept module- and session-scoped fixtures alive. Tear down those that the next test does not need.
     end = pytest.CallInfo.from_call(lambda: item.session._setupstate.teardown_exact(nextitem), "teardown")
     for report in (*reports, pytest.TestReport.from_item_and_call(item, end) if end.excinfo else teardown):
         item.ihook.pytest_runtest_logreport(report=report)
@@ -110,7 +122,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 
 
 def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestReport]:
-    """Run the test for each point, and return the reports of the clean run with the result of all runs."""
+    """Run the test once without faults and once per fault point. Return the first run's reports with all outcomes."""
     from brokerdemo.explore.points import points_of
     from brokerdemo.kafka.request_faults import Action, Point
 
@@ -125,7 +137,7 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
     clean = _run(item, None, options.client)
     if len(clean.reports) < 3 or not all(report.passed for report in clean.reports):
         return clean.reports
-    # Topics have other names in each run, so a point cannot name one.
+    # Topic names differ between runs, so a fault point cannot include one.
     offered = (one for one in points_of(clean.trace, by_topic=False) if one.action is not Action.KILL_CLIENT)
     points = points or [point for point in offered if not point.is_lasting]
     call = clean.reports[1]
@@ -138,7 +150,7 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
 
 
 def _try_points(item: pytest.Item, points: list["Point"], options: _Options, call: pytest.TestReport) -> None:
-    """Run the test with each point, and add the outcomes to the report `call`."""
+    """Run the test once per fault point, and add the outcomes to the report `call`."""
     from brokerdemo.explore.known_bugs import known_bug
     from brokerdemo.explore.verdict import is_accepted
 
@@ -194,7 +206,7 @@ def _texts(given: Iterable[str] | str) -> tuple[str, ...]:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Say how many points each passed test has survived, and name those that are doubtful."""
+    """Print how many fault points each passed test survived, and list the points with any other outcome."""
     for report in terminalreporter.stats.get("passed", ()):
         if rows := [str(value) for name, value in report.user_properties if name == "explored"]:
             others = [row for row in rows if not row.endswith("survived")]

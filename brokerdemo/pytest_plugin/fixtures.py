@@ -4,14 +4,14 @@
         fault = brokers.kill("leader:demo/0")
         assert brokers.recovered(fault, within="2s").serving_ms < 500
 
-(1) The cluster runs in processes of its own, so the fixtures serve synchronous, asyncio and trio tests.
-(2) Tests with the same marker arguments (`@pytest.mark.brokers(n=5, session_timeout="1s")`) share a cluster per worker
-    process. It starts with the first test that needs it and ends with the session, also after Ctrl-C.
-(3) After each test the cluster is healed, and what the test has changed is undone. If that fails, the test fails,
-    and the next one gets a new cluster. With `isolate=False` the cluster is healed, and keeps the changes.
+* The cluster runs in separate processes, so the fixtures work in synchronous, asyncio and trio tests.
+* Tests with the same marker arguments (`@pytest.mark.brokers(n=5, session_timeout="1s")`) share one cluster per worker
+  process. It starts with the first test that needs it, and stops at the end of the session, even after Ctrl-C.
+* After each test the cluster is healed and the test's changes are undone. If that fails, the test fails and the next
+  test gets a new cluster. With `isolate=False` the cluster is only healed.
 
-Pytest loads this module wherever brokerdemo is installed. So it imports only pytest and the standard library until a
-test uses a fixture, and `Brokers`, the class of the cluster that a test gets, is in `synchronous_cluster`.
+Pytest loads this module wherever brokerdemo is installed, so it imports only pytest and the standard library until a
+test uses a fixture. The `Brokers` class is in `brokerdemo.harness.synchronous_cluster`.
 """
 
 import inspect
@@ -46,7 +46,11 @@ def __getattr__(name: str) -> Any:
 def brokers(
     request: pytest.FixtureRequest, _broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]
 ) -> Iterator["Brokers"]:
-    """A running broker cluster in its steady state. What the test changes is undone after it."""
+    """A running, healthy cluster, as a `Brokers` object.
+
+    Configure it with `@pytest.mark.brokers(...)`. Tests with the same marker arguments share a cluster. After each test
+    the cluster is healed, and its topics, consumer groups and settings are restored.
+    """
     found = _cluster_of(request.node.get_closest_marker("brokers"), _broker_clusters, brokers_arguments)
     if found.kept and "session_brokers" in request.fixturenames:
         yield found
@@ -56,13 +60,20 @@ def brokers(
 
 @pytest.fixture(scope="session")
 def brokers_arguments() -> Mapping[str, Any]:
-    """The marker's arguments for `session_brokers`, and for tests whose marker does not name them. Define your own."""
+    """The default arguments of the `brokers` marker, which also apply to `session_brokers`.
+
+    Override this fixture to configure the cluster for all tests, for example by returning `{"n": 3}`.
+    """
     return {}
 
 
 @pytest.fixture(scope="session")
 def session_brokers(_broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]) -> "Brokers":
-    """The cluster for fixtures that live as long as the session. It is healed after each test that uses one of them."""
+    """A `Brokers` object for session-scoped fixtures, such as a service that is slow to start.
+
+    The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
+    the test are kept, including their records.
+    """
     found = _cluster_of(None, _broker_clusters, brokers_arguments)
     found.keep()
     return found
@@ -70,7 +81,7 @@ def session_brokers(_broker_clusters: "Clusters", brokers_arguments: Mapping[str
 
 @pytest.fixture(autouse=True)
 def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
-    # It is set up after the fixtures of the session, whose topics stay, and before those of the test.
+    # This runs after the session-scoped fixtures, whose topics are kept, and before the test's own fixtures.
     if "session_brokers" not in request.fixturenames:
         yield
         return
@@ -93,7 +104,7 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
 
 
 def _cluster_of(marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapping[str, Any]) -> "Brokers":
-    """The cluster that a test asks for; a wrong marker fails the test with one line."""
+    """Return the cluster that matches a test's marker. Fail the test with a one-line message if it is invalid."""
     from brokerdemo.errors import ClusterError
 
     shape = {**defaults, **(marker.kwargs if marker else {})}
@@ -110,7 +121,7 @@ def _cluster_of(marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapp
 
 
 def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
-    """Give a test its cluster, and undo afterwards what it has changed."""
+    """Yield the cluster to one test, and undo the test's changes afterwards."""
     found.begin_test()
     yield found
     if trouble := clusters.clean_up(found):
@@ -118,7 +129,7 @@ def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
 
 
 class Clusters:
-    """The clusters of one pytest session, by the arguments of the `brokers` marker."""
+    """The clusters of one pytest session, keyed by the arguments of the `brokers` marker."""
 
     def __init__(self, *, keep: bool = False, isolate: bool = True) -> None:
         self._keep = keep
@@ -127,10 +138,10 @@ class Clusters:
         self._numbers = itertools.count(1)
         self._has_failed = False
         self.running: list[str] = []
-        """With `keep`: the clusters that stay."""
+        """The names of the clusters that `--brokers-keep` leaves running."""
 
     def get(self, **shape: Any) -> "Brokers":
-        """The cluster with these arguments, started if there is none."""
+        """Return the cluster for these marker arguments, starting it if necessary."""
         shape.setdefault("isolate", self._isolate)
         key = repr(sorted(shape.items()))
         if key not in self._by_shape:
@@ -151,7 +162,25 @@ class Clusters:
         host: str = "127.0.0.1",
         advertise: str | None = None,
     ) -> tuple["Brokers", ExitStack]:
-        """Start a cluster, and what ends it. These are the arguments of the marker."""
+        """Start a cluster. The parameters are the arguments of `@pytest.mark.brokers`.
+
+        Args:
+            n: The number of brokers.
+            session_timeout: The brokers' session timeout, which determines how soon a hang is detected.
+            topics: Maps topic names to `(partitions, replication factor)`. The default is one topic, `demo`.
+            certificates: Close a broker's session as soon as its process exits. If False, every failure is detected
+                by the session timeout.
+            seed: The seed for the choice of `"random"` targets.
+            tls: Add a TLS listener to each broker. Clients get their settings from `brokers.secure_settings`.
+            sasl: `"USER:PASSWORD"`. Adds a listener that requires SASL authentication.
+            settings: Cluster settings, such as `{"min.insync.replicas": "2"}`.
+            isolate: Restore topics, consumer groups and settings after each test. If False, only heal the cluster.
+            host: The address that the brokers listen on.
+            advertise: The address that the brokers advertise to clients.
+
+        Returns:
+            The cluster, and an `ExitStack` that stops it when closed.
+        """
         import trio
 
         from brokerdemo.cluster.processes import launcher
@@ -160,7 +189,7 @@ class Clusters:
         from brokerdemo.harness.fresh_cluster import fresh_cluster
         from brokerdemo.harness.synchronous_cluster import Brokers
 
-        # The worker's name keeps xdist's processes apart in logs; the pid alone would do for safety.
+        # The pid makes the name unique; the xdist worker name makes logs easier to attribute.
         worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
         name = f"pytest-{worker}-{os.getpid()}-{next(self._numbers)}"
         specs = None
@@ -185,10 +214,10 @@ class Clusters:
             return brokers, stack.pop_all()
 
     def clean_up(self, brokers: "Brokers") -> str:
-        """Heal a cluster after a test. One that cannot be healed is removed, so that the next test gets a new one.
+        """Clean up a cluster after a test, and return an error message or an empty string.
 
-        If a fixture of the whole session uses it, it stays. With `keep`, the cluster of the first test that failed
-        stays as it was then.
+        If the cleanup fails, the cluster is discarded so that the next test gets a new one, unless a session-scoped
+        fixture uses it. With `keep`, the cluster of the first failed test is left untouched for inspection.
         """
         if self._keep and brokers.failed and not self._has_failed:
             self._has_failed = True
@@ -210,9 +239,9 @@ class Clusters:
 
 
 class ExternalClusters(Clusters):
-    """The same for a cluster that runs elsewhere: a user's own tests on Apache Kafka or Redpanda.
+    """Provides a single external cluster, such as Apache Kafka or Redpanda, to all tests of a pytest session.
 
-    What a test needs and the cluster does not have is a reason to skip it.
+    A test is skipped if it needs something that the cluster does not offer.
     """
 
     def __init__(self, options: "ExternalOptions") -> None:
@@ -243,14 +272,14 @@ class ExternalClusters(Clusters):
         return brokers.clean_up()
 
     def close(self) -> None:
-        """Leave the cluster as it was; `NotRestored` if that is impossible."""
+        """Restore the cluster to its original state. Raise `NotRestored` if that fails."""
         from brokerdemo.harness.synchronous_cluster import one_at_a_time
 
         with one_at_a_time(self._options):
             self._stack.close()
 
 
-# --- the coordination service alone
+# --- the `zookeeper` fixture
 
 
 @pytest.fixture(scope="session")
@@ -264,6 +293,9 @@ def _zookeeper_server(request: pytest.FixtureRequest) -> Iterator[ZooKeeper]:
 
 @pytest.fixture
 def zookeeper(_zookeeper_server: ZooKeeper) -> Iterator[ZooKeeper]:
-    """A coordination service for any ZooKeeper client: `KazooClient(zookeeper.hosts)`. Each test has its own chroot."""
+    """A running ZooKeeper-compatible server, as a `ZooKeeper` object: `KazooClient(zookeeper.hosts)`.
+
+    Each test gets its own empty chroot. With `pytest --zookeeper HOSTS`, an existing ensemble is used instead.
+    """
     with _zookeeper_server.for_test() as own:
         yield own

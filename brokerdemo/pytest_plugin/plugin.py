@@ -1,6 +1,6 @@
-"""The pytest plugin: its options, the files in `scenarios/` as tests, and what a failed test says of its cluster.
+"""The pytest plugin: adds the options, collects `scenarios/` as tests, and adds cluster diagnostics to failed tests.
 
-The fixtures are in `brokers_fixture`. Pytest loads both modules wherever brokerdemo is installed, so they import only
+The fixtures are in `fixtures.py`. Pytest loads both modules wherever brokerdemo is installed, so they import only
 pytest and the standard library until a fixture or a scenario is used.
 """
 
@@ -17,32 +17,59 @@ if TYPE_CHECKING:
 pytest_plugins = ["brokerdemo.pytest_plugin.fixtures", "brokerdemo.pytest_plugin.explore_marker"]
 
 KEPT = pytest.StashKey[list[str]]()
-"""The clusters that `--brokers-keep` leaves running."""
+"""The names of the clusters that `--brokers-keep` leaves running."""
 VARIANT = pytest.StashKey[str]()
-"""Tells apart the report folders of a test that is run several times."""
+"""A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
 _MARKER = (
     "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
     "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None): "
-    "the cluster the `brokers` fixture gives"
+    "configure the cluster that the `brokers` fixture provides"
 )
 _COMMANDS = ("kill", "restart", "pause", "resume")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini("brokers_isolate", "undo each test's topics, groups and settings", type="bool", default=True)
-    group = parser.getgroup("brokerdemo", "broker clusters and scenarios")
-    group.addoption("--brokers-keep", action="store_true", help="leave clusters running, the first failed one as it is")
-    group.addoption(
-        "--brokers-report", metavar="DIR", default="brokers-report", help="where failed tests leave logs and a report"
+    parser.addini(
+        "brokers_isolate", "Restore topics, consumer groups and settings after each test", type="bool", default=True
     )
-    group.addoption("--brokers-client-config", metavar="FILE", default="", help="a client.properties, for TLS and SASL")
-    group.addoption("--zookeeper", metavar="HOSTS", help="run tests that use `zookeeper` against this ensemble")
-    group.addoption("--scenario-repeat", type=int, metavar="N", help="run each scenario N times")
-    group.addoption("--scenario-seed", type=int, metavar="N", help="seed of the scenarios' choices")
+    group = parser.getgroup("brokerdemo", "broker clusters and scenarios")
+    group.addoption(
+        "--brokers-keep",
+        action="store_true",
+        help="Leave clusters running after the session, and do not heal the cluster of the first failed test",
+    )
+    group.addoption(
+        "--brokers-report",
+        metavar="DIR",
+        default="brokers-report",
+        help="Directory for the reports and logs of failed tests (default: brokers-report)",
+    )
+    group.addoption(
+        "--brokers-client-config",
+        metavar="FILE",
+        default="",
+        help="client.properties file with TLS and SASL settings for the external cluster",
+    )
+    group.addoption(
+        "--zookeeper",
+        metavar="HOSTS",
+        help="Use this ensemble for the `zookeeper` fixture instead of starting a server",
+    )
+    group.addoption("--scenario-repeat", type=int, metavar="N", help="Run each scenario N times")
+    group.addoption("--scenario-seed", type=int, metavar="N", help="Random seed for scenarios")
     for prefix, what in (("brokers", "tests"), ("scenario", "scenarios")):
-        group.addoption(f"--{prefix}-bootstrap", metavar="HOST:PORT,...", help=f"run the {what} on this Kafka cluster")
+        group.addoption(
+            f"--{prefix}-bootstrap",
+            metavar="HOST:PORT,...",
+            help=f"Run {what} on this external Kafka cluster instead of starting one",
+        )
         for verb in _COMMANDS:
-            group.addoption(f"--{prefix}-{verb}", default="", metavar="CMD", help=f"{verb}s broker {{broker}} there")
+            group.addoption(
+                f"--{prefix}-{verb}",
+                default="",
+                metavar="CMD",
+                help=f"Shell command to {verb} a broker of the external cluster; {{broker}} is replaced by its id",
+            )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -50,7 +77,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def external_options(config: pytest.Config, prefix: str) -> "ExternalOptions | None":
-    """The cluster that the options `--brokers-...` or `--scenario-...` name; None if they name none."""
+    """Return the external cluster given by the `--brokers-*` or `--scenario-*` options, or None if there is none."""
     if not (bootstrap := config.getoption(f"--{prefix}-bootstrap")):
         return None
     from brokerdemo.errors import ClusterError
@@ -79,7 +106,7 @@ def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> "ScenarioF
 
 
 class ScenarioFile(pytest.File):
-    """A file of scenarios: one test each."""
+    """Collects each scenario in a file as a test."""
 
     def collect(self) -> Iterable["ScenarioItem"]:
         from brokerdemo.errors import ClusterError
@@ -94,7 +121,7 @@ class ScenarioFile(pytest.File):
 
 
 class ScenarioItem(pytest.Item):
-    """A scenario as a test: it runs as often as it declares, and its thresholds are judged."""
+    """A pytest item that runs a scenario and evaluates its thresholds."""
 
     def __init__(self, *, scenario: "Scenario", **kwargs: Any) -> None:
         super().__init__(**kwargs)
@@ -128,15 +155,15 @@ class ScenarioItem(pytest.Item):
 
 
 class ScenarioFailed(Exception):
-    """A scenario did not pass. Its text is the report."""
+    """A scenario did not pass. The message is the scenario's report."""
 
 
-# --- tests on a cluster that runs elsewhere
+# --- tests on an external cluster
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test before its first fault if it needs what that cluster does not have."""
+    """Skip a test up front if its code uses a feature that the external cluster does not support."""
     if "brokers" in getattr(item, "fixturenames", ()) and (external := external_options(item.config, "brokers")):
         from brokerdemo.scenario.declare import why_impossible
 
@@ -147,7 +174,7 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test that has met something impossible there, which its code did not show."""
+    """Skip a test that turns out at run time to need a feature that the external cluster does not support."""
     return (yield from _impossible_is_skipped(item))
 
 
@@ -170,7 +197,7 @@ def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the section `brokers` to the report of a failed test, while its cluster is as it was at the failure."""
+    """Add the `brokers` section to the report of a failed test, before its cluster is healed."""
     report = yield
     used = getattr(item, "funcargs", None) or {}
     found = used.get("brokers") or used.get("session_brokers")

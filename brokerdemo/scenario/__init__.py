@@ -1,9 +1,9 @@
-"""Scenarios: async functions that inject faults into a real cluster, and are judged by thresholds.
+"""Scenarios: async functions that inject faults into a real cluster, with thresholds on the measured metrics.
 
     from brokerdemo.scenario import Cluster, scenario
 
-This package also exports the public names of the test harness. They are imported when they are first used, so that
-collecting tests does not import trio.
+This package also exports the public names of the test harness. They are imported lazily, so that collecting tests does
+not import trio.
 """
 
 from importlib import import_module

@@ -1,6 +1,6 @@
-"""The decorator `@scenario(...)`, the files that use it, and what a scenario needs of its cluster.
+"""The `@scenario` decorator, the discovery of scenario files, and the check that an external cluster can run one.
 
-A wrong declaration fails when its file is imported. Nothing here runs a cluster, so listing scenarios is cheap.
+An invalid declaration fails at import time. Nothing here starts a cluster, so listing scenarios is fast.
 """
 
 import dis
@@ -31,28 +31,44 @@ Story = Callable[["Cluster"], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """An async function (`story`), the cluster that it needs and the thresholds that judge its runs."""
+    """A scenario: an async function, the cluster it needs, and its thresholds. Created by the `scenario` decorator."""
 
     name: str
+    """The name of the decorated function."""
     story: Story
+    """The decorated function."""
     brokers: int
+    """The number of brokers."""
     topics: tuple[TopicSpec, ...]
+    """The topics that the cluster starts with."""
     session_timeout_ms: int
+    """The brokers' session timeout, in milliseconds."""
     certificates: bool
+    """Whether the session of a dead broker is closed immediately, instead of timing out."""
     load_per_s: int
+    """The prober's writes per second, or 0 for no load."""
     coordination: int
+    """The number of coordination servers."""
     thresholds: tuple[Threshold, ...]
+    """The thresholds that the metrics must meet."""
     metrics: Mapping[str, Kind]
+    """The kind of each custom metric, by name."""
     repeat: int
+    """The default number of runs."""
     seed: int
+    """The default random seed."""
     timeout_ms: int
+    """The timeout for the function in each run, in milliseconds."""
     file: Path
+    """The file that declares the scenario."""
     settings: Mapping[str, str] = field(default_factory=dict)
+    """The cluster settings that are applied before the function is called."""
     away: int = 1
+    """The maximum number of brokers that the scenario takes down at the same time."""
 
     @property
     def doc(self) -> str:
-        """The docstring of the function, without its indentation."""
+        """The function's docstring, dedented."""
         return inspect.getdoc(self.story) or ""
 
     @property
@@ -62,20 +78,20 @@ class Scenario:
 
     @property
     def cluster_prefix(self) -> str:
-        """The name as the beginning of a cluster's name, which is short ASCII."""
+        """The scenario name reduced to at most 20 ASCII characters, for use in cluster names."""
         return re.sub(r"[^A-Za-z0-9_]", "", unicodedata.normalize("NFKD", self.name)).lstrip("_")[:20] or "scenario"
 
     @property
     def topic_flags(self) -> list[str]:
-        """The topics as `up --topic` takes them."""
+        """The topics in the format of `brokerdemo up --topic`."""
         return [f"{topic.name}:{topic.partitions}:{topic.rf}" for topic in self.topics]
 
     def kind_of(self, metric: str) -> Kind:
-        """The kind of a declared or built-in metric; KeyError for any other."""
+        """Return the kind of a custom or built-in metric. Raise KeyError if the metric is unknown."""
         return self.metrics[metric] if metric in self.metrics else BUILT_IN[metric].kind
 
     async def __call__(self, cluster: "Cluster") -> None:
-        """Run the function on a running cluster."""
+        """Call the scenario's function with a running cluster."""
         await self.story(cluster)
 
 
@@ -95,17 +111,32 @@ def scenario(
     settings: Mapping[str, str] | None = None,
     away: int = 1,
 ) -> Callable[[Story], Scenario]:
-    """Make an async function a scenario.
+    """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
 
-    `topics` maps names to (partitions, replication factor); the default is `demo` with 6 partitions. `session_timeout`
-    and `timeout` are durations like `1500ms`; the second one limits a single run. With `certificates=False` the
-    supervisor does not close the sessions of dead brokers, so every death is detected by the session timeout. `load`
-    is the rate of the prober's writes, like `200/s`; without it the run does not measure what clients see.
-    `coordination` is the number of coordination servers; 3 are an ensemble.
-    `thresholds` maps metrics to one or more expressions, `metrics` declares the scenario's own metrics with their
-    kinds. `settings` are set for the cluster before the function is called. `away` is how many brokers it
-    takes away at the same time, which a cluster that runs elsewhere must survive. Raises ThresholdError,
-    ClusterError or ValueError.
+    Args:
+        brokers: The number of brokers.
+        topics: Maps topic names to `(partitions, replication factor)`. The default is `demo`, with 6 partitions and
+            up to 3 replicas.
+        session_timeout: The brokers' session timeout, as a duration such as `"1500ms"`.
+        certificates: Close a broker's session as soon as its process exits. If False, every failure is detected by
+            the session timeout.
+        load: The prober's write rate, such as `"200/s"`. Client-side metrics are measured only under load.
+        coordination: The number of coordination servers. Use 3 for an ensemble.
+        thresholds: Maps metric names to one or more expressions, such as `{"recovery_ms": "max<500"}`.
+        metrics: Declares custom metrics for `Cluster.metric`. Maps each name to `"ms"`, `"count"` or `"rate"`.
+        repeat: The number of runs, each on a new cluster.
+        seed: The seed for the choice of the first controller and of `"random"` targets.
+        timeout: The timeout for the function in each run.
+        settings: Cluster settings to apply before the function is called.
+        away: The maximum number of brokers that are down at the same time. An external cluster must be large enough
+            to survive this.
+
+    Returns:
+        A decorator that replaces the function with a `Scenario`.
+
+    Raises:
+        ValueError: If a threshold, duration or other argument is invalid, or the function is not async.
+        ClusterError: If `load` is invalid.
     """
     if brokers < 1:
         raise ValueError(f"brokers={brokers}: a scenario needs at least one broker")
@@ -139,17 +170,17 @@ def scenario(
     return declare
 
 
-# --- files of scenarios
+# --- scenario files
 
 
 def load_file(path: Path) -> list[Scenario]:
-    """The scenarios a file declares, in order. ClusterError (11) when it cannot be imported, with the reason."""
+    """Import a file and return its scenarios in order. Raise ClusterError if the import fails."""
     name = f"brokerdemo_scenarios.{path.stem}_{abs(hash(str(path.resolve()))):x}"
     spec = importlib.util.spec_from_file_location(name, path)
     assert spec is not None, path
     assert spec.loader is not None, path
     module = importlib.util.module_from_spec(spec)
-    sys.modules[name] = module  # dataclasses and pickling look their module up
+    sys.modules[name] = module  # dataclasses and pickle look up the module by name
     try:
         spec.loader.exec_module(module)
     except Exception as error:
@@ -161,10 +192,10 @@ def load_file(path: Path) -> list[Scenario]:
 
 
 def files() -> list[Path]:
-    """The files in ./scenarios, and those that come with this project. Of two with one name, the first counts."""
+    """Return the scenario files in ./scenarios and the built-in ones. A local file shadows a built-in of its name."""
     package = Path(__file__).resolve().parent
     found: dict[str, Path] = {}
-    # The last folder is there in an installed package, the one before it in a checkout.
+    # The built-in scenarios are at the repository root in a checkout, and inside this package when installed.
     for place in (Path.cwd() / "scenarios", package.parent.parent / "scenarios", package / "scenarios"):
         for path in sorted(place.glob("*.py")):
             if is_scenario_file(path):
@@ -173,12 +204,12 @@ def files() -> list[Path]:
 
 
 def is_scenario_file(path: Path) -> bool:
-    """Whether a Python file in a folder of scenarios may declare some, by its name."""
+    """Return True if the name of a file in a `scenarios` directory marks it as neither private nor a pytest file."""
     return not path.name.startswith(("_", "test_")) and path.name != "conftest.py"
 
 
 def find(word: str) -> list[Scenario]:
-    """The scenarios in a file, or the one with this name; ClusterError (3) with the known names."""
+    """Return the scenarios in a `.py` file, or the scenario with this name. Raise ClusterError if there is none."""
     path = Path(word)
     if path.suffix == ".py":
         if not path.is_file():
@@ -205,7 +236,7 @@ def find(word: str) -> list[Scenario]:
 
 
 def _identifier(text: str) -> str:
-    """Normalize text as Python does in names. File names on macOS may have accents as characters of their own."""
+    """Normalize text as Python normalizes identifiers (NFKC). macOS may store accents in file names decomposed."""
     return unicodedata.normalize("NFKC", text)
 
 
@@ -217,14 +248,15 @@ def _source(path: Path) -> str:
         return ""
 
 
-# --- what a cluster that runs elsewhere must have
+# --- requirements on an external cluster
 #
-# Some faults are impossible there, and others need commands of the user. That must be told before the first fault. So
-# the methods that a function calls are looked up, and those of the functions in its module that it refers to. What is
-# only found at run time is rejected then.
+# Some faults are impossible on an external cluster, and others need shell commands from the user. To report this before
+# the first fault, the function's bytecode is scanned for the cluster methods that it calls, including calls through
+# other
+# functions in its module. Calls that the scan misses are rejected at run time.
 
 _CLUSTERS: Final = ("cluster", "brokers", "aio")
-"""The names of a cluster in scenarios and tests."""
+"""The variable and attribute names that are assumed to refer to a cluster when scanning bytecode."""
 _IMPOSSIBLE: Final = {
     "cut": "faults of the network",
     "slow": "faults of the network",
@@ -248,7 +280,7 @@ _COMMANDS: Final = {
 
 
 def why_impossible(function: Any, elsewhere: ExternalOptions) -> ClusterError | None:
-    """The error (11) for what a scenario or a test needs and this cluster does not have; None if it can run."""
+    """Return the error that explains why a scenario or test cannot run on this external cluster, or None if it can."""
     words = set(_words(function, set()))
     for word, what in _IMPOSSIBLE.items():
         if word in words:
@@ -263,7 +295,7 @@ def why_impossible(function: Any, elsewhere: ExternalOptions) -> ClusterError | 
 
 
 def _words(value: Any, seen: set[int]) -> Iterator[str]:
-    """What a function asks of a cluster, and what the functions do that it refers to."""
+    """Yield the cluster features that a function uses, including those used by same-module functions it references."""
     value = getattr(value, "__wrapped__", value)
     if id(value) in seen:
         return

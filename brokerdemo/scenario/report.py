@@ -1,9 +1,9 @@
-"""Results of scenario runs: result.json, junit.xml, report.html and the text that the command prints.
+"""Results of scenario runs: result.json, junit.xml, report.html and the terminal output.
 
-(1) result.json exists from the start, with `"status": "running"`, so that a run that was killed can be told from one
-    that never started. It is replaced in one step; a reader never sees half of it.
-(2) Every number can be traced: a metric to its values, a threshold to its worst run and fault.
-(3) The environment that influences the numbers is recorded with them: CPUs, load, versions, session timeout.
+* result.json is written at the start with `"status": "running"`, which distinguishes a killed run from one that never
+  started. It is replaced atomically, so a reader never sees a partial file.
+* Every number is traceable: a metric lists its samples, and a threshold names its worst run and fault.
+* The conditions that affect the numbers are recorded with them: CPUs, load average, versions and session timeout.
 """
 
 import json
@@ -42,7 +42,7 @@ class Trouble:
 
     @classmethod
     def of(cls, error: Exception) -> "Trouble":
-        """An exception of the story. An AssertionError means that the product failed; any other, the scenario."""
+        """Classify an exception from a scenario: an AssertionError is a failure, anything else is "could not run"."""
         leaves = list(_leaves(error))
         if all(isinstance(leaf, AssertionError) for leaf in leaves):
             where = traceback.extract_tb(leaves[0].__traceback__)
@@ -81,7 +81,7 @@ class Run:
         self.samples.setdefault(metric, []).append(Sample(value, self.number, fault))
 
     def note(self, metric: str, value: Value, fault: str) -> None:
-        """Record a value, or why there is none."""
+        """Record a sample or, if `value` is a string, the reason why the metric has no value."""
         if isinstance(value, str):
             self.missing.setdefault(metric, []).append(NoValue(value, self.number, fault))
         else:
@@ -116,7 +116,7 @@ class Result:
     trouble: Trouble | None = None
     self_test: bool = False
     last: Mapping[str, Any] = field(default_factory=dict)
-    """The result.json of the last run of this scenario on the same cluster, if there is one."""
+    """The result.json of the previous run of this scenario on the same external cluster, or an empty mapping."""
 
     @property
     def status(self) -> Literal["running", "passed", "failed"]:
@@ -126,13 +126,13 @@ class Result:
 
     @property
     def exit_code(self) -> int:
-        """0: passed. 10: an assertion or a threshold failed. 11: the scenario could not be run."""
+        """The exit code: 0 if passed, 10 if an assertion or a threshold failed, 11 if the scenario could not run."""
         if self.trouble is None:
             return 0
         return 11 if self.trouble.kind == "could_not_run" else 10
 
     def samples(self) -> dict[str, list[Sample]]:
-        """Every metric's values over all runs."""
+        """Return the samples of all runs, by metric."""
         found: dict[str, list[Sample]] = {}
         for run in self.runs:
             for metric, samples in run.samples.items():
@@ -140,7 +140,7 @@ class Result:
         return found
 
     def changes(self) -> list[str]:
-        """The medians of the last run beside those of this one."""
+        """Return the lines of a table that compares each metric's median with that of the previous result."""
         before, now = self.last.get("metrics", {}), self.as_json()["metrics"]
         rows = [
             f"  {name:<18}{_short(before[name]['med']):>9}{_short(row['med']):>9}"
@@ -151,7 +151,7 @@ class Result:
         return [f"COMPARED WITH THE RUN OF {when}", f"{'':<20}{'then':>9}{'now':>9}", *rows] if rows else []
 
     def finish(self) -> None:
-        """Judge the thresholds and the outcome. A run that could not be run counts more than one that failed."""
+        """Evaluate the thresholds and set the overall outcome. "Could not run" takes precedence over a failure."""
         self.environment["load_after"] = machine_load()
         samples = self.samples()
         thresholds = [t.impossible() for t in self.scenario.thresholds] if self.self_test else self.scenario.thresholds
@@ -194,13 +194,13 @@ class Result:
         }
 
     def write(self) -> None:
-        """Replace result.json in one step: (1)."""
+        """Replace result.json atomically."""
         self.directory.mkdir(parents=True, exist_ok=True)
         replace_file(self.directory / "result.json", json.dumps(self.as_json(), indent=1) + "\n", sync=False)
 
 
 def environment_of(scenario: Scenario) -> dict[str, Any]:
-    """The environment that influences the numbers: (3)."""
+    """Return the machine and cluster properties that affect the measurements."""
     return {
         "cpus": os.cpu_count(),
         "load_before": machine_load(),
@@ -217,7 +217,7 @@ def environment_of(scenario: Scenario) -> dict[str, Any]:
 
 
 def machine_load() -> float:
-    """The average number of processes that wanted a processor in the last minute."""
+    """Return the system's one-minute load average."""
     return round(os.getloadavg()[0], 2)
 
 
@@ -269,7 +269,7 @@ def _events(result: Result) -> Iterator[dict[str, Any]]:
 
 
 def html(result: Result) -> str:
-    """The page with the slow motion of every fault, from the events in its directory."""
+    """Return the HTML report, which replays each fault from the events in the result directory."""
     from brokerdemo.dashboard.recording import Recording, page_with
 
     runs: dict[int, Recording] = {}
@@ -288,7 +288,7 @@ def html(result: Result) -> str:
 
 
 def run_line(run: Run, repeat: int, paint: Paint) -> str:
-    """One line for a run: `  run 1/5  recovery 31.2 ms  detect 11.0 ms ...  ok`."""
+    """Format the progress line for one run, such as `  run 1/5  detect 11.0  recovery 31.2 ms   ok`."""
     shown: list[str] = [m for m in _STAGES if m in run.samples]
     shown = shown or [m for m in run.samples if m.endswith("_ms")][:3]
     values = "  ".join(f"{m.removesuffix('_ms')} {max(s.value for s in run.samples[m]):.1f}" for m in shown)
@@ -301,7 +301,7 @@ _END = {"assertion": "FAILED", "threshold": "FAILED", "could_not_run": "COULD NO
 
 
 def lines(result: Result, paint: Paint) -> list[str]:
-    """The text that the command prints: thresholds, metrics and errors."""
+    """Format the terminal report: thresholds, metrics and errors."""
     found: list[str] = []
     if result.verdicts and not (result.trouble and result.trouble.kind == "could_not_run"):
         found.append("THRESHOLDS")
@@ -329,7 +329,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
 
 
 def _conditions(environment: Mapping[str, Any]) -> str:
-    """What influences the numbers besides the product."""
+    """Format the line that states the CPU count, load average and write rate during the measurement."""
     load = f"load of the machine {environment['load_before']} before and {environment['load_after']} after"
     return f"  measured on {environment['cpus']} CPUs, {load}, {environment['writes_per_s'] or 'no'} writes/s"
 

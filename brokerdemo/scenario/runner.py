@@ -1,13 +1,13 @@
 """Runs scenarios: starts a cluster for each run, calls the scenario's function, heals the cluster and writes results.
 
-`run` blocks; it starts one trio event loop per run. The command line and the pytest plugin both use it.
+`run` blocks, and starts one trio event loop per run. Both the CLI and the pytest plugin use it.
 
-(1) Each run has a cluster of its own with free ports, unless the options name a running one.
-(2) The cluster must be in its steady state before the function is called, or the run counts as not run (exit code 11).
-(3) The cluster is healed in `finally`, shielded from cancellation for a limited time. A cluster that cannot be healed
-    fails the run.
-(4) An AssertionError means that the product failed (exit code 10); any other exception, that the scenario did (11).
-(5) The seed and the number of the run fix the controller and every random choice.
+* Each run gets a new cluster on free ports, unless the options name a running cluster.
+* The cluster must reach the steady state before the function is called. Otherwise the result is "could not run".
+* The cluster is always healed afterwards, shielded from cancellation up to a timeout. If that fails, the run fails.
+* An AssertionError means that the system under test failed (exit code 10). Any other exception means that the scenario
+  could not run (exit code 11).
+* The seed and the run number determine the first controller and every random choice.
 """
 
 import json
@@ -43,13 +43,15 @@ STEADY_WITHIN = "10s"
 HEAL_WITHIN_S = 30.0
 CHECK_WITHIN_MS = 20_000
 AT_ANOTHER_TIME_MS = 50
-"""A wait counts from the fault on, and the write may have been due some milliseconds earlier. Only a wait that is
-longer than that of the faults by more than this belongs to something else."""
+"""How much longer than the faults' own `unavailable_ms` a write must have waited to count as a separate outage.
+
+The margin is needed because a fault's wait is measured from the fault, while the write may have been due earlier.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOptions:
-    """How to run a scenario; None = as it declares."""
+    """Options for running a scenario. `repeat` and `seed` default to the values that the scenario declares."""
 
     repeat: int | None = None
     seed: int | None = None
@@ -59,7 +61,7 @@ class RunOptions:
     junit: Path | None = None
     cluster: str | None = None
     external: ExternalOptions | None = None
-    """A cluster of others. Limits on times do not apply to it, because they were chosen for brokerdemo."""
+    """An external cluster to run on. The scenario's time thresholds are skipped, as they are tuned for brokerdemo."""
     self_test: bool = False
 
 
@@ -67,9 +69,10 @@ Progress = Callable[[Run], None]
 
 
 def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run: None) -> Result:
-    """Run a scenario as often as asked and judge it; `progress` is called after each run.
+    """Run a scenario the requested number of times, and evaluate its thresholds.
 
-    Raises ThresholdError before anything is started if a threshold of the options cannot be judged.
+    `progress` is called after each run. If a threshold in `options` is invalid, ThresholdError is raised before any
+    cluster is started.
     """
     external = options.external
     declared = [t for t in scenario.thresholds if external is None or scenario.kind_of(t.metric) != "ms"]
@@ -89,8 +92,8 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
         last = _last_on(external, scenario.name, directory)
     result = Result(scenario, seed, repeat, directory, environment, self_test=options.self_test, last=last)
     try:
-        result.write()  # as `running`, before anything can fail
-        (directory / "events.ndjson").unlink(missing_ok=True)  # of an earlier run with the same --out
+        result.write()  # write the status `running` before anything can fail
+        (directory / "events.ndjson").unlink(missing_ok=True)  # left by an earlier run with the same --out
     except OSError as error:
         raise ClusterError(Code.ENVIRONMENT, f"{directory} cannot be written", str(error), "--out elsewhere") from None
     numbers = [options.only_run] if options.only_run else range(1, repeat + 1)
@@ -116,7 +119,7 @@ def run(scenario: Scenario, options: RunOptions, progress: Progress = lambda run
 
 
 def _last_on(external: ExternalOptions, name: str, directory: Path) -> Mapping[str, Any]:
-    """The result of the last run of this scenario on this cluster that has measured something."""
+    """Return the latest finished result with metrics for this scenario on this external cluster, or `{}`."""
     places = [directory, *sorted((state_dir.home() / "runs").glob(f"{name}-*"), reverse=True)]
     for place in places:
         try:
@@ -135,7 +138,7 @@ def _run_once(result: Result, one: Run, options: RunOptions) -> None:
     try:
         with _cluster(result, one, options) as socket_path:
             one.up_ms = round((time.monotonic() - began) * 1000, 1)
-            # Each run has its own generator, so that run 3 makes the same choices with `--only-run 3` as after 1 and 2.
+            # Each run has its own generator, so run 3 makes the same choices with `--only-run 3` as after runs 1 and 2.
             rng = random.Random(f"{one.seed}/{one.number}")
             cluster = Cluster(
                 AsyncControlClient(socket_path),
@@ -165,7 +168,7 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
     fields = {"scenario": scenario.name, "run": one.number}
     await cluster.emit({"event": "scenario_started", "seed": one.seed, **fields})
     began = trio.current_time()
-    timeout_ms = scenario.timeout_ms + patience_ms * len(cluster.brokers)  # it may restart one after the other
+    timeout_ms = scenario.timeout_ms + patience_ms * len(cluster.brokers)  # allow for a rolling restart
     try:
         with trio.fail_after(timeout_ms / 1000):
             await scenario(cluster)
@@ -190,17 +193,17 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
 
 
 async def _measure(one: Run, cluster: Cluster, since: int, since_ns: int, before: metrics.Assignment) -> None:
-    """Heal the cluster and record the metrics of a run whose story began with event `since`, at `since_ns`.
+    """Heal the cluster, and record the metrics of a run that started after event `since`, at time `since_ns`.
 
-    By then, everybody who waited has been served: writes that still wait at the end of the story are waited for while
-    the cluster is healed. Then every acknowledged record is read back, whoever caused its loss.
+    Writes that are still pending when the scenario's function returns can complete during the healing. Then all
+    acknowledged records are read back, so a loss is counted whatever caused it.
     """
     story = await cluster.events(since=since)
     checked: Event = {"unavailable_ms": 0.0}
 
     async def wait() -> None:
         nonlocal checked
-        with suppress(AssertionError, ClusterError):  # without a load, nobody waits
+        with suppress(AssertionError, ClusterError):  # the check fails if there is no load
             checked = await cluster.last_check(since_ns, within_ms=CHECK_WITHIN_MS)
 
     async with trio.open_nursery() as nursery:
@@ -215,7 +218,7 @@ async def _measure(one: Run, cluster: Cluster, since: int, since_ns: int, before
     for fault in cluster.awaited:
         for metric, value in metrics.of_fault(await _final_timeline(cluster, fault)).items():
             one.note(metric, value, fault)
-    # Nobody may have waited for longer than the highest value of `unavailable_ms`.
+    # The maximum of `unavailable_ms` must cover every write, including those outside the awaited faults.
     if checked.get("waiting_ms") is not None:
         one.note("unavailable_ms", f"still waiting, more than {checked['waiting_ms']:.0f} ms", "")
     known = [sample.value for sample in one.samples.get("unavailable_ms", ())]
@@ -230,7 +233,7 @@ async def _measure(one: Run, cluster: Cluster, since: int, since_ns: int, before
 
 
 async def _final_timeline(cluster: Cluster, fault: str) -> dict[str, Any]:
-    """The timeline of a fault. The prober's last word about it may take a moment longer than that about the run."""
+    """Return a fault's timeline, after waiting briefly for the prober's final check if that is still pending."""
     since = await cluster.now()
     found = await cluster.timeline(fault)
     if found.get("waiting_ms") is not None or found.get("unreadable"):
@@ -242,7 +245,7 @@ async def _final_timeline(cluster: Cluster, fault: str) -> dict[str, Any]:
 
 @contextmanager
 def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
-    """The cluster of one run: a running one, or a new one that is removed afterwards."""
+    """Yield the control socket for one run: of a running cluster, an external one, or a new temporary one."""
     if wanted.cluster is not None:
         yield state_dir.select(wanted.cluster).socket_path
         return
@@ -260,10 +263,10 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
         base_port=0,
         seed=one.seed,
         certificates=scenario.certificates,
-        # Logging every request costs time, which would show in the metrics of all other scenarios.
+        # Request logging takes time and would distort the metrics, so enable it only if the scenario needs it.
         certifies=scenario.file.is_file() and b".watch(" in scenario.file.read_bytes(),
     )
-    # The roles of the brokers must not depend on which of them was the quickest to start.
+    # Choose the controller from the seed, so that roles do not depend on which broker starts first.
     controller = random.Random(f"{one.seed}/{one.number}/controller").choice(options.ids)
     with fresh_cluster(replace(options, controller=controller)) as name:
         try:
@@ -275,7 +278,7 @@ def _cluster(result: Result, one: Run, wanted: RunOptions) -> Iterator[Path]:
 
 @contextmanager
 def _external(scenario: Scenario, one: Run, options: ExternalOptions) -> Iterator[Path]:
-    """A cluster that runs elsewhere, with the topics of the scenario."""
+    """Supervise an external cluster for one run, create the scenario's topics, and yield the control socket."""
     if error := why_impossible(scenario.story, options):
         raise error
     least = Needs(brokers=max([1 + scenario.away, *(topic.rf for topic in scenario.topics)]), away=scenario.away)
@@ -285,6 +288,6 @@ def _external(scenario: Scenario, one: Run, options: ExternalOptions) -> Iterato
             try:
                 client.call("topics_create", name=topic.name, partitions=topic.partitions, rf=topic.rf)
             except ClusterError as error:
-                if error.code != Code.CONFLICT:  # one that is there already is used, and stays
+                if error.code != Code.CONFLICT:  # an existing topic is reused, and not deleted afterwards
                     raise
         yield place.socket_path

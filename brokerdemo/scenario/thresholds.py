@@ -1,10 +1,9 @@
-"""Thresholds on metrics, in the grammar of k6: `max<500`, `p(95)<=200`, `count==0`.
+"""Thresholds on metrics, in k6's syntax: `max<500`, `p(95)<=200`, `count==0`.
 
-(1) A threshold on an unknown metric is an error before anything runs.
-(2) A threshold fails if its metric has no value, or has none for a fault that the scenario waited for.
-(3) A verdict holds the expression, the value and the number of samples.
-(4) p(N) is the nearest rank, so it is always a measured value. With few samples it equals the maximum, and the verdict
-    says so.
+* A threshold on an unknown metric is rejected before anything runs.
+* A threshold fails if its metric has no samples, or lacks one for a fault that the scenario waited for.
+* p(N) uses the nearest-rank method, so it is always a measured value. With few samples it equals the maximum, and the
+  verdict notes this.
 """
 
 import math
@@ -20,7 +19,7 @@ from brokerdemo.observe.metrics import Kind
 BUILT_IN: Mapping[str, tuple[Kind, str]] = {
     name: (metric.kind, f"from {metric.begins} until {metric.ends}") for name, metric in measured.BUILT_IN.items()
 }
-"""The metrics of every run: their kinds, and what they are."""
+"""The kind and description of each built-in metric, by name."""
 
 _AGGREGATIONS = "min avg med max count rate p(N)"
 _EXPRESSION = re.compile(r"\s*(min|avg|med|max|count|rate|p\(\s*(\d+(?:\.\d+)?)\s*\))\s*(<=|>=|==|!=|<|>)\s*(\S+)\s*")
@@ -35,12 +34,12 @@ _OPERATORS: Mapping[str, Callable[[float, float], bool]] = {
 
 
 class ThresholdError(ValueError):
-    """A threshold that cannot be judged: its grammar is wrong or its metric is unknown. The text says what to write."""
+    """A threshold has invalid syntax or an unknown metric. The message suggests a correction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One measured value and where it came from."""
+    """One measured value, with the run and the fault that it belongs to."""
 
     value: float
     run: int = 1
@@ -49,7 +48,7 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class NoValue:
-    """A value that could not be measured, and why."""
+    """A sample that could not be measured, with the reason."""
 
     why: str
     run: int = 1
@@ -58,7 +57,7 @@ class NoValue:
 
 @dataclass(frozen=True, slots=True)
 class Threshold:
-    """`metric: aggregation op limit`, parsed. `expr` is the text as written, for reports."""
+    """A parsed threshold, such as `recovery_ms: p(95)<200`. `expr` keeps the original text for reports."""
 
     metric: str
     expr: str
@@ -68,14 +67,14 @@ class Threshold:
     limit: float
 
     def impossible(self) -> "Threshold":
-        """The same threshold with a limit that no value meets, for `--self-test`."""
+        """Return a copy with a limit that no value can meet, for `--self-test`."""
         op, limit = (">", math.inf) if self.op in (">", ">=") else ("<", -math.inf)
         return Threshold(self.metric, f"{self.aggregation}{op}{limit}", self.aggregation, self.percentile, op, limit)
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The outcome of one threshold. `value` is None if nothing was measured; `worst` is the sample furthest off."""
+    """The outcome of one threshold. `value` is None without samples; `worst` is the least favourable sample."""
 
     threshold: Threshold
     value: float | None
@@ -100,7 +99,7 @@ class Verdict:
 
 
 def parse_threshold(metric: str, expr: str) -> Threshold:
-    """Read one expression; ThresholdError says what is wrong and what the grammar is."""
+    """Parse an expression such as `p(95)<200`. Raise ThresholdError if it is invalid."""
     match = _EXPRESSION.fullmatch(expr)
     if match is None:
         raise ThresholdError(
@@ -123,7 +122,7 @@ def parse_threshold(metric: str, expr: str) -> Threshold:
 
 
 def parse_flag(text: str) -> Threshold:
-    """The command line's form, `recovery_ms:p(95)<200`."""
+    """Parse the value of `--threshold`, such as `recovery_ms:p(95)<200`."""
     metric, colon, expr = text.partition(":")
     if not colon or not metric.strip():
         raise ThresholdError(f"{text!r}: write METRIC:EXPRESSION, as in 'recovery_ms:max<500'")
@@ -133,7 +132,10 @@ def parse_flag(text: str) -> Threshold:
 def parse_all(
     declared: Mapping[str, str | Sequence[str]], extra: Iterable[str] = (), *, metrics: Mapping[str, Kind]
 ) -> tuple[Threshold, ...]:
-    """Every threshold of a run. `metrics` are the ones the scenario declares beside the built-in ones."""
+    """Parse and validate the `declared` thresholds and the `extra` ones from `--threshold`.
+
+    `metrics` are the scenario's custom metrics, which may be used in addition to the built-in ones.
+    """
     found: list[Threshold] = []
     for metric, written in declared.items():
         expressions = [written] if isinstance(written, str) else list(written)
@@ -145,7 +147,7 @@ def parse_all(
 
 
 def check_known(threshold: Threshold, metrics: Mapping[str, Kind]) -> None:
-    """Raise ThresholdError for an unknown metric and for an aggregation that its kind does not have."""
+    """Raise ThresholdError if the metric is unknown, or does not support the threshold's aggregation."""
     known: dict[str, Kind] = {name: kind for name, (kind, _) in BUILT_IN.items()} | dict(metrics)
     kind = known.get(threshold.metric)
     if kind is None:
@@ -158,15 +160,15 @@ def check_known(threshold: Threshold, metrics: Mapping[str, Kind]) -> None:
 
 
 def nearest_rank(values: Sequence[float], percentile: float) -> float:
-    """The smallest measured value that at least `percentile` percent of the values do not exceed."""
+    """Return the smallest value that is greater than or equal to `percentile` percent of the values."""
     ordered = sorted(values)
-    # The tiny term keeps 95 % of 20 at rank 19: 0.95 * 20 is a hair above 19 in binary.
+    # The epsilon keeps p(95) of 20 values at rank 19 despite floating-point rounding.
     rank = math.ceil(percentile / 100 * len(ordered) - 1e-9)
     return ordered[max(rank, 1) - 1]
 
 
 def aggregate(threshold: Threshold, values: Sequence[float], kind: Kind) -> float:
-    """The aggregated value. `count` is the sum of a `count` metric, and the number of values of any other."""
+    """Apply the threshold's aggregation. `count` sums a metric of kind `count`, and counts the samples of others."""
     assert values
     match threshold.aggregation:
         case "min":
@@ -186,7 +188,7 @@ def aggregate(threshold: Threshold, values: Sequence[float], kind: Kind) -> floa
 
 
 def judge(threshold: Threshold, samples: Sequence[Sample], kind: Kind, missing: Sequence[NoValue] = ()) -> Verdict:
-    """Judge one threshold by the measured values; `missing` are those that there should be as well."""
+    """Evaluate a threshold against the samples. It fails if there are none, or if any are `missing`."""
     notes = [_missing_note(missing, len(samples))] if missing else []
     if not samples:
         return Verdict(threshold, None, 0, passed=False, note="; ".join(notes) or "nothing in the run measured it")
@@ -207,12 +209,12 @@ def _missing_note(missing: Sequence[NoValue], measured: int) -> str:
 
 
 def is_maximum(values: Sequence[float], percentile: float) -> bool:
-    """Whether there are so few values that this percentile is the highest one."""
+    """Return True if there are several values and this percentile equals their maximum."""
     return len(values) > 1 and nearest_rank(values, percentile) == max(values)
 
 
 def summary(samples: Sequence[Sample], kind: Kind) -> dict[str, object]:
-    """The row of a metric in result.json: n, min, med, p95, max (and the total of a counter) with its unit."""
+    """Return a metric's entry for result.json: n, min, med, p95, max and unit, plus `total` or `rate` by kind."""
     values = [sample.value for sample in samples]
     if not values:
         return {"n": 0, "unit": kind}
