@@ -14,6 +14,11 @@ from coordination.tools.commands import COMMANDS, duration_ms, port_number
 from coordination.tools.commands import run as run_tool
 
 EXIT_USAGE = 2
+_SERVE_EPILOG = """\
+examples:
+  coordination serve --in-memory
+  coordination serve --data ./data --port 2181 --4lw all
+  coordination serve --config zoo.cfg"""
 
 
 def milliseconds(text: str) -> int:
@@ -29,27 +34,44 @@ def milliseconds(text: str) -> int:
 
 def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="coordination", description="A coordination server that speaks ZooKeeper's protocol."
+        prog="coordination",
+        description="Run a ZooKeeper-compatible server, or work with any ZooKeeper server and its data files.",
+        epilog="Run 'coordination COMMAND --help' for more information on a command.",
     )
-    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    serve = commands.add_parser("serve", help="serve in the foreground until SIGTERM")
-    serve.add_argument("--config", type=Path, metavar="zoo.cfg", help="settings as Apache ZooKeeper's")
-    serve.add_argument(
-        "--check", type=Path, metavar="zoo.cfg", help="print what a server would do with these settings, and end"
+    commands = parser.add_subparsers(title="commands", dest="command", required=True, metavar="COMMAND")
+    serve = commands.add_parser(
+        "serve",
+        help="run a server in the foreground",
+        description="Run a ZooKeeper-compatible server in the foreground until it receives SIGTERM.\n"
+        "Command-line options override the settings in zoo.cfg.",
+        epilog=_SERVE_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    serve.add_argument("--props", type=Path, metavar="FILE", help="key=value lines, what Java is given as -D")
-    serve.add_argument("--host", help="address to listen on (127.0.0.1)")
-    serve.add_argument("--port", type=port_number, help="client port (2181); 0 lets the system choose")
-    serve.add_argument("--data", type=Path, metavar="DIR", help="where the log and the snapshots lie")
-    serve.add_argument("--in-memory", action="store_true", help="keep nothing")
-    serve.add_argument("--ready-fd", type=int, metavar="N", help="write 'ready PORT' there once it serves")
-    serve.add_argument("--log-fd", type=int, metavar="N", help="write the log there, too")
-    serve.add_argument("--4lw", dest="words", metavar="all|srvr,...", help="four letter words to answer (srvr)")
-    serve.add_argument("--tick-time", dest="tick_time_ms", type=milliseconds, metavar="2000ms")
-    serve.add_argument("--min-session-timeout", dest="min_session_timeout_ms", type=milliseconds, metavar="4000ms")
-    serve.add_argument("--max-session-timeout", dest="max_session_timeout_ms", type=milliseconds, metavar="40s")
-    serve.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
-    serve.add_argument("--log-file", type=Path, metavar="FILE", help="JSON lines; rotates, see log.maxfilesize")
+    option = serve.add_argument
+    option("--config", type=Path, metavar="FILE", help="read settings from this zoo.cfg (Apache ZooKeeper's format)")
+    option("--check", type=Path, metavar="FILE", help="validate this zoo.cfg, print the effective settings and exit")
+    option("--props", type=Path, metavar="FILE", help="read Java system properties (key=value lines) from FILE")
+    option("--host", help="address to listen on (default: 127.0.0.1)")
+    option("--port", type=port_number, help="client port; 0 picks a free port (default: 2181)")
+    option("--data", type=Path, metavar="DIR", help="directory for transaction logs and snapshots")
+    option("--in-memory", action="store_true", help="keep data in memory only; it is lost when the server stops")
+    option("--ready-fd", type=int, metavar="FD", help="write 'ready PORT' to this file descriptor once serving")
+    option("--log-fd", type=int, metavar="FD", help="also write the server's log to this file descriptor")
+    option(
+        "--4lw", dest="words", metavar="WORDS",
+        help="comma-separated four letter words to enable, or 'all' (default: srvr)",
+    )  # fmt: skip
+    for name, text in (
+        ("tick-time", "length of a tick, such as 500ms (default: 2s)"),
+        ("min-session-timeout", "shortest session timeout granted to clients (default: 2 ticks)"),
+        ("max-session-timeout", "longest session timeout granted to clients (default: 20 ticks)"),
+    ):
+        option(f"--{name}", dest=f"{name.replace('-', '_')}_ms", type=milliseconds, metavar="DURATION", help=text)
+    option(
+        "--log-level", choices=("debug", "info", "warning", "error"), default="info",
+        help="lowest level of messages to log (default: info)",
+    )  # fmt: skip
+    option("--log-file", type=Path, metavar="FILE", help="also log to FILE as JSON lines; see log.maxfilesize")
     serve.set_defaults(run=_serve)
     for name, (_, what) in COMMANDS.items():
         commands.add_parser(name, help=what, add_help=False)

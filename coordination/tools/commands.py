@@ -24,25 +24,24 @@ if TYPE_CHECKING:
 
 # name -> (module:function, which takes argv and returns the exit code; one line of help)
 COMMANDS = {
-    "cli": ("coordination.tools.shell.terminal:run", "a shell for any ZooKeeper server, with zkCli.sh's verbs"),
-    "4lw": (
-        "coordination.tools.send_four_letter_word:run",
-        "send a four letter word: ruok, srvr, stat, mntr, conf, ...",
-    ),
-    "digest": ("coordination.tools.commands:digest", "USER:PASSWORD as the digest an ACL holds"),
+    "cli": ("coordination.tools.shell.terminal:run", "run zkCli.sh commands, or open an interactive shell"),
+    "4lw": ("coordination.tools.send_four_letter_word:run", "send a four letter word (ruok, srvr, mntr, ...)"),
+    "digest": ("coordination.tools.commands:digest", "hash a user name and password for a digest ACL"),
     "log": ("coordination.tools.log_command:run", "dump, verify or truncate transaction logs"),
     "snapshot": ("coordination.tools.snapshot_command:run", "dump, verify, compare or convert snapshots"),
-    "lock": ("coordination.tools.recipe_commands:lock", "run a command while holding a lock"),
-    "elect": ("coordination.tools.recipe_commands:elect", "run a command on one of many hosts, or say who leads"),
-    "queue": ("coordination.tools.recipe_commands:queue", "put items into a queue, take them out once each"),
-    "barrier": ("coordination.tools.recipe_commands:barrier", "hold scripts back until a barrier is removed"),
-    "counter": ("coordination.tools.recipe_commands:counter", "a number that many scripts count up"),
-    "party": ("coordination.tools.recipe_commands:party", "who is there, and being there while a command runs"),
-    "discovery": ("coordination.tools.discovery_command:run", "register services, find them, also over DNS and HTTP"),
-    "doctor": ("coordination.tools.doctor:run", "examine a data directory: lock, logs, snapshots, gaps, space"),
+    "lock": ("coordination.tools.recipe_commands:lock", "run a command while holding a distributed lock"),
+    "elect": ("coordination.tools.recipe_commands:elect", "run a command as elected leader, or print the leader"),
+    "queue": ("coordination.tools.recipe_commands:queue", "add items to a distributed queue, or consume them"),
+    "barrier": ("coordination.tools.recipe_commands:barrier", "create, remove or wait for a barrier"),
+    "counter": ("coordination.tools.recipe_commands:counter", "read or increment a shared counter"),
+    "party": ("coordination.tools.recipe_commands:party", "list the members of a group, or join it"),
+    "discovery": ("coordination.tools.discovery_command:run", "register and look up services, also over DNS and HTTP"),
+    "doctor": ("coordination.tools.doctor:run", "check a data directory for problems"),
 }
 
 DEFAULT_CONNECT = "localhost:2181"
+CONNECT_HELP = f"connect string, HOST:PORT[,...][/CHROOT] (default: $COORDINATION_CONNECT or {DEFAULT_CONNECT})"
+AUTH_HELP = "authenticate, for example with digest:USER:PASSWORD; may be repeated"
 _DURATION_MS_MAX = (1 << 31) - 1
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
@@ -112,11 +111,12 @@ def port_number(text: str) -> int:
 
 
 def add_tls_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--tls", action="store_true", help="TLS, to the server's secureClientPort")
-    parser.add_argument("--tls-ca", metavar="PEM", help="certificates to trust; default the system's")
-    parser.add_argument("--tls-cert", metavar="PEM", help="the client's own certificate")
-    parser.add_argument("--tls-key", metavar="PEM", help="its key, if not in the same file")
-    parser.add_argument("--tls-no-hostname", action="store_true", help="do not check the host name in the certificate")
+    option = parser.add_argument_group("TLS options").add_argument
+    option("--tls", action="store_true", help="connect with TLS (to the server's secureClientPort)")
+    option("--tls-ca", metavar="FILE", help="CA certificates to trust, in PEM format (default: the system's CAs)")
+    option("--tls-cert", metavar="FILE", help="client certificate, in PEM format")
+    option("--tls-key", metavar="FILE", help="client private key, if it is not in the certificate file")
+    option("--tls-no-hostname", action="store_true", help="do not verify the host name in the server's certificate")
 
 
 def tls_context(options: Namespace) -> "ssl.SSLContext | None":
@@ -233,7 +233,7 @@ examples:
   coordination digest alice:secret           # alice:EaHz...=
   coordination digest - < file-with-user-and-password
   coordination cli setAcl /app "digest:$(coordination digest alice:secret):cdrwa"
-  superDigest: zookeeper.DigestAuthenticationProvider.superDigest=$(coordination digest super:secret)"""
+  echo "zookeeper.DigestAuthenticationProvider.superDigest=$(coordination digest super:secret)" >> server.props"""
 
 
 def digest(argv: list[str]) -> int:
@@ -244,10 +244,17 @@ def digest(argv: list[str]) -> int:
     """
     from coordination.auth.acl import DIGEST_ALGORITHMS, generate_digest
 
-    parser = Parser("coordination digest", "USER:PASSWORD as the digest that an ACL and superDigest hold.", _DIGEST)
-    parser.add_argument("text", nargs="?", default="-", metavar="USER:PASSWORD", help="none or -: ask, or read stdin")
-    parser.add_argument("--algorithm", default="SHA1", metavar="SHA1", help="as the server's digestAlg property")
-    parser.add_argument("--json", action="store_true")
+    description = "Hash a user name and password for use in a digest ACL or the superDigest setting."
+    parser = Parser("coordination digest", description, _DIGEST)
+    parser.add_argument(
+        "text", nargs="?", default="-", metavar="USER:PASSWORD",
+        help="credentials to hash; if omitted or '-', prompt for them or read them from stdin",
+    )  # fmt: skip
+    parser.add_argument(
+        "--algorithm", default="SHA1", metavar="NAME",
+        help="hash algorithm; must match the server's digestAlg property (default: SHA1)",
+    )  # fmt: skip
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
     options = parser.parse_args(argv)
     text: str = options.text
     if text == "-":

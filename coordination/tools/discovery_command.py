@@ -15,34 +15,47 @@ from coordination.tools import recipe_commands
 from coordination.tools.commands import Exit, fail, port_number
 
 _EXAMPLES = """\
-  coordination discovery register shop 10.0.0.1:80 -- ./shop     # registered while the command runs
-  coordination discovery resolve shop                            # 10.0.0.1:80, one line for each instance
-  coordination discovery list                                    # the services
+  coordination discovery register shop 10.0.0.1:80 -- ./shop     # registered while ./shop runs
+  coordination discovery resolve shop                            # print one address per line
+  coordination discovery list
   coordination discovery dns --domain services.internal --port 5353
-  coordination discovery serve --port 8090                       # HTTP, as curator-x-discovery-server
+  coordination discovery serve --port 8090                       # same API as curator-x-discovery-server
 
-exit codes: 0 done, 2 usage, 3 no instance, 5 no answer"""
+exit codes: 0 success, 2 usage error, 3 no instance found, 5 server unreachable"""
 
 
 def run(argv: list[str]) -> int:
-    made = recipe_commands.parser("discovery", "Register services and find them.", _EXAMPLES)
-    made.add_argument("--base-path", default="/services", help="default %(default)s")
-    actions = made.add_subparsers(dest="action", required=True, metavar="ACTION", parser_class=argparse.ArgumentParser)
-    register = actions.add_parser("register", help="register an instance until Ctrl-C, or while a command runs")
-    register.add_argument("name")
-    register.add_argument("address", metavar="HOST:PORT")
-    register.add_argument("--payload", type=_payload, help="any JSON")
-    register.add_argument("command", nargs=argparse.REMAINDER, metavar="-- COMMAND")
-    actions.add_parser("resolve", help="the addresses of a service").add_argument("name")
-    actions.add_parser("list", help="the services")
-    for action, port, what in (("dns", 5353, "answer DNS queries"), ("serve", 8090, "answer over HTTP")):
-        server = actions.add_parser(action, help=what)
-        server.add_argument("--host", default="127.0.0.1", help="address to listen on; default %(default)s")
-        server.add_argument("--port", type=port_number, default=port, help="default %(default)s; 0: any")
+    parser = recipe_commands.new_parser("discovery", "Register service instances and look them up.", _EXAMPLES)
+    parser.add_argument(
+        "--base-path", default="/services", metavar="PATH",
+        help="znode under which services are registered (default: %(default)s)",
+    )  # fmt: skip
+    actions = parser.add_subparsers(
+        title="actions", dest="action", required=True, metavar="ACTION", parser_class=argparse.ArgumentParser
+    )
+
+    def add_action(name: str, summary: str) -> argparse.ArgumentParser:
+        return actions.add_parser(name, help=summary, description=f"{summary[0].upper()}{summary[1:]}.")
+
+    register = add_action("register", "register an instance while a command runs, or until interrupted")
+    register.add_argument("name", metavar="NAME", help="service name")
+    register.add_argument("address", metavar="HOST:PORT", help="address of the instance")
+    register.add_argument("--payload", type=_payload, metavar="JSON", help="JSON value to store with the instance")
+    recipe_commands.add_command(register, "command to run; the instance is unregistered when it exits")
+    resolve = add_action("resolve", "print the addresses of a service's enabled instances")
+    resolve.add_argument("name", metavar="NAME", help="service name")
+    add_action("list", "list the services and their instance counts")
+    for action, port, summary in (
+        ("dns", 5353, "run a DNS server that resolves service names"),
+        ("serve", 8090, "run an HTTP server with Curator's discovery REST API"),
+    ):
+        option = add_action(action, summary).add_argument
+        option("--host", default="127.0.0.1", help="address to listen on (default: %(default)s)")
+        option("--port", type=port_number, default=port, help="port; 0 picks a free port (default: %(default)s)")
         if action == "dns":
-            server.add_argument("--domain", default="services.internal", help="default %(default)s")
-            server.add_argument("--ttl", type=_ttl, default=1, metavar="SECONDS", help="how long resolvers may keep it")
-    options = made.parse_args(argv)
+            option("--domain", default="services.internal", help="DNS domain of the services (default: %(default)s)")
+            option("--ttl", type=_ttl, default=1, metavar="SECONDS", help="TTL of the DNS records (default: 1)")
+    options = parser.parse_args(argv)
     try:
         return recipe_commands.run(options, partial(ACTIONS[options.action], options))
     except ModuleNotFoundError as error:

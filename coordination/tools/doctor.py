@@ -31,12 +31,15 @@ _FILE = re.compile(r"(log|snapshot)\.[0-9a-f]+(\.gz|\.snappy)?")
 _NUMBER = re.compile(r"[0-9]{1,19}")
 # Files that are normal beside version-2.
 _BESIDE = frozenset({LOCK_FILE, "zookeeper_server.pid", "myid"})
+_DESCRIPTION = """\
+Check whether a server can start from a data directory. The checks cover the lock,
+permissions, free space, logs, snapshots and epoch files. Nothing is modified."""
 _EPILOG = """\
 examples:
   coordination doctor data
   coordination doctor --json data | jq '.findings[] | select(.level != "OK")'
 
-exit codes: 0 nothing that stops a server (warnings too), 2 usage, 7 something must be done first"""
+exit codes: 0 no check failed (there may be warnings), 2 usage error, 7 a check failed"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +55,10 @@ class Finding:
 
 
 def run(argv: list[str]) -> int:
-    parser = Parser("coordination doctor", "Examine a data directory without changing it.", _EPILOG)
-    parser.add_argument("directory", type=Path, metavar="DATADIR")
-    parser.add_argument("--log-dir", type=Path, metavar="DIR", help="dataLogDir, when the logs lie elsewhere")
-    parser.add_argument("--json", action="store_true", help="one object")
+    parser = Parser("coordination doctor", _DESCRIPTION, _EPILOG)
+    parser.add_argument("directory", type=Path, metavar="DATADIR", help="the server's dataDir, or its zoo.cfg")
+    parser.add_argument("--log-dir", type=Path, metavar="DIR", help="the server's dataLogDir (default: DATADIR)")
+    parser.add_argument("--json", action="store_true", help="print the findings as one JSON object")
     options = parser.parse_args(argv)
     if not options.directory.is_dir():
         return fail(f"{options.directory} is not a directory", "the dataDir of the server", as_json=options.json)

@@ -33,9 +33,9 @@ from coordination.tree import txn
 ZXID_MAX = (1 << 63) - 1
 _EPILOG = """\
 commands:
-  dump FILE|DATADIR ...            every txn, one per line
-  verify FILE|DATADIR ...          checksums, order, gaps, torn tails; changes nothing
-  truncate --after ZXID DATADIR    remove every txn after ZXID; the removed files are kept beside it
+  dump FILE|DATADIR ...            print the transactions, one per line
+  verify FILE|DATADIR ...          check for bad checksums, wrong order, gaps and torn tails (read-only)
+  truncate --after ZXID DATADIR    remove all transactions after ZXID, keeping a backup of the removed files
 
 examples:
   coordination log dump --zxid 0x100-0x1ff --path /config data
@@ -43,31 +43,31 @@ examples:
   coordination log verify data
   coordination log truncate --after 0x2a data
 
-exit codes: 0 sound, 2 usage, 4 rejected (in use), 6 damage or gaps found"""
+exit codes: 0 success, 2 usage error, 4 refused (e.g. the directory is in use), 6 corruption or gaps found"""
 
 
 def run(argv: list[str]) -> int:
-    parser = Parser("coordination log", "Look into transaction logs, verify them, or cut one.", _EPILOG)
-    parser.add_argument("action", choices=("dump", "verify", "truncate"), metavar="dump|verify|truncate")
-    parser.add_argument("places", nargs="+", type=Path, metavar="FILE|DATADIR")
-    parser.add_argument("--json", action="store_true", help="an object per txn (dump), one in all (verify, truncate)")
-    parser.add_argument(
-        "--zxid",
-        type=zxid_range,
-        default=(0, ZXID_MAX),
-        metavar="A-B",
-        help="dump: only these zxids; A, A- and -B will do; hexadecimal with 0x",
+    parser = Parser("coordination log", "Dump, verify or truncate ZooKeeper transaction logs.", _EPILOG)
+    option = parser.add_argument
+    option("action", choices=("dump", "verify", "truncate"), metavar="dump|verify|truncate", help="see commands below")
+    option(
+        "places", nargs="+", type=Path, metavar="FILE|DATADIR", help="a log file, or a data directory (all its logs)"
     )
-    parser.add_argument("--path", metavar="PATH", help="dump: only txns that touch PATH or something under it")
-    parser.add_argument(
-        "--session", type=partial(_number, "session id"), metavar="ID", help="dump: only txns of this session"
-    )
-    parser.add_argument("-d", "--data", action="store_true", help="dump: values in full")
-    parser.add_argument("--digests", action="store_true", help="dump: do not mask the hashes of digest ACLs")
-    parser.add_argument("--after", type=zxid_of, metavar="ZXID", help="truncate: the last zxid that stays")
-    parser.add_argument("--log-dir", type=Path, metavar="DIR", help="truncate: dataLogDir, when the logs lie elsewhere")
-    parser.add_argument("-n", "--dry-run", action="store_true", help="truncate: only say what would be done")
-    parser.add_argument("-y", "--yes", action="store_true", help="truncate: do not ask")
+    option("--json", action="store_true", help="print JSON (dump prints one object per transaction)")
+    option = parser.add_argument_group("options for dump").add_argument
+    option(
+        "--zxid", type=zxid_range, default=(0, ZXID_MAX), metavar="RANGE",
+        help="show only these zxids: FIRST-LAST, FIRST-, -LAST or one zxid; prefix hexadecimal numbers with 0x",
+    )  # fmt: skip
+    option("--path", metavar="PATH", help="show only transactions that affect PATH or its descendants")
+    option("--session", type=partial(_number, "session id"), metavar="ID", help="show only this session's transactions")
+    option("-d", "--data", action="store_true", help="show znode data in full instead of abbreviating it")
+    option("--digests", action="store_true", help="show the password hashes in digest ACLs instead of masking them")
+    option = parser.add_argument_group("options for truncate").add_argument
+    option("--after", type=zxid_of, metavar="ZXID", help="last zxid to keep (required)")
+    option("--log-dir", type=Path, metavar="DIR", help="the server's dataLogDir (default: DATADIR)")
+    option("-n", "--dry-run", action="store_true", help="show what would be removed without changing anything")
+    option("-y", "--yes", action="store_true", help="do not ask for confirmation")
     options = parser.parse_intermixed_args(argv)
     return run_on_files(_ACTIONS[options.action], options, "coordination log --help")
 

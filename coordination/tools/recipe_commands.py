@@ -21,7 +21,16 @@ from coordination.durations import parse_ms
 from coordination.recipes import Barrier, Counter, Election, Lock, Party, Queue
 from coordination.recipes.base import beside
 from coordination.text_files import TextFileError
-from coordination.tools.commands import DEFAULT_CONNECT, Exit, Parser, add_tls_options, fail, tls_context
+from coordination.tools.commands import (
+    AUTH_HELP,
+    CONNECT_HELP,
+    DEFAULT_CONNECT,
+    Exit,
+    Parser,
+    add_tls_options,
+    fail,
+    tls_context,
+)
 from coordination.tools.process_group import PASSED_ON, run_group
 from coordination.tools.shell import zkcli_texts
 
@@ -33,21 +42,23 @@ class CannotRunError(coordination.CoordinationError):
     """The command given after `--` cannot be started."""
 
 
-def parser(name: str, description: str, examples: str) -> Parser:
-    made = Parser(f"coordination {name}", description, f"examples:\n{examples}")
+def new_parser(name: str, description: str, examples: str) -> Parser:
+    parser = Parser(f"coordination {name}", description, f"examples:\n{examples}")
     default = os.environ.get("COORDINATION_CONNECT", DEFAULT_CONNECT)
-    made.add_argument("-c", "--connect", metavar="HOST:PORT,.../CHROOT", default=default, help=f"default {default}")
-    made.add_argument("--session-timeout", type=seconds, default=10.0, metavar="10s")
-    made.add_argument("--json", action="store_true", help="results as JSON, one object per line")
-    made.add_argument(
-        "--auth", action="append", default=[], metavar="SCHEME:CREDENTIAL", type=_credential, help="digest:ann:secret"
+    parser.add_argument("-c", "--connect", metavar="HOSTS", default=default, help=CONNECT_HELP)
+    parser.add_argument(
+        "--session-timeout", type=seconds, default=10.0, metavar="DURATION", help="session timeout (default: 10s)"
     )
-    made.add_argument(
+    parser.add_argument("--json", action="store_true", help="print results as JSON, one object per line")
+    parser.add_argument(
+        "--auth", action="append", default=[], metavar="SCHEME:CREDENTIAL", type=_credential, help=AUTH_HELP
+    )
+    parser.add_argument(
         "--sasl", metavar="USER:PASSWORD", default=os.environ.get("COORDINATION_SASL"),
-        help="default $COORDINATION_SASL, which no list of processes shows",
+        help="authenticate with SASL DIGEST-MD5 (default: $COORDINATION_SASL, which keeps the password out of ps)",
     )  # fmt: skip
-    add_tls_options(made)
-    return made
+    add_tls_options(parser)
+    return parser
 
 
 def seconds(text: str) -> float:
@@ -141,8 +152,8 @@ async def run_while(
         raise coordination.SessionExpiredError("", "the connection was lost for too long, so the command was ended")
 
 
-def add_command(made: Parser, what: str) -> None:
-    made.add_argument("command", nargs=argparse.REMAINDER, metavar="-- COMMAND", help=what)
+def add_command(parser: Parser, what: str) -> None:
+    parser.add_argument("command", nargs=argparse.REMAINDER, metavar="-- COMMAND", help=what)
 
 
 def command_of(options: argparse.Namespace) -> list[str]:
@@ -168,19 +179,23 @@ def show_bytes(options: argparse.Namespace, value: bytes) -> None:
 
 _LOCK = """\
   coordination lock /locks/backup -- ./backup.sh
-  coordination lock --timeout 1s /locks/backup -- ./backup.sh || echo "another host does it"
+  coordination lock --timeout 1s /locks/backup -- ./backup.sh || echo "another host holds the lock"
 
-The command finds the fencing token in COORDINATION_FENCING_TOKEN, and gets SIGTERM if the session is lost.
-exit codes: the command's own; 1 not locked in time, 2 usage, 5 no answer or session lost"""
+The command receives the fencing token in $COORDINATION_FENCING_TOKEN, and SIGTERM if the session is lost.
+
+exit codes: the command's exit code, or 1 timed out, 2 usage error, 5 server unreachable or session lost"""
 
 
 def lock(argv: list[str]) -> int:
     """`coordination lock PATH -- COMMAND`: runs a command while this program holds a lock, like flock(1)."""
-    made = parser("lock", "Run a command while holding a lock.", _LOCK)
-    made.add_argument("--timeout", type=seconds, default=math.inf, metavar="5s", help="0s: do not wait")
-    made.add_argument("path", help="the lock's znode; it is created")
-    add_command(made, "what to run")
-    options = made.parse_args(argv)
+    parser = new_parser("lock", "Run a command while holding a distributed lock.", _LOCK)
+    parser.add_argument(
+        "--timeout", type=seconds, default=math.inf, metavar="DURATION",
+        help="how long to wait for the lock; 0s fails at once if it is held (default: no limit)",
+    )  # fmt: skip
+    parser.add_argument("path", metavar="PATH", help="znode of the lock; created if missing")
+    add_command(parser, "command to run")
+    options = parser.parse_args(argv)
     command = command_of(options)
     if not command:
         return fail("there is no command to run", "coordination lock /locks/backup -- ls", as_json=options.json)
@@ -196,19 +211,21 @@ def lock(argv: list[str]) -> int:
 
 
 _ELECT = """\
-  coordination elect /scheduler -- ./scheduler     # waits until it leads, then runs
-  coordination elect /scheduler                    # who leads?
+  coordination elect /scheduler -- ./scheduler     # wait until elected, then run ./scheduler
+  coordination elect /scheduler                    # print the current leader
 
-exit codes: the command's own; 2 usage, 3 there is no leader, 5 no answer or session lost"""
+exit codes: the command's exit code, or 2 usage error, 3 no leader, 5 server unreachable or session lost"""
 
 
 def elect(argv: list[str]) -> int:
     """`coordination elect PATH [-- COMMAND]`: runs a command on one of many hosts, and on the next one if that dies."""
-    made = parser("elect", "Run a command as the leader, or say who leads.", _ELECT)
-    made.add_argument("--name", default=identity().decode(), help="what others see; default %(default)s")
-    made.add_argument("path", help="the election's znode; it is created")
-    add_command(made, "what to run once elected")
-    options = made.parse_args(argv)
+    parser = new_parser(
+        "elect", "Join an election and run a command once elected, or print the current leader.", _ELECT
+    )
+    parser.add_argument("--name", default=identity().decode(), help="name of this candidate (default: HOSTNAME:PID)")
+    parser.add_argument("path", metavar="PATH", help="znode of the election; created if missing")
+    add_command(parser, "command to run once elected; omit to print the leader")
+    options = parser.parse_args(argv)
     command = command_of(options)
 
     async def work(zk: coordination.Client) -> int:
@@ -225,19 +242,19 @@ def elect(argv: list[str]) -> int:
 
 
 _PARTY = """\
-  coordination party /workers                             # one member per line
-  coordination party --watch /workers                     # all on one line, again after each change
-  coordination party --name host7 /workers -- ./worker    # a member while the command runs"""
+  coordination party /workers                             # print one member per line
+  coordination party --watch /workers                     # print a line with all members after every change
+  coordination party --name host7 /workers -- ./worker    # be a member while ./worker runs"""
 
 
 def party(argv: list[str]) -> int:
     """`coordination party PATH [-- COMMAND]`: who is there, and being there while a command runs."""
-    made = parser("party", "List the members of a group, or be one of them.", _PARTY)
-    made.add_argument("--name", default=identity().decode(), help="what others see; default %(default)s")
-    made.add_argument("--watch", action="store_true", help="list again after each change")
-    made.add_argument("path", help="the group's znode")
-    add_command(made, "runs as a member")
-    options = made.parse_args(argv)
+    parser = new_parser("party", "List the members of a group, or join the group while a command runs.", _PARTY)
+    parser.add_argument("--name", default=identity().decode(), help="name of this member (default: HOSTNAME:PID)")
+    parser.add_argument("--watch", action="store_true", help="keep running, and list the members after every change")
+    parser.add_argument("path", metavar="PATH", help="znode of the group")
+    add_command(parser, "command to run as a member; omit to list the members")
+    options = parser.parse_args(argv)
     command = command_of(options)
 
     def show(members: list[bytes]) -> None:
@@ -262,23 +279,29 @@ def party(argv: list[str]) -> int:
 
 _QUEUE = """\
   coordination queue put /jobs a.mp4 b.mp4
-  coordination queue take /jobs                # waits for an item, removes and prints it
-  coordination queue take --timeout 1s /jobs   # exit code 3 if none comes
-  coordination queue peek /jobs                # the first item, which stays
+  coordination queue take /jobs                # wait for an item, remove it and print it
+  coordination queue take --timeout 1s /jobs   # exit with 3 if no item arrives in time
+  coordination queue peek /jobs                # print the first item without removing it
 
-exit codes: 0 done, 2 usage, 3 the queue is empty, 5 no answer"""
+exit codes: 0 success, 2 usage error, 3 the queue is empty, 5 server unreachable"""
 
 
 def queue(argv: list[str]) -> int:
     """`coordination queue put|take|peek|ls PATH`: a queue for shell scripts."""
-    made = parser("queue", "Put items into a queue, and take them out once each.", _QUEUE)
-    made.add_argument("--timeout", type=seconds, default=math.inf, metavar="5s", help="take: how long to wait")
-    made.add_argument("action", choices=("put", "take", "peek", "ls"))
-    made.add_argument("path", help="the queue's znode")
-    made.add_argument("items", nargs="*", metavar="ITEM", help="put: what to add")
-    options = made.parse_args(argv)
+    parser = new_parser("queue", "Use a distributed FIFO queue. Each item is delivered to one consumer.", _QUEUE)
+    parser.add_argument(
+        "--timeout", type=seconds, default=math.inf, metavar="DURATION",
+        help="how long 'take' waits for an item (default: no limit)",
+    )  # fmt: skip
+    parser.add_argument(
+        "action", choices=("put", "take", "peek", "ls"),
+        help="add items, remove and print the first item, print the first item, or print all items",
+    )  # fmt: skip
+    parser.add_argument("path", metavar="PATH", help="znode of the queue")
+    parser.add_argument("items", nargs="*", metavar="ITEM", help="items to add with 'put'")
+    options = parser.parse_args(argv)
     if bool(options.items) != (options.action == "put"):
-        made.error("put needs items" if options.action == "put" else f"{options.action} takes no items")
+        parser.error("put needs items" if options.action == "put" else f"{options.action} takes no items")
 
     async def work(zk: coordination.Client) -> int:
         queue = Queue(zk, options.path)
@@ -301,16 +324,18 @@ def queue(argv: list[str]) -> int:
 
 
 _COUNTER = """\
-  coordination counter /builds        # prints the number
-  coordination counter /builds 1      # adds 1 and prints the new number"""
+  coordination counter /builds        # print the current value
+  coordination counter /builds 1      # add 1 and print the new value"""
 
 
 def counter(argv: list[str]) -> int:
     """`coordination counter PATH [NUMBER]`: a number that many scripts count up."""
-    made = parser("counter", "Print a shared number, or add to it.", _COUNTER)
-    made.add_argument("path", help="the counter's znode")
-    made.add_argument("number", nargs="?", type=int, default=0, help="what to add")
-    options = made.parse_args(argv)
+    parser = new_parser("counter", "Print a shared counter, or add to it atomically.", _COUNTER)
+    parser.add_argument("path", metavar="PATH", help="znode of the counter")
+    parser.add_argument(
+        "number", nargs="?", type=int, default=0, metavar="NUMBER", help="amount to add; may be negative"
+    )
+    options = parser.parse_args(argv)
 
     async def work(zk: coordination.Client) -> int:
         counter = Counter(zk, options.path)
@@ -325,15 +350,15 @@ _BARRIER = """\
   coordination barrier create /deploy && ./deploy.sh && coordination barrier remove /deploy
   coordination barrier wait /deploy && ./start.sh
 
-exit codes: 0 done, 2 usage, 3 there was no barrier to remove, 4 it existed already, 5 no answer"""
+exit codes: 0 success, 2 usage error, 3 no barrier to remove, 4 barrier already exists, 5 server unreachable"""
 
 
 def barrier(argv: list[str]) -> int:
     """`coordination barrier create|remove|wait PATH`: holds scripts back until another one lets them go."""
-    made = parser("barrier", "Hold scripts back until a barrier is removed.", _BARRIER)
-    made.add_argument("action", choices=("create", "remove", "wait"))
-    made.add_argument("path", help="the barrier's znode")
-    options = made.parse_args(argv)
+    parser = new_parser("barrier", "Create or remove a barrier, or wait until it has been removed.", _BARRIER)
+    parser.add_argument("action", choices=("create", "remove", "wait"), help="what to do with the barrier")
+    parser.add_argument("path", metavar="PATH", help="znode of the barrier")
+    options = parser.parse_args(argv)
 
     async def work(zk: coordination.Client) -> int:
         barrier = Barrier(zk, options.path)

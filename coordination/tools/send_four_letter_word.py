@@ -15,24 +15,24 @@ from coordination.errors import LocalProtocolError
 from coordination.tools.commands import Exit, Parser, add_tls_options, duration_ms, fail, tls_context
 
 WORDS = {
-    "conf": "the settings it runs with",
-    "cons": "every connection and session on it, in full",
+    "conf": "print the server's configuration",
+    "cons": "list all client connections with their sessions and statistics",
     "crst": "reset the statistics of all connections",
-    "dirs": "size of snapshots and logs in bytes",
-    "dump": "sessions and their ephemeral znodes",
-    "envi": "the environment it runs in",
-    "gtmk": "the trace mask",
-    "hash": "digests of the tree, by zxid",
-    "isro": "ro or rw: does it serve read-only",
-    "mntr": "counters and gauges, one per line",
-    "ruok": "imok when it runs",
+    "dirs": "print the total size of snapshots and logs, in bytes",
+    "dump": "list sessions and their ephemeral znodes",
+    "envi": "print the server's environment",
+    "gtmk": "print the trace mask",
+    "hash": "print recent digests of the data tree, by zxid",
+    "isro": "print 'ro' if the server is in read-only mode, otherwise 'rw'",
+    "mntr": "print monitoring metrics, one per line",
+    "ruok": "print 'imok' if the server is running",
     "srst": "reset the server's statistics",
-    "srvr": "version, mode, zxid, latency, without the clients",
-    "stat": "srvr and the clients",
+    "srvr": "print the server's version, mode, zxid and latency",
+    "stat": "like srvr, and also list the connected clients",
     "stmk": "set the trace mask",
-    "wchc": "watches by session (expensive)",
-    "wchp": "watches by path (expensive)",
-    "wchs": "how many watches there are",
+    "wchc": "list watches by session (can be expensive)",
+    "wchp": "list watches by path (can be expensive)",
+    "wchs": "print the number of watches",
 }
 _BYTES_MAX = 256 << 20
 _REJECTED = "is not executed because it is not in the whitelist"
@@ -40,7 +40,7 @@ _NOT_SERVING = "This ZooKeeper instance is not currently serving requests"
 _EPILOG = (
     "words:\n"
     + "".join(f"  {word}  {what}\n" for word, what in WORDS.items())
-    + "\nexit codes: 0 answered, 2 usage, 4 not in the server's whitelist, 5 no answer, 6 not serving"
+    + "\nexit codes: 0 success, 2 usage error, 4 word not whitelisted, 5 server unreachable, 6 server not serving"
 )
 
 
@@ -83,11 +83,14 @@ def _typed(text: str) -> object:
 
 
 def run(argv: list[str]) -> int:
-    parser = Parser("coordination 4lw", "Send a four letter word to a server, print what it answers.", _EPILOG)
-    parser.add_argument("word", metavar="WORD")
-    parser.add_argument("server", nargs="?", default="localhost:2181", metavar="HOST:PORT")
-    parser.add_argument("--timeout", default="5s", metavar="5s")
-    parser.add_argument("--json", action="store_true", help="an object with the answer and its fields")
+    parser = Parser("coordination 4lw", "Send a four letter word to ZooKeeper servers and print the replies.", _EPILOG)
+    parser.add_argument("word", metavar="WORD", help="the command to send; see words below")
+    parser.add_argument(
+        "server", nargs="?", default="localhost:2181", metavar="HOST:PORT",
+        help="server address, or several separated by commas (default: localhost:2181)",
+    )  # fmt: skip
+    parser.add_argument("--timeout", default="5s", metavar="DURATION", help="timeout for each server (default: 5s)")
+    parser.add_argument("--json", action="store_true", help="print the reply and its parsed fields as JSON")
     add_tls_options(parser)
     options = parser.parse_intermixed_args(argv)
     word: str = options.word

@@ -30,22 +30,30 @@ _CONTAINER = -(1 << 63)
 _TTL_MASK = 0xFF << 56
 _EPILOG = """\
 commands:
-  dump FILE|DATADIR        every znode, its Stat and its size (-d: its value); a directory means its newest snapshot
-  verify FILE|DATADIR ...  seal, structure and parents of every snapshot
-  diff A B                 what B has more, less, or otherwise than A
-  convert FILE NEW         unpack or pack: NEW is snapshot.<zxid>, or snapshot.<zxid>.gz
+  dump FILE|DATADIR        print every znode with its Stat, ACL and data size
+  verify FILE|DATADIR ...  check the checksum and the structure, and that every znode has a parent
+  diff OLD NEW             list the znodes that were added, removed or changed
+  convert FILE NEW         compress or decompress a snapshot; name NEW snapshot.<zxid>.gz or snapshot.<zxid>
 
-exit codes: 0 sound (diff: the same), 2 usage, 6 unsound (diff: they differ)"""
+examples:
+  coordination snapshot dump --path /config data
+  coordination snapshot diff backup/version-2/snapshot.7 data
+
+exit codes: 0 success (diff: no differences), 2 usage error, 6 corruption found (diff: differences found)"""
 
 
 def run(argv: list[str]) -> int:
-    parser = Parser("coordination snapshot", "Look into snapshots, verify, compare and convert them.", _EPILOG)
-    parser.add_argument("action", choices=tuple(_ACTIONS), metavar="dump|verify|diff|convert")
-    parser.add_argument("places", nargs="+", type=Path, metavar="FILE|DATADIR")
-    parser.add_argument("--json", action="store_true", help="an object per znode (dump, diff), one in all (verify)")
-    parser.add_argument("--path", metavar="PATH", help="dump, diff: only PATH and what is under it")
-    parser.add_argument("-d", "--data", action="store_true", help="dump: values too, in base64")
-    parser.add_argument("--digests", action="store_true", help="do not mask the hashes of digest ACLs")
+    parser = Parser("coordination snapshot", "Dump, verify, compare or convert ZooKeeper snapshots.", _EPILOG)
+    option = parser.add_argument
+    option("action", choices=tuple(_ACTIONS), metavar="dump|verify|diff|convert", help="see commands below")
+    option(
+        "places", nargs="+", type=Path, metavar="FILE|DATADIR",
+        help="a snapshot file, or a data directory (its newest snapshot; for verify, all its snapshots)",
+    )  # fmt: skip
+    option("--json", action="store_true", help="print JSON (dump and diff print one object per znode)")
+    option("--path", metavar="PATH", help="limit dump and diff to PATH and its descendants")
+    option("-d", "--data", action="store_true", help="include znode data in the dump, in base64")
+    option("--digests", action="store_true", help="show the password hashes in digest ACLs instead of masking them")
     options = parser.parse_intermixed_args(argv)
     wanted = 2 if options.action in ("diff", "convert") else 1 if options.action == "dump" else None
     if wanted is not None and len(options.places) != wanted:

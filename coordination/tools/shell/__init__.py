@@ -6,6 +6,7 @@ verbs_read       ls, get, stat, getAcl, sync, addWatch ...
 verbs_write      create, set, delete, setAcl, reconfig ...
 verbs_quota      setquota, listquota, delquota
 verb             what all verbs have in common: options, output, errors
+verb_help        the descriptions that `help VERB` prints
 zkcli_texts      zkCli's output
 zkcli_client     every operation of ZooKeeper's protocol as a blocking method
 zkcli_session    the connection of these, with its thread and its watches

@@ -17,6 +17,7 @@ from coordination.errors import CoordinationError, KeeperError
 from coordination.tools.commands import Exit
 from coordination.tools.shell import verbs_quota, verbs_read, verbs_write, zkcli_texts
 from coordination.tools.shell.verb import Call, OptionError, Output, Verb, VerbError
+from coordination.tools.shell.verb_help import DESCRIPTIONS
 from coordination.tools.shell.zkcli_client import Client, LocalPathError
 from coordination.tools.shell.zkcli_session import Event
 
@@ -212,7 +213,8 @@ class Shell:
             if rest[0] not in USAGES:
                 raise VerbError(f"Command not found: {rest[0]}", hint=_nearest(rest[0]))
             usage = VERBS[rest[0]].usage_text() if rest[0] in VERBS else f"{rest[0]} {USAGES[rest[0]]}".rstrip()
-            self.out.line(usage)
+            head, *options = usage.splitlines()
+            self.out.line("\n".join((head, DESCRIPTIONS[rest[0]], *options)))
             self.out.put(verb=rest[0], usage=usage)
             return
         for name, usage in USAGES.items():

@@ -17,6 +17,8 @@ from pathlib import Path
 
 from coordination.errors import CoordinationError, KeeperError
 from coordination.tools.commands import (
+    AUTH_HELP,
+    CONNECT_HELP,
     DEFAULT_CONNECT,
     Exit,
     Parser,
@@ -38,30 +40,34 @@ examples:
   coordination cli ls -R /
   coordination cli -c 10.0.0.1:2181,10.0.0.2:2181/app create -e /member data
   coordination cli --json get /config | jq .data
-  coordination cli watch -R /                # prints every change until Ctrl-C
-  coordination cli                           # a shell: `help` lists the verbs, Tab completes
+  coordination cli watch -R /                # print every change until interrupted
+  coordination cli                           # interactive shell: 'help' lists the commands, Tab completes
 
-exit codes: 0 done, 2 usage, 3 no such znode, 4 rejected by the service, 5 no answer, 130 interrupted"""
+exit codes: 0 success, 2 usage error, 3 no such znode, 4 request rejected, 5 server unreachable, 130 interrupted"""
 
 
 def _parser() -> Parser:
-    parser = Parser("coordination cli", "A shell for any ZooKeeper server, with zkCli.sh's verbs and flags.", _EPILOG)
-    default = os.environ.get("COORDINATION_CONNECT", DEFAULT_CONNECT)
-    parser.add_argument(
-        "-c", "--connect", "-server", metavar="HOST:PORT,.../CHROOT", default=default,
-        help=f"servers and chroot; default $COORDINATION_CONNECT or {DEFAULT_CONNECT}",
+    description = "Run a zkCli.sh command against any ZooKeeper server, or open an interactive shell."
+    parser = Parser("coordination cli", description, _EPILOG)
+    option = parser.add_argument
+    option(
+        "-c", "--connect", "-server", metavar="HOSTS", help=CONNECT_HELP,
+        default=os.environ.get("COORDINATION_CONNECT", DEFAULT_CONNECT),
     )  # fmt: skip
-    parser.add_argument(
-        "--session-timeout", "-timeout", metavar="30s", default="30s", help="session timeout; a bare number is ms"
+    option(
+        "--session-timeout", "-timeout", metavar="DURATION", default="30s",
+        help="session timeout; a number without a unit is milliseconds (default: 30s)",
+    )  # fmt: skip
+    option("--connect-timeout", metavar="DURATION", default="10s", help="how long to try to connect (default: 10s)")
+    option("-r", "--read-only", action="store_true", help="allow connecting to a read-only server (one without quorum)")
+    option(
+        "-waitforconnection", action="store_true", help="ignored, for zkCli.sh compatibility: the shell always waits"
     )
-    parser.add_argument("--connect-timeout", metavar="10s", default="10s", help="how long to try to connect")
-    parser.add_argument("-r", "--read-only", action="store_true", help="a server without a quorum will do")
-    parser.add_argument("-waitforconnection", action="store_true", help="accepted for zkCli.sh's sake: always done")
-    parser.add_argument("--auth", action="append", default=[], metavar="SCHEME:CREDENTIAL", help="like addauth, first")
-    parser.add_argument("--json", action="store_true", help="one JSON object per command, on stdout")
-    parser.add_argument("-client-configuration", metavar="FILE", help="TLS settings, as zkCli.sh reads them")
+    option("--auth", action="append", default=[], metavar="SCHEME:CREDENTIAL", help=AUTH_HELP)
+    option("--json", action="store_true", help="print one JSON object per command")
+    option("-client-configuration", metavar="FILE", help="read TLS settings from a zkCli.sh properties file")
     add_tls_options(parser)
-    parser.add_argument("command", nargs=REMAINDER, metavar="COMMAND", help="a verb and its words; none: a shell")
+    option("command", nargs=REMAINDER, metavar="COMMAND", help="command and its arguments; omit to open the shell")
     return parser
 
 

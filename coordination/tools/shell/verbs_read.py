@@ -202,5 +202,5 @@ VERBS = (
     ),
     Verb("removewatches", "path [-c|-d|-a] [-l]", _remove_watches, Options(("c", "d", "p", "r", "a", "l")), 1),
     Verb("addauth", "scheme auth", _add_auth, Options(), 1),
-    Verb("watch", "[-R] [-n count] path # stays and prints the events", _watch, Options(("R",), ("n",)), 1),
+    Verb("watch", "[-R] [-n count] path # print events until interrupted", _watch, Options(("R",), ("n",)), 1),
 )

@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from coordination.testing import server
+from coordination.tools.shell.shell import USAGES
+from coordination.tools.shell.verb_help import DESCRIPTIONS
 from coordination.tools.shell.zkcli_client import Client
 from coordination.wire import opcodes
 
@@ -257,3 +259,12 @@ def test_an_unknown_verb_is_guessed(cli: Run) -> None:
     assert "try: getAcl" in cli("getacl", "/").err
     assert "try: deleteall" in cli("deletall", "/").err
     assert "try: help" in cli("qqqqqq", "/").err
+
+
+def test_help_describes_every_verb(cli: Run) -> None:
+    assert DESCRIPTIONS.keys() == USAGES.keys()
+    assert cli("help", "get").out.splitlines()[:3] == [
+        "get [-s] [-w] [-b] [-x] path",
+        "Print a znode's data.",
+        " -b   Output data in base64 format",
+    ]
