@@ -1,10 +1,10 @@
-"""A coordination service with Apache ZooKeeper's protocol, and an async client for it and for ZooKeeper.
+"""A ZooKeeper-compatible coordination service, and an async client that works with it and with Apache ZooKeeper.
 
     async with coordination.connect("127.0.0.1:2181") as zk:
         await zk.create("/lock", b"mine", ephemeral=True)
 
-Importing this package imports neither trio nor kazoo. They are loaded when a name of the client is first used, so that
-a server or a command line can import the package for its errors alone.
+Importing this package imports neither trio nor kazoo. They are loaded on first use of a client name, so that servers
+and command-line tools can import the error classes cheaply.
 """
 
 from importlib import import_module
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     )
     from coordination.secret import Secret
 
-# Public name -> its module; the others are in `errors`. The imports above tell type checkers the same, and a test
-# compares the two.
+# Maps each public name to its module; names not listed here are in `errors`. The imports above repeat this for type
+# checkers, and a test keeps the two in sync.
 _HOME = {
     "CloseOutcome": "client.close_session",
     "close_session": "client.close_session",
@@ -97,7 +97,7 @@ def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module 'coordination' has no attribute {name!r}")
     value = getattr(import_module(f"coordination.{_HOME.get(name, 'errors')}"), name)
-    globals()[name] = value  # so that __getattr__ is called once for each name
+    globals()[name] = value  # cache it, so that __getattr__ runs only once per name
     return value
 
 

@@ -1,37 +1,42 @@
-"""The errors of the coordination service and of its client, with one class for each code of ZooKeeper's protocol.
+"""The exceptions of the coordination service and its client, with one class per ZooKeeper error code.
 
-ZooKeeper counterpart: KeeperException. Most names are those of kazoo.
+ZooKeeper counterpart: KeeperException. Most class names follow kazoo.
 
-(1) KeeperError is an error reply of the service. RemoteProtocolError: the peer broke the protocol, and the connection
-    is closed. LocalProtocolError: the caller asked for something impossible. InternalError is a bug in the server,
-    which stops.
-(2) After ConnectionLossError and OperationTimeoutError the request may or may not have been executed.
+After ConnectionLossError or OperationTimeoutError, the request may or may not have been executed.
 """
 
 from typing import ClassVar
 
 
 class CoordinationError(Exception):
-    """The base class of all errors of this package."""
+    """The base class of all exceptions raised by this package."""
 
 
 class RemoteProtocolError(CoordinationError):
-    """The peer sent bytes that are not the protocol. Its connection is closed."""
+    """The peer sent bytes that violate the protocol. The connection is closed."""
 
 
 class LocalProtocolError(CoordinationError):
-    """The caller asked for something that the protocol cannot express."""
+    """The caller passed something that the protocol cannot express, such as a malformed connect string."""
 
 
 class InternalError(CoordinationError):
-    """An invariant of the server does not hold, which is a bug. The server stops and does not guess."""
+    """A server invariant was violated. This is a bug, and the server stops rather than continue with bad state."""
 
 
 class KeeperError(CoordinationError):
-    """An error reply of the coordination service. `path` is the znode, or empty."""
+    """The base class of errors that have a ZooKeeper error code.
+
+    Args:
+        path: The znode that the error concerns, or an empty string.
+        message: Replaces the class's default message.
+
+    Attributes:
+        path: The znode that the error concerns, or an empty string.
+    """
 
     code: ClassVar[int] = 0
-    """The error code on the wire."""
+    """ZooKeeper's numeric code for this error."""
     what: ClassVar[str] = "an error of the coordination service"
     """The default message."""
 
@@ -57,7 +62,7 @@ class DataInconsistencyError(KeeperError):
 
 
 class ConnectionLossError(KeeperError):
-    """The connection was lost before the reply. The operation may have been executed."""
+    """The connection was lost before the reply arrived. The operation may or may not have been executed."""
 
     code = -4
     what = "connection lost before the answer came; the operation may have been executed"
@@ -69,24 +74,28 @@ class MarshallingError(KeeperError):
 
 
 class UnimplementedError(KeeperError):
+    """The server does not support the operation."""
+
     code = -6
     what = "this server does not do that"
 
 
 class OperationTimeoutError(KeeperError):
-    """There was no reply in time. The operation may have been executed."""
+    """No reply arrived in time. The operation may or may not have been executed."""
 
     code = -7
     what = "no answer in time; the operation may have been executed"
 
 
 class BadArgumentsError(KeeperError):
+    """An argument is invalid, such as a malformed path or a request that is too large."""
+
     code = -8
     what = "arguments rejected (a path that is not valid?)"
 
 
 class RequestTooLargeError(BadArgumentsError):
-    """The server closed the connection on a request above the default `jute.maxbuffer`. Do not repeat the request."""
+    """The server closed the connection after a request larger than the default `jute.maxbuffer`. Do not retry it."""
 
 
 class UnknownSessionError(KeeperError):
@@ -110,40 +119,57 @@ class APIError(KeeperError):
 
 
 class NoNodeError(KeeperError):
+    """The znode does not exist. When a create raises this, the parent does not exist."""
+
     code = -101
     what = "no such znode"
 
 
 class NoAuthError(KeeperError):
+    """The znode's ACL does not permit the operation."""
+
     code = -102
     what = "not allowed by the znode's ACL"
 
 
 class BadVersionError(KeeperError):
+    """The znode's version differs from the expected version."""
+
     code = -103
     what = "the version given is not the znode's version"
 
 
 class NoChildrenForEphemeralsError(KeeperError):
+    """The parent of the znode to create is ephemeral, and ephemeral znodes cannot have children."""
+
     code = -108
     what = "ephemeral znodes have no children"
 
 
 class NodeExistsError(KeeperError):
+    """The znode already exists."""
+
     code = -110
     what = "the znode exists already"
 
 
 class NotEmptyError(KeeperError):
+    """The znode cannot be deleted because it has children."""
+
     code = -111
     what = "the znode has children"
 
 
 class SessionExpiredError(KeeperError):
+    """The session has ended, and its ephemeral znodes and watches are gone.
+
+    Call `Client.new_session` to continue with a new session.
+    """
+
     code = -112
     what = "the session has expired"
     session: object = None
-    """The client's session that has ended, so that `new_session` does not end a later one."""
+    """The session that ended. `Client.new_session` uses it to avoid closing a newer session."""
 
 
 class InvalidCallbackError(KeeperError):
@@ -157,6 +183,8 @@ class InvalidACLError(KeeperError):
 
 
 class AuthFailedError(KeeperError):
+    """The server rejected the client's credentials."""
+
     code = -115
     what = "authentication failed"
 
@@ -210,36 +238,38 @@ BY_CODE: dict[int, type[KeeperError]] = {error.code: error for error in KeeperEr
 
 
 class UnreadableError(KeeperError, ValueError):
-    """A znode holds something else than the recipe that reads it has written."""
+    """A znode's value is not in the format that the recipe expects."""
 
     what = "the znode's value cannot be read"
 
 
 def from_code(code: int, path: str = "") -> KeeperError:
-    """Return the error for a code.
+    """Return the exception for a ZooKeeper error code, or a SystemZookeeperError if the code is unknown.
 
-    The message for an unknown code contains its number (source: KeeperException.Code).
+    The codes are those of KeeperException.Code.
     """
     known = BY_CODE.get(code)
     return known(path) if known is not None else SystemZookeeperError(path, f"unknown error code {code}")
 
 
 class NotConnectedError(ConnectionLossError):
-    """No server answered within the connect timeout. No request was executed."""
+    """No server could be reached within the connect timeout. No request was executed."""
 
     what = "not connected"
 
 
 class ConnectionClosedError(SessionExpiredError):
-    """This program has closed the client. As after an expired session, the work has to stop."""
+    """The client has been closed. Treat this like an expired session: stop the work that depends on it."""
 
     what = "the client is closed"
 
 
 class MultiError(KeeperError):
-    """A multi was rejected, and none of its operations was executed.
+    """A multi was rejected, and none of its operations was applied.
 
-    `index` is the first operation that failed, counted from 0, and `error` is its error.
+    Attributes:
+        index: The zero-based position of the first operation that failed.
+        error: The error of that operation.
     """
 
     what = "the multi was rejected"
@@ -251,7 +281,7 @@ class MultiError(KeeperError):
 
 
 def translate(error: BaseException, path: str) -> BaseException:
-    """Return the error for one of kazoo's. An exception that is not a ZooKeeper error is returned as it is."""
+    """Convert a kazoo exception to the matching KeeperError. Return any other exception unchanged."""
     if isinstance(error, CoordinationError):
         return error
     code = getattr(error, "code", None)

@@ -1,14 +1,17 @@
-"""A secret value, which logging and printing do not reveal.
-
-(1) `repr`, `str`, `format` and `%s` show a mask. Pickling and copying are rejected.
-(2) The comparison of two secrets takes constant time.
-"""
+"""A wrapper that keeps passwords out of logs and tracebacks."""
 
 import hmac
 
 
 class Secret:
-    """Secret bytes."""
+    """A byte string, such as a password, that is masked when printed.
+
+    `repr`, `str` and `format` show `Secret(***)`. Pickling and copying raise TypeError. Comparing two secrets takes
+    constant time.
+
+    Args:
+        value: The bytes to protect.
+    """
 
     __slots__ = ("_value",)
 
@@ -16,7 +19,7 @@ class Secret:
         self._value = bytes(value)
 
     def reveal(self) -> bytes:
-        """Return the bytes. The name makes every use easy to find in a review."""
+        """Return the wrapped bytes."""
         return self._value
 
     def __repr__(self) -> str:
@@ -34,4 +37,4 @@ class Secret:
         return hash(self._value)
 
     def __reduce__(self) -> str:
-        raise TypeError("a Secret is neither pickled nor copied: hand on reveal() over a channel that is yours")
+        raise TypeError("a Secret cannot be pickled or copied; call reveal() and send the bytes over a private channel")

@@ -1,15 +1,15 @@
-"""The async client: trio on the outside, kazoo's connection thread on the inside.
+"""The async client: a trio API on top of kazoo's connection thread.
 
-    client             Client, and `connect`
-    exactly_once       writes whose lost replies do no harm
-    kazoo_session      one session: passes calls and events between trio and kazoo's thread
-    kazoo_handler      the sockets, timeouts, pings and watch events of kazoo's thread
+    client             `Client` and `connect`
+    exactly_once       writes that are applied exactly once, even if the reply is lost
+    kazoo_session      one session; passes calls and events between trio and kazoo's thread
+    kazoo_handler      sockets, timeouts, pings and watch events in kazoo's thread
     kazoo_sockets      buffered sockets for kazoo's thread
-    connection_state   CONNECTED, SUSPENDED, LOST, and streams of changes for any number of readers
-    watches            watches of a znode or of a whole subtree as async iterators
-    operations         the operations of a multi, Stat, and kazoo's requests for them
-    close_session      ends the session of another process
+    connection_state   CONNECTED, SUSPENDED and LOST, and change streams with any number of readers
+    watches            watches on a znode or subtree, as async iterators
+    operations         multi operations, Stat, and their conversion to kazoo requests
+    close_session      closes the session of another process
 
-The public names are in `coordination`. Importing this package imports neither trio nor kazoo and starts no thread, so
-that a process may import it and fork.
+The public names are exported by `coordination`. Importing this package imports neither trio nor kazoo and starts no
+thread, so it is safe to fork afterwards.
 """

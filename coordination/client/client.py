@@ -1,14 +1,7 @@
-"""The async client of a coordination service: `async with coordination.connect(hosts) as zk`.
+"""The async ZooKeeper client: `async with coordination.connect(hosts) as zk`.
 
-ZooKeeper counterpart: the class ZooKeeper.
-
-(1) Every method may be cancelled, and the client stays usable. A cancelled write may have been executed.
-(2) ConnectionLossError from a write means that it may have been executed. Reads are repeated by the client.
-(3) A call during SUSPENDED waits for the connection. The caller's cancel scope limits the wait.
-(4) After the end of the session every call and every watch raises the reason, until `new_session()`.
-(5) Leaving the `async with` closes the session, so that its ephemeral znodes are deleted at once. Without a server this
-    takes at most `close_timeout_ms`.
-(6) kazoo chooses the next server of the connect string after a lost connection (its `ConnectionHandler._connect_loop`).
+ZooKeeper counterpart: the ZooKeeper class. After a lost connection, kazoo's `ConnectionHandler._connect_loop` picks the
+next server of the connect string.
 """
 
 import ssl
@@ -69,21 +62,34 @@ async def connect(
     sasl: tuple[str, str | Secret] | None = None,
     jute_maxbuffer: int | None = None,
 ) -> AsyncIterator["Client"]:
-    """Connect, and close the session at the end of the block.
+    """Open a session, and close it when the `async with` block exits.
 
-    `hosts` is ZooKeeper's connect string, `host:port,host:port[/chroot]`. The server may grant another session timeout
-    than the requested one. `auth` contains (scheme, credential) pairs. `tls` is for the server's secure port, and
-    `sasl` a user and a password for DIGEST-MD5.
+    Closing the session deletes its ephemeral znodes immediately.
 
-    A server closes the connection of a client whose request exceeds its `jute.maxbuffer`, 1 MB by default. The request
-    then raises BadArgumentsError, and is not repeated. With `jute_maxbuffer`, a request of more bytes raises the same
-    error without being sent, which spares the connection.
+    Args:
+        hosts: A ZooKeeper connect string, `host:port,host:port[/chroot]`.
+        session_timeout_ms: The session timeout to request. The server may grant a different one; see
+            `Client.session_timeout_ms`.
+        connect_timeout_ms: How long to wait for a session to be established.
+        close_timeout_ms: How long closing the session may take if the server does not respond.
+        auth: (scheme, credential) pairs to authenticate with, such as `("digest", "user:password")`.
+        read_only: Allow connecting to a server that has lost its quorum and serves only reads.
+        tls: The TLS context for connecting to the servers' secure client port.
+        sasl: The user name and password for SASL DIGEST-MD5.
+        jute_maxbuffer: The largest request to send, in bytes. A server closes the connection when a request exceeds
+            its own `jute.maxbuffer` (1 MB by default); the call then raises BadArgumentsError and is not retried. With
+            this limit set, the call raises the same error without sending anything, so the connection survives.
 
-    NotConnectedError: no server answered within `connect_timeout_ms`, or none has a certificate that `tls` trusts.
-    AuthFailedError: a credential was rejected.
+    Yields:
+        The connected `Client`.
+
+    Raises:
+        NotConnectedError: No server responded within `connect_timeout_ms`, or `tls` trusts none of their certificates.
+        AuthFailedError: The server rejected a credential.
+        LocalProtocolError: `hosts` is not a valid connect string.
     """
     for scheme, credential in auth:
-        if scheme == "sasl":  # as kazoo takes it
+        if scheme == "sasl":  # kazoo's way of passing SASL credentials
             user, _, password = credential.partition(":")
             sasl = user, password
     new_session = partial(
@@ -104,7 +110,18 @@ async def connect(
 
 
 class Client:
-    """A client with one session at a time. Use `connect` to get one."""
+    """An async ZooKeeper client with one session at a time. Create it with `connect`.
+
+    These rules apply to all operations:
+
+    * Any call may be cancelled, and the client remains usable. A cancelled write may still have been executed.
+    * While the state is SUSPENDED, calls wait for the connection. Use a cancel scope to limit the wait.
+    * Reads are retried after a lost connection. Writes are not: they raise ConnectionLossError, and may or may not have
+      been executed.
+    * After the session ends, every call and watch raises SessionExpiredError until `new_session` is called. After
+      `aclose` they raise its subclass ConnectionClosedError.
+    * An invalid path raises BadArgumentsError, and an operation that the ACL forbids raises NoAuthError.
+    """
 
     def __init__(
         self,
@@ -131,31 +148,41 @@ class Client:
         self._session = session
 
     async def aclose(self) -> None:
-        """Close the session. A second call does nothing, and a cancelled scope does not prevent it."""
+        """Close the session, which deletes its ephemeral znodes.
+
+        This works even in a cancelled scope, and takes about `close_timeout_ms` at most. Calling it again does nothing.
+        """
         self._closed = True
         await self._session.aclose(self._close_timeout_ms)
 
     async def new_session(self) -> None:
-        """End this session and start another one.
+        """Close the current session and start a new one.
 
-        Watches of the old session end with SessionExpiredError, and its ephemeral znodes are deleted: create them
-        again. In an `except SessionExpiredError:` this replaces the session that the error is about. So it does nothing
-        if another task has replaced it already.
+        The old session's watches raise SessionExpiredError and its ephemeral znodes are deleted, so the caller must
+        recreate both. Inside an `except SessionExpiredError:` block, only the session that raised the error is
+        replaced:
+        if another task has already replaced it, the call does nothing.
+
+        Raises:
+            NotConnectedError: No server responded within the connect timeout.
+            ConnectionClosedError: The client has been closed.
         """
         await self._replace(_lost_session() or self._session)
 
     async def ensure_session(self) -> None:
-        """Start a new session if this one has ended. Several tasks may call this at once.
+        """Start a new session if the current one has ended. Several tasks may call this concurrently.
 
-        ConnectionClosedError: the client is closed. NotConnectedError: no server answered.
+        Raises:
+            NotConnectedError: No server responded within the connect timeout.
+            ConnectionClosedError: The client has been closed.
         """
         if self._closed or self._session.is_over:
             await self._replace(self._session)
 
     async def _replace(self, old: object) -> None:
-        """Start a new session in place of `old`, once for all tasks that ask.
+        """Replace the session `old` with a new one, only once even if several tasks call this.
 
-        Until the new one has begun, calls raise the reason why the old one has ended.
+        Until the new session is established, calls raise the error that ended the old one.
         """
         async with self._renewing:
             if self._closed:
@@ -176,67 +203,89 @@ class Client:
 
     @property
     def hosts(self) -> str:
+        """The connect string that was passed to `connect`."""
         return self._hosts
 
     @property
     def session_id(self) -> int:
+        """The id of the current session."""
         return self._session.session_id
 
     @property
     def session_password(self) -> Secret:
+        """The password of the current session, as needed by `close_session`."""
         return self._session.session_password
 
     @property
     def session_timeout_ms(self) -> int:
-        """The timeout that the server has granted."""
+        """The session timeout that the server granted, in milliseconds."""
         return self._session.session_timeout_ms
 
     @property
     def state(self) -> ConnectionState:
+        """The current connection state."""
         return self._states.state
 
     def last_heard(self) -> float:
-        """Return when the server was last heard, in seconds of `time.monotonic()`.
+        """Return the time of the last reply from the server, in seconds on the `time.monotonic()` clock.
 
-        Pings keep this recent on an idle connection.
+        Pings keep the value recent on an idle connection. It is the time at which the client started to wait for the
+        reply, so a process that was paused does not mistake an old reply for a fresh one.
 
-        The value is the moment when the client began to wait for the server's bytes. So a process that was paused does
-        not take an old answer for a new one. The server cannot have expired the session before `last_heard()` plus the
-        session timeout, less one round trip. A task that must stop in time compares this with the present.
+        The server cannot expire the session before `last_heard()` plus the session timeout, minus one round trip. A
+        task
+        that must stop before the session expires can compare that deadline with the current time.
         """
         return self._session.last_heard_s
 
     async def wait_for(self, state: ConnectionState) -> None:
-        """Wait until the connection reaches `state`. If the session ends first, raise the reason."""
+        """Wait until the connection is in `state`. Return immediately if it already is.
+
+        Raises:
+            SessionExpiredError: The session ended before the connection reached `state`.
+        """
         await self._states.wait_until(lambda now: now is state or now is ConnectionState.LOST)
         if self._states.state is not state:
             self._session.raise_if_over()
 
     def states(self) -> StateChanges:
-        """Return an async iterator over the present state and every later one, in order."""
+        """Return an async iterator that yields the current connection state and then every change, in order."""
         return self._states.follow()
 
     @contextmanager
     def while_connected(
         self, *, ends_on: ConnectionState = ConnectionState.SUSPENDED, margin_ms: float = 0
     ) -> Iterator[trio.CancelScope]:
-        """A cancel scope for work that requires a connection: `with zk.while_connected() as scope:`.
+        """Open a cancel scope that is cancelled when the connection is lost: `with zk.while_connected() as scope:`.
 
-        SUSPENDED cancels it, because another client may get a lock before this one learns that its session has expired.
-        With `ends_on=LOST` only the end of the session cancels it. Without a connection the session counts as ended one
-        session timeout after the server was last heard, less `margin_ms` for work that takes a while to stop.
-        `scope.cancelled_caught` tells whether the scope was cancelled.
+        Args:
+            ends_on: The state that cancels the scope. The default is SUSPENDED, because another client may acquire a
+                lock before this one learns that its session has expired. With LOST, the scope is cancelled only when
+                the session ends; while disconnected, that is assumed one session timeout after `last_heard()`.
+            margin_ms: With `ends_on=LOST`, cancel this much before the assumed expiry, for work that is slow to stop.
+
+        Yields:
+            The `trio.CancelScope`. Check its `cancelled_caught` after the block.
         """
         with self._states.scope_until(ends_on, margin_ms / 1000) as scope:
             yield scope
 
     async def set_session_timeout(self, session_timeout_ms: int) -> int:
-        """Change the timeout of the session, and return what the server has granted (ms).
+        """Change the session timeout without ending the session.
 
-        A server reads the timeout when a client attaches to the session. So the client connects again to the same
-        session, and keeps its ephemeral znodes. Other calls wait meanwhile, and the state stays CONNECTED.
-        ConnectionLossError: this took longer than a third of the present timeout. In an ensemble the old server may
-        report the old timeout to the leader once more; the new one then applies from the next ping on.
+        A server reads the timeout only when a client connects, so the client reconnects to the same session. Ephemeral
+        znodes are kept, other calls wait meanwhile, and the state stays CONNECTED. In an ensemble, the previous server
+        may
+        report the old timeout to the leader once more; the new timeout then applies from the next ping.
+
+        Args:
+            session_timeout_ms: The timeout to request, for this session and for later ones.
+
+        Returns:
+            The timeout that the server granted, in milliseconds.
+
+        Raises:
+            ConnectionLossError: Reconnecting took longer than a third of the current timeout.
         """
         self._asked_timeout_ms = session_timeout_ms
         return await self._session.reattach(session_timeout_ms, within_ms=max(self.session_timeout_ms // 3, 100))
@@ -244,7 +293,11 @@ class Client:
     # --- reading
 
     async def get(self, path: str) -> tuple[bytes, Stat]:
-        """Return a znode's value and Stat. Raises NoNodeError, NoAuthError."""
+        """Return a znode's value and Stat.
+
+        Raises:
+            NoNodeError: The znode does not exist.
+        """
         value, stat = await self._read(path, serialization.GetData, False)
         return value or b"", Stat._make(stat)
 
@@ -254,23 +307,35 @@ class Client:
         return Stat._make(stat) if stat is not None else None
 
     async def children(self, path: str) -> list[str]:
-        """Return the names of a znode's children, sorted. Raises NoNodeError."""
+        """Return the sorted names of a znode's children.
+
+        Raises:
+            NoNodeError: The znode does not exist.
+        """
         return sorted(await self._read(path, serialization.GetChildren, False))
 
     async def children_with_stat(self, path: str) -> tuple[list[str], Stat]:
-        """Return the sorted names of the children, and the Stat of the znode. Raises NoNodeError."""
+        """Return the sorted names of a znode's children, and the znode's own Stat.
+
+        Raises:
+            NoNodeError: The znode does not exist.
+        """
         names, stat = await self._read(path, serialization.GetChildren2, False)
         return sorted(names), Stat._make(stat)
 
     async def get_acl(self, path: str) -> tuple[list[Acl], Stat]:
-        """Return a znode's ACL and Stat. Raises NoNodeError, NoAuthError."""
+        """Return a znode's ACL, as (permissions, scheme, id) tuples, and its Stat.
+
+        Raises:
+            NoNodeError: The znode does not exist.
+        """
         acl, stat = await self._read(path, serialization.GetACL)
         return [(entry.perms, entry.id.scheme, entry.id.id) for entry in acl], Stat._make(stat)
 
     async def sync(self, path: str = "/") -> None:
-        """Wait until this client's server has everything that was committed before the call.
+        """Wait until the connected server has applied every write that was committed before this call.
 
-        Later reads are not older.
+        Reads that follow are guaranteed to see those writes.
         """
         await self._read(path, serialization.Sync)
 
@@ -287,14 +352,29 @@ class Client:
         acl: Sequence[Acl] | None = None,
         makepath: bool = False,
     ) -> str:
-        """Create a znode and return its path, with the number if it is sequential.
+        """Create a znode.
 
-        `makepath` creates missing parents as persistent znodes. The server deletes a `container` some time after its
-        last child is deleted.
+        If the call is cancelled or the connection is lost, the znode may exist anyway. To find out, check whether the
+        `ephemeral_owner` in its Stat is this session; for a sequential znode, search the parent's children.
 
-        Raises NodeExistsError, NoNodeError (the parent is missing), NoChildrenForEphemeralsError. After
-        ConnectionLossError read whether the znode exists: the `ephemeral_owner` of its Stat is this session. Find a
-        sequential one among its siblings.
+        Args:
+            path: The path of the new znode.
+            value: Its initial value.
+            ephemeral: Delete the znode when the session ends.
+            sequence: Append a unique, increasing ten-digit number to the name.
+            container: Create a container, which the server deletes some time after its last child is deleted. Cannot
+                be combined with `ephemeral` or `sequence`.
+            acl: (permissions, scheme, id) tuples, such as `(31, "world", "anyone")`. The permission bits are 1 read,
+                2 write, 4 create, 8 delete and 16 admin. By default everyone has all permissions.
+            makepath: Create missing parents as persistent znodes.
+
+        Returns:
+            The path of the created znode, including its sequence number if it has one.
+
+        Raises:
+            NodeExistsError: The znode already exists.
+            NoNodeError: The parent does not exist and `makepath` is false.
+            NoChildrenForEphemeralsError: The parent is ephemeral.
         """
         if container:
             if ephemeral or sequence:
@@ -312,7 +392,7 @@ class Client:
         acl: Sequence[Acl] | None = None,
         makepath: bool = False,
     ) -> tuple[str, Stat]:
-        """Create a znode like `create`, and return its path and Stat."""
+        """Create a znode and return its path and Stat. The arguments and errors are the same as for `create`."""
         flags = create_flags(ephemeral, sequence)
         return await self._create(serialization.Create2, path, value, acl, flags, makepath)
 
@@ -331,9 +411,13 @@ class Client:
                 await self.ensure_path(paths.parent_of(path))
 
     async def ensure_path(self, path: str, *, container: bool = False) -> None:
-        """Create a znode and its missing parents, as persistent znodes or as containers.
+        """Create a znode and its parents if they do not exist. Existing znodes are left unchanged.
 
-        Existing ones stay as they are. The chroot of the connect string is one of the parents.
+        The chroot of the connect string is also created if it is missing. This call is retried after a lost connection.
+
+        Args:
+            path: The znode that must exist.
+            container: Create the missing znodes as containers instead of persistent znodes.
         """
         paths.validate(path)
         session = self._session
@@ -346,28 +430,54 @@ class Client:
         await self._ensure(session, paths.parent_of(server_path), container)
         request, flags = (CreateContainer, CONTAINER) if container else (serialization.Create2, 0)
         create = request(server_path, b"", OPEN_ACL_UNSAFE, flags)
-        # Another client may have created it, or the first try of this write, which does no harm.
+        # Another client may have created it, or an earlier attempt whose reply was lost. Both are fine.
         with suppress(NodeExistsError):
             await session.until_answered(session.submit_request, server_path, create)
 
     async def set(self, path: str, value: bytes, version: int = ANY_VERSION) -> Stat:
-        """Set a znode's value if its version is `version`. Raises BadVersionError, NoNodeError."""
+        """Replace a znode's value and return its new Stat.
+
+        Args:
+            path: The znode to change.
+            value: The new value.
+            version: The expected `Stat.version`, or -1 to match any version.
+
+        Raises:
+            BadVersionError: The znode has a different version.
+            NoNodeError: The znode does not exist.
+        """
         paths.validate(path)
         return Stat._make(await self._session.call(path, serialization.SetData, value, version))
 
     async def set_acl(self, path: str, acl: Sequence[Acl], version: int = ANY_VERSION) -> Stat:
-        """Replace a znode's ACL if the ACL's version (`aversion` of the Stat) is `version`.
+        """Replace a znode's ACL and return its new Stat.
 
-        Raises BadVersionError, InvalidACLError, NoNodeError.
+        Args:
+            path: The znode to change.
+            acl: (permissions, scheme, id) tuples, as for `create`.
+            version: The expected `Stat.aversion`, or -1 to match any version.
+
+        Raises:
+            BadVersionError: The ACL has a different version.
+            InvalidACLError: The ACL is empty, or has an unknown scheme or an invalid id.
+            NoNodeError: The znode does not exist.
         """
         paths.validate(path)
         return Stat._make(await self._session.call(path, serialization.SetACL, kazoo_acl(acl), version))
 
     async def delete(self, path: str, version: int = ANY_VERSION, *, recursive: bool = False) -> None:
-        """Delete a znode if its version is `version`.
+        """Delete a znode.
 
-        `recursive` deletes everything below it, too: one by one, children first. It is no error if another client
-        deletes some of them at the same time. Raises BadVersionError, NoNodeError, NotEmptyError.
+        Args:
+            path: The znode to delete.
+            version: The expected `Stat.version`, or -1 to match any version. Ignored if `recursive` is true.
+            recursive: Also delete all descendants, one at a time and children first. Znodes that are already gone,
+                including `path` itself, are skipped. A cancellation can leave the subtree partly deleted.
+
+        Raises:
+            BadVersionError: The znode has a different version.
+            NoNodeError: The znode does not exist and `recursive` is false.
+            NotEmptyError: The znode has children.
         """
         paths.validate(path)
         if recursive:
@@ -382,10 +492,17 @@ class Client:
             await self.delete(path)
 
     async def multi(self, operations: Sequence[Operation]) -> list[Result]:
-        """Execute all operations in one txn, or none of them.
+        """Apply several operations atomically: either all of them succeed or none does.
 
-        The result has one item for each: the path for Create, the Stat for Set, True for Check and Delete. MultiError:
-        the multi was rejected; `index` and `error` tell why. An empty multi sends no request.
+        Args:
+            operations: `Create`, `Set`, `Delete` and `Check` objects. If it is empty, no request is sent.
+
+        Returns:
+            One result per operation: the created path for `Create`, the new Stat for `Set`, and True for `Delete` and
+            `Check`.
+
+        Raises:
+            MultiError: An operation failed. The error's `index` and `error` say which one and why.
         """
         if not operations:
             return []
@@ -397,29 +514,48 @@ class Client:
     # --- watching
 
     def watch_data(self, path: str) -> WatchStream[tuple[bytes, Stat]]:
-        """Watch a znode's value: `async with zk.watch_data(path) as changes: async for item in changes`.
+        """Watch a znode's value.
 
-        An item is (value, Stat), or None while the znode does not exist.
+            async with zk.watch_data(path) as changes:
+                async for item in changes:
+                    ...
+
+        Returns:
+            A `WatchStream` that yields (value, Stat), or None while the znode does not exist.
         """
         return self._watch(path, watches.look_at_data)
 
     def watch_exists(self, path: str) -> WatchStream[Stat]:
-        """Watch a znode's Stat. An item is the Stat, or None while the znode does not exist."""
+        """Watch a znode's existence and modifications without reading its value.
+
+        Returns:
+            A `WatchStream` that yields the znode's Stat, or None while the znode does not exist.
+        """
         return self._watch(path, watches.look_at_stat)
 
     def watch_children(self, path: str) -> WatchStream[list[str]]:
-        """Watch the children of a znode. An item is their sorted names, or None while the znode does not exist."""
+        """Watch the list of a znode's children.
+
+        Returns:
+            A `WatchStream` that yields the sorted child names, or None while the znode does not exist.
+        """
         return self._watch(path, watches.look_at_children)
 
     async def wait_for_change(self, path: str) -> bool:
-        """Wait until the znode at `path` may have changed. Return False at once if it does not exist."""
+        """Wait until a znode may have been modified or deleted.
+
+        The call can also return without a change, for example after a lost connection, so read the znode again.
+
+        Returns:
+            True after waiting, or False immediately if the znode does not exist.
+        """
         with suppress(NoAuthError):
             async with self._watch(path, watches.look_until_deleted) as changes:
                 if await anext(changes) is None:
                     return False
                 await changes.wait()
                 return True
-        # Recent servers deny even `exists` on a znode that the client may not read. Its parent still lists it.
+        # Recent servers deny even `exists` on a znode that the client may not read, so watch the parent's children.
         async with self.watch_children(paths.parent_of(path)) as siblings:
             if paths.name_of(path) not in (await anext(siblings) or ()):
                 return False
@@ -427,19 +563,24 @@ class Client:
             return True
 
     async def wait_until_deleted(self, path: str) -> None:
-        """Wait until there is no znode at `path`. After the end of the session this raises the reason."""
+        """Wait until a znode does not exist. Return immediately if it is already gone."""
         while await self.wait_for_change(path):
             pass
 
     def watch_tree(self, path: str, *, recursive: bool = True) -> TreeWatch:
-        """Watch the znode at `path`, and with `recursive` everything below it, with one persistent watch at the server.
+        """Watch a znode or a whole subtree with a single persistent watch (ZooKeeper 3.6 or later).
 
-        An item is the set of paths that may have changed. It is None first and after each reconnect, when any of them
-        may have changed.
+        Args:
+            path: The znode to watch. It need not exist.
+            recursive: Also watch all descendants.
+
+        Returns:
+            An async context manager and iterator that yields sets of paths that may have changed. It yields None at
+            the start and after each reconnect, meaning that anything may have changed.
         """
         return TreeWatch(self._session, paths.validate(path), recursive=recursive)
 
-    # --- inside
+    # --- internals
 
     def _watch(self, path: str, look: watches.Look[T]) -> WatchStream[T]:
         return WatchStream(self._session, paths.validate(path), look)
@@ -449,7 +590,7 @@ class Client:
 
 
 def _lost_session() -> object:
-    """The session of the SessionExpiredError that the calling task is handling; None if it handles none."""
+    """Return the session of the SessionExpiredError currently being handled, or None if there is no such error."""
     errors: list[BaseException | None] = [sys.exception()]
     for error in errors:
         if isinstance(error, BaseExceptionGroup):

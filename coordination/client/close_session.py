@@ -1,4 +1,4 @@
-"""Ends the session of another process, with that session's id and password.
+"""Closes the session of another process, given the session's id and password.
 
 A supervisor that has proven a process dead calls this, so that the ephemeral znodes of the process are deleted at once
 and not after the session timeout. Any ZooKeeper server supports it: a client attaches to the session and closes it.
@@ -16,7 +16,7 @@ from coordination.wire.client_connection import ClientConnection, Reply
 from coordination.wire.records import ConnectRequest, ConnectResponse
 from coordination.wire.requests import CloseSession
 
-# Attaching sets the session's timeout. If the closeSession request is lost, the session must not live any longer.
+# Attaching resets the session's timeout. Keep it short, so that the session expires soon if closeSession is lost.
 ATTACH_TIMEOUT_MS = 1000
 
 
@@ -24,19 +24,29 @@ class CloseOutcome(Enum):
     """The result of `close_session`."""
 
     CLOSED = "closed"
-    """The server has committed the end of the session and the deletion of its ephemeral znodes."""
+    """The server closed the session and deleted its ephemeral znodes."""
     ALREADY_EXPIRED = "already_expired"
-    """The server knows no such session with this password."""
+    """The server has no session with this id and password."""
     UNREACHABLE = "unreachable"
-    """No server answered. The session may still be alive."""
+    """No server responded. The session may still be alive."""
 
 
 async def close_session(
     hosts: str, session_id: int, password: bytes | Secret, *, timeout_s: float = 2.0, tls: ssl.SSLContext | None = None
 ) -> CloseOutcome:
-    """Close a session at the first server of `hosts` that answers. Network errors are not raised.
+    """Close another client's session, so that its ephemeral znodes are deleted without waiting for the timeout.
 
-    Each server gets an equal share of the remaining `timeout_s`.
+    The servers are tried in order until one responds. Network errors are reported in the result, not raised.
+
+    Args:
+        hosts: A ZooKeeper connect string.
+        session_id: The session's `Client.session_id`.
+        password: The session's `Client.session_password`.
+        timeout_s: The total time limit in seconds. Each server gets an equal share of the remaining time.
+        tls: The TLS context for connecting to the servers' secure client port.
+
+    Returns:
+        Whether the session was closed, had already expired, or no server could be reached.
     """
     secret = password.reveal() if isinstance(password, Secret) else password
     servers = connect_string.parse(hosts).addresses
@@ -60,7 +70,7 @@ async def _close_at(host: str, port: int, session_id: int, password: bytes, tls:
     if tls is not None:
         stream = trio.SSLStream(stream, tls, server_hostname=host, https_compatible=True)
     async with stream:
-        # Both requests are sent at once, which saves a round trip: the server answers them in order.
+        # Send both requests together to save a round trip. The server replies in order.
         await stream.send_all(attach + connection.request(CloseSession(0)))
         while data := await stream.receive_some():
             for event in connection.receive_data(bytes(data)):

@@ -1,10 +1,8 @@
-"""The state of the connection, CONNECTED, SUSPENDED or LOST: to await, to iterate over, and as a cancel scope.
+"""The connection state (CONNECTED, SUSPENDED or LOST), and ways to wait for it, iterate over it and cancel on it.
 
 Curator counterparts: ConnectionState, ConnectionStateManager.
 
-(1) SUSPENDED means that the connection is lost and the session may be alive. LOST means that the session has ended.
-(2) An iterator sees every change, in order.
-(3) Only a new session leads from LOST to another state.
+Iterators see every change, in order. The state leaves LOST only when a new session starts.
 """
 
 import math
@@ -21,9 +19,9 @@ T = TypeVar("T")
 
 
 class Changes(Generic[T]):
-    """An async iterator over changes, in order. It ends when the recipe behind it ends; it needs no closing.
+    """An async iterator that yields changes in order. It ends when its source ends, and need not be closed.
 
-    A reader that is slower than the changes keeps them in memory until it has read them.
+    Unread changes are buffered without limit, so a slow reader misses none.
     """
 
     def __init__(self, first: Iterable[T]) -> None:
@@ -32,10 +30,12 @@ class Changes(Generic[T]):
         self._arrived = trio.Event()
 
     def publish(self, change: T) -> None:
+        """Append a change to this iterator's buffer."""
         self._unread.append(change)
         self._arrived.set()
 
     def end(self) -> None:
+        """End the iteration once the buffered changes have been read."""
         self._has_ended = True
         self._arrived.set()
 
@@ -53,16 +53,19 @@ class Changes(Generic[T]):
 
 
 class Publisher(Generic[T]):
-    """Delivers each change to all followers and listeners."""
+    """Broadcasts each change to all subscribed iterators and callbacks."""
 
     def __init__(self) -> None:
-        # Weak: a reader that leaves its loop is forgotten.
+        # Weak references, so that an abandoned iterator stops accumulating changes.
         self._followers: weakref.WeakSet[Changes[T]] = weakref.WeakSet()
         self._listeners: list[Callable[[T], object]] = []
         self._has_ended = False
 
     def follow(self, first: Iterable[T] = (), kind: type[Changes[T]] = Changes) -> Changes[T]:
-        """Return a new stream that begins with `first`. After the end of `publishing` it has nothing else."""
+        """Return a new iterator that yields `first` and then every later change.
+
+        If the `publishing` block has already exited, the iterator yields only `first`.
+        """
         changes = kind(first)
         if self._has_ended:
             changes.end()
@@ -71,7 +74,7 @@ class Publisher(Generic[T]):
         return changes
 
     def listen(self, listener: Callable[[T], object]) -> None:
-        """Calls `listener(change)` from now on; it must not block."""
+        """Register a callback for every future change. The callback must not block."""
         self._listeners.append(listener)
 
     def publish(self, change: T) -> None:
@@ -82,7 +85,7 @@ class Publisher(Generic[T]):
 
     @contextmanager
     def publishing(self) -> Iterator[None]:
-        """End all streams when the block ends, including those that are requested later."""
+        """End all iterators when this block exits, including iterators that are created afterwards."""
         self._has_ended = False
         try:
             yield
@@ -93,31 +96,41 @@ class Publisher(Generic[T]):
 
 
 class ConnectionState(Enum):
-    """The names are those of kazoo and Curator."""
+    """The state of a client's connection and session. The names are the same as in kazoo and Curator.
+
+    Attributes:
+        CONNECTED: The client is connected and its session is alive.
+        SUSPENDED: The connection is lost and the client is reconnecting. The session and its ephemeral znodes survive
+            until the session timeout.
+        LOST: The session has expired, was closed, or failed to authenticate.
+    """
 
     CONNECTED = "connected"
-    SUSPENDED = "suspended"  # the connection is lost; ephemeral znodes exist until the session timeout
-    LOST = "lost"  # the session has expired, was closed, or was rejected
+    SUSPENDED = "suspended"
+    LOST = "lost"
 
 
 class StateChanges(Changes[ConnectionState]):
-    """An endless async iterator over the present state and every later one. It need not be closed."""
+    """An async iterator that yields the current `ConnectionState` and then every change.
+
+    It never ends, and need not be closed.
+    """
 
 
 class ConnectionStateManager:
-    """The present state, and the tasks that wait for another one."""
+    """Holds the current connection state, and notifies the iterators and cancel scopes that depend on it."""
 
     def __init__(self) -> None:
         self.state = ConnectionState.SUSPENDED
-        # The time of trio's clock from which on a suspended session counts as ended.
+        # The time on trio's clock after which a suspended session is assumed to have expired.
         self._over_at_s = math.inf
         self._changes = Publisher[ConnectionState]()
         self._scopes: dict[trio.CancelScope, tuple[ConnectionState, float]] = {}
 
     def publish(self, state: ConnectionState, *, over_at_s: float = math.inf) -> None:
-        """Set the state, in the trio thread.
+        """Change the connection state. Must be called in the trio thread.
 
-        `over_at_s`: with SUSPENDED, the moment when the server may have expired the session.
+        For SUSPENDED, `over_at_s` is the earliest time at which the server may expire the session.
         """
         if state is self.state:
             return
@@ -133,7 +146,7 @@ class ConnectionStateManager:
         return cast("StateChanges", self._changes.follow([self.state], StateChanges))
 
     async def wait_until(self, reached: Callable[[ConnectionState], bool]) -> ConnectionState:
-        """Wait for a state for which `reached` is true, and return it. The present state counts."""
+        """Wait until the current or a later state satisfies `reached`, and return that state."""
         await trio.lowlevel.checkpoint()
         changes = self.follow()
         while True:
@@ -143,7 +156,10 @@ class ConnectionStateManager:
 
     @contextmanager
     def scope_until(self, ends_on: ConnectionState, margin_s: float = 0) -> Iterator[trio.CancelScope]:
-        """A cancel scope that is cancelled when the state is `ends_on` or LOST."""
+        """Open a cancel scope that is cancelled when the state becomes `ends_on` or LOST.
+
+        It is also cancelled `margin_s` before a suspended session may expire.
+        """
         with trio.CancelScope(deadline=self._over_at_s - margin_s) as scope:
             self._scopes[scope] = ends_on, margin_s
             if self.state is ends_on or self.state is ConnectionState.LOST:

@@ -1,17 +1,17 @@
-"""Writes that are executed exactly once, also when the connection is lost before their reply has come.
+"""Writes that are applied exactly once, even if the connection is lost before the reply arrives.
 
-After a lost connection a client cannot know whether its last write was executed. Reading back does not always tell: a
-queue item that is not there was never added, or another client has taken it already. So each write goes into a `multi`
-whose first operation sets a znode of the writer's own, its request counter, at the version that the writer knows. After
-a lost reply the version of the counter says whether the write was executed. If it was not, the write is sent again, and
-the version check makes sure that only one of the two is executed, however late the first one arrives.
+After a lost connection a client cannot know whether its last write was applied. Reading back does not always help: a
+missing queue item may never have been added, or may already have been consumed. So each write is wrapped in a `multi`
+whose first operation updates the writer's own counter znode at an expected version. If the reply is lost, the counter's
+version shows whether the write was applied. If it was not, the write is resent, and the version check ensures that only
+one of the two attempts succeeds, however late the first one arrives.
 
-Kafka counterpart: the producer id and sequence number of an idempotent producer. ZooKeeper has none; Curator's
-protected creates search for the znode instead, which cannot tell "taken" from "never there".
+Counters are ephemeral znodes under `/exactly_once`. A client has one for each write that it has in flight at a time.
 
-A counter is an ephemeral znode in `/exactly_once`, one for each write that a client has under way at the same time.
+Kafka counterpart: the producer id and sequence number of an idempotent producer. ZooKeeper has no equivalent. Curator's
+protected creates search for the znode instead, which cannot distinguish "consumed" from "never created".
 
-`RetryPolicy` is for operations that may be executed twice.
+For idempotent operations, use `RetryPolicy` instead.
 """
 
 import random
@@ -42,13 +42,19 @@ from coordination.errors import (
 T = TypeVar("T")
 
 COUNTERS = "/exactly_once"
-# How long the cancelled callers of a client wait in all for writes that they have begun; the writes themselves go on.
+# How long, in total, a client's cancelled tasks wait for writes that they started. The writes continue afterwards.
 CANCELLED_WAIT_S = 1.0
 
 
 class Executed(NamedTuple):
-    """`zxid` is the txn, and so the czxid of the znode that it created, whose path is `created`. The number of a
-    sequential one is missing if the reply was lost and the znode is gone already. `time_ms` is the server's clock then.
+    """The result of `exactly_once`.
+
+    Attributes:
+        zxid: The zxid of the transaction, which is also the czxid of any znode that it created.
+        time_ms: The server's time of the transaction, in milliseconds since the Unix epoch.
+        session_id: The session that made the write.
+        created: The path of the created znode, if any. It lacks the sequence number if the reply was lost and the znode
+            has already been deleted.
     """
 
     zxid: int
@@ -76,15 +82,25 @@ async def exactly_once(
     undo: Callable[[Executed], Awaitable[object]] | None = None,
     session_id: int | None = None,
 ) -> Executed:
-    """Executes all operations in one txn, or raises the error of the one that was rejected.
+    """Apply `operations` atomically and exactly once, retrying after lost connections.
 
-    Waits for the connection if it is lost; the caller's cancel scope is the deadline. A cancelled caller has sent
-    nothing, or gets the result, or `undo` is called with it as soon as it is known. After `SessionExpiredError` the
-    operations may have been executed. With `session_id` they are executed in that session or not at all.
+    The call waits for the connection without limit; use a cancel scope as the deadline. If the caller is cancelled,
+    then
+    either nothing was applied, or the call still returns the result, or `undo` is called with the result later.
+
+    Args:
+        zk: The client.
+        operations: The operations, as for `Client.multi`.
+        undo: Reverts the write if it succeeds after the caller was cancelled.
+        session_id: If given, apply the operations only in this session.
+
+    Raises:
+        KeeperError: The error of the operation that the server rejected.
+        SessionExpiredError: The session ended. The operations may or may not have been applied.
     """
     await zk.wait_for(ConnectionState.CONNECTED)
     counter = await _take_counter(zk)
-    has_gone = False  # the caller
+    has_gone = False  # whether the caller was cancelled
 
     async def execute() -> Executed | None:
         try:
@@ -103,7 +119,7 @@ async def exactly_once(
     except trio.Cancelled:
         has_gone = True
         raise
-    assert executed is not None, "only a caller that has gone gets nothing"
+    assert executed is not None, "the result is None only after the caller was cancelled"
     return executed
 
 
@@ -126,7 +142,7 @@ async def _create(zk: Client, counter: _Counter) -> _Counter:
         try:
             await zk.create(counter.path, ephemeral=True)
         except NodeExistsError:
-            pass  # created by the try whose reply was lost
+            pass  # an earlier attempt succeeded, but its reply was lost
         except NoNodeError:
             await zk.ensure_path(COUNTERS, container=True)
             continue
@@ -139,7 +155,7 @@ async def _create(zk: Client, counter: _Counter) -> _Counter:
 async def _execute(
     zk: Client, counter: _Counter, operations: Sequence[Operation], caller_has_gone: Callable[[], bool]
 ) -> Executed | None:
-    """None if nothing was executed, and nobody waits for it any more."""
+    """Send the multi until its outcome is known. Return None if it was not applied and the caller was cancelled."""
     too_large: RequestTooLargeError | None = None
     while zk.session_id == counter.session_id:
         try:
@@ -147,15 +163,15 @@ async def _execute(
         except MultiError as rejection:
             if rejection.index > 0:
                 raise rejection.error from None
-            if isinstance(rejection.error, NoNodeError):  # somebody has deleted the counter
+            if isinstance(rejection.error, NoNodeError):  # another client deleted the counter
                 await _create(zk, counter)
                 counter.version = 0
                 continue
-            # The counter has moved on: an earlier try was executed after all.
+            # The counter's version has advanced, so an earlier attempt succeeded after all.
         except (ConnectionLossError, OperationTimeoutError):
-            await zk.sync(counter.path)  # another server of an ensemble may be behind the one that has executed it
+            await zk.sync(counter.path)  # the new server may lag behind the one that applied the write
         except RequestTooLargeError as error:
-            too_large = error  # unless the counter shows that the connection was lost for another reason
+            too_large = error  # raised below, unless the counter shows that the write was applied
             await zk.sync(counter.path)
         else:
             counter.version += 1
@@ -177,7 +193,7 @@ async def _execute(
 
 
 async def _find_created(zk: Client, operations: Sequence[Operation], zxid: int) -> str:
-    """The path that the server gave to the new znode: the txn tells it from all others."""
+    """Return the path of the znode that transaction `zxid` created, searching by czxid if the znode is sequential."""
     create = next((operation for operation in operations if isinstance(operation, Create)), None)
     if create is None or not create.sequence:
         return "" if create is None else create.path
@@ -186,7 +202,7 @@ async def _find_created(zk: Client, operations: Sequence[Operation], zxid: int) 
         names = [name for name in await zk.children(directory) if name.startswith(prefix)]
     except NoNodeError:
         names = []
-    for name in sorted(names, key=lambda name: name[-paths.SEQUENCE_DIGITS :], reverse=True):  # the last ones are new
+    for name in sorted(names, key=lambda name: name[-paths.SEQUENCE_DIGITS :], reverse=True):  # newest first
         stat = await zk.exists(paths.join(directory, name))
         if stat is not None and stat.czxid == zxid:
             return paths.join(directory, name)
@@ -196,12 +212,13 @@ async def _find_created(zk: Client, operations: Sequence[Operation], zxid: int) 
 async def uninterrupted(
     zk: Client, work: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None
 ) -> T:
-    """The result of `work`, which a cancellation of the caller does not interrupt.
+    """Run `work` to completion even if the caller is cancelled, and return its result.
 
-    A write that was sent may be executed, whether or not its sender is cancelled. So a cancelled caller gets the result
-    if it comes within a second, and learns of the cancellation at its next checkpoint. Without a connection it may take
-    longer: then the caller goes, and `undo(result)` runs as soon as there is a result. ZooKeeper clients in other
-    languages do the same on a background thread (Curator's guaranteed deletes); here it is a system task of trio.
+    A write that was sent may be applied whether or not its sender is cancelled. So a cancelled caller still gets the
+    result if it arrives within a second, and sees the cancellation at its next checkpoint. If it takes longer, for
+    example during an outage, the caller is cancelled and `undo(result)` runs once the result arrives.
+
+    `work` runs in a trio system task. Other clients use a background thread for this (Curator's guaranteed deletes).
     """
     results: list[outcome.Outcome[T]] = []
     finished = trio.Event()
@@ -212,13 +229,13 @@ async def uninterrupted(
         _waiting_since_s.pop(zk, None)
         finished.set()
         if abandoned and undo is not None and isinstance(results[0], outcome.Value):
-            await outcome.acapture(undo, results[0].value)  # an error means that the end of the session has undone it
+            await outcome.acapture(undo, results[0].value)  # on error, the session's end has already undone it
 
     trio.lowlevel.spawn_system_task(run)
     try:
         await finished.wait()
     except trio.Cancelled:
-        # A program that ends during an outage gives back all that it holds, and the second is for all of that.
+        # A program that exits during an outage releases many znodes. They share one deadline, so that it exits fast.
         began_s = _waiting_since_s.setdefault(zk, trio.current_time())
         with trio.CancelScope(deadline=began_s + CANCELLED_WAIT_S, shield=True):
             await finished.wait()
@@ -229,7 +246,7 @@ async def uninterrupted(
 
 
 async def to_its_end(zk: Client, work: Callable[[], Awaitable[object]]) -> None:
-    """Runs `work` also in a cancelled scope, and waits a second for its end. Without a connection it goes on alone."""
+    """Run cleanup `work` even in a cancelled scope. Wait for it for up to a second, then leave it in the background."""
     with trio.CancelScope() as scope:
         scope.cancel()
         await uninterrupted(zk, work)
@@ -240,11 +257,20 @@ PASSING = (ConnectionLossError, OperationTimeoutError, ThrottledOpError)
 
 @dataclass(frozen=True)
 class RetryPolicy:
-    """`await RetryPolicy(tries=5).call(lambda: zk.set("/a", b"x"))`
+    """Retries an idempotent operation after transient errors, with exponential backoff and jitter.
 
-    Only for operations that may be executed twice, because a lost reply does not say whether they were. Pauses grow
-    from `first_ms` by `growth` up to `max_ms`, and up to `jitter` of each is left out by chance, so that many clients
-    do not come back at the same moment. kazoo counterpart: KazooRetry; Curator counterpart: ExponentialBackoffRetry.
+        await RetryPolicy(tries=5).call(lambda: zk.set("/a", b"x"))
+
+    Use it only for operations that are safe to run twice, because an attempt whose reply was lost may have been
+    applied.
+    kazoo counterpart: KazooRetry. Curator counterpart: ExponentialBackoffRetry.
+
+    Attributes:
+        tries: The maximum number of attempts, including the first.
+        first_ms: The delay after the first failed attempt.
+        growth: The factor by which the delay grows after each attempt.
+        max_ms: The longest delay.
+        jitter: Each delay is shortened by a random fraction up to this value, so that clients do not retry in lockstep.
     """
 
     tries: int = 5
@@ -254,14 +280,22 @@ class RetryPolicy:
     jitter: float = 0.3
 
     def pauses_ms(self, chance: Callable[[], float]) -> Iterator[float]:
-        """The pause after each failed try but the last; `chance` gives numbers from 0 to 1."""
+        """Yield the delays between attempts, in milliseconds.
+
+        Args:
+            chance: Returns a random number between 0 and 1, like `random.random`.
+        """
         pause_ms = self.first_ms
         for _ in range(self.tries - 1):
             yield min(pause_ms, self.max_ms) * (1 - self.jitter * chance())
             pause_ms *= self.growth
 
     async def call(self, operation: Callable[[], Awaitable[T]]) -> T:
-        """The result of the first try that succeeds. Raises the error of the last try, and any that will not pass."""
+        """Call `operation` until it succeeds, and return its result.
+
+        ConnectionLossError, OperationTimeoutError and ThrottledOpError are retried, and raised only from the last
+        attempt. Any other exception is raised immediately.
+        """
         for pause_ms in self.pauses_ms(random.random):
             try:
                 return await operation()

@@ -2,16 +2,16 @@
 
 kazoo counterparts: SequentialThreadingHandler, ConnectionHandler.
 
-(1) A session has one thread. Answers and watch events go from it directly to the trio thread (`CallbackQueue`).
-(2) The server counts as heard when it answers. Watch events do not count: a server that cannot hear this client any
-    more still sends them. The time is that of the beginning of the wait for the answer's bytes, because a process that
-    was paused may read bytes that are as old as its pause.
-(3) The client leaves a server that it has not heard for 2/3 of the session timeout, even while it can write to it.
-(4) A ping is sent after at most 2/3 of that time, and at most 20 pings in one session timeout.
-(5) The log contains no request, credential or session password, and an error of the thread is not printed to stderr.
+* Each session has one thread, which passes replies and watch events directly to the trio thread (`CallbackQueue`).
+* Only replies count as a sign of life from the server. Watch events do not, because a server that no longer receives
+  from this client still sends them. A reply is timestamped with the start of the wait for it, because a process that
+  was paused may read bytes that are as old as the pause.
+* The client disconnects from a server that has not replied for 2/3 of the session timeout, even if writes still work.
+* A ping is sent after at most 2/3 of that read timeout, and at most 20 pings are sent per session timeout.
+* Requests, credentials and session passwords are never logged, and errors in the thread are not printed to stderr.
 """
 
-# kazoo has no types: its objects are Any here, and client.py gives them types.
+# kazoo has no type annotations, so its objects are Any here. client.py adds the types.
 # mypy: disable-error-code=no-untyped-call
 
 import errno
@@ -40,15 +40,15 @@ from coordination.client.watches import WatchTable
 from coordination.faults.sockets import network
 from coordination.secret import Secret
 
-# In a burst of requests, the server's socket is checked after each group of this size.
+# During a burst of requests, poll the server's socket after every this many requests.
 REQUESTS_PER_LOOK = 32
 # As fractions of the session timeout:
-SILENCE = 2 / 3  # after this silence the client leaves the server (ZooKeeper: readTimeout)
-TICK = 1 / 6  # the longest wait of the connection thread
+SILENCE = 2 / 3  # disconnect after this long without a reply (ZooKeeper: readTimeout)
+TICK = 1 / 6  # the longest that the connection thread blocks
 PING_GAP = 1 / 20  # the shortest time between two pings
-# Limits TICK, so that a tiny session timeout does not cause a busy loop.
+# A lower bound for TICK, so that a tiny session timeout does not cause a busy loop.
 TICK_MIN_S = 0.010
-# The shortest timeout for a handshake and for the rest of a frame, so that a tiny session timeout can be negotiated.
+# The minimum timeout for a handshake or the rest of a frame, so that a tiny session timeout can be negotiated.
 PATIENCE_MIN_S = 0.100
 
 log = logging.getLogger("coordination.client")
@@ -58,12 +58,13 @@ logging.getLogger("kazoo").addHandler(logging.NullHandler())
 
 
 class ServerSilentError(Exception):
-    """The server did not answer in time.  kazoo treats this as a lost connection."""
+    """The server did not reply in time. kazoo treats this as a lost connection."""
 
 
 class KazooLogger:
-    """The logger for kazoo: lowers the level of connection changes, and drops messages that may contain requests or
-    passwords.
+    """A logger for kazoo that demotes its messages by one level and drops its debug messages.
+
+    The debug messages may contain requests and passwords.
     """
 
     def _nowhere(self, *_args: object, **_kwargs: object) -> None:
@@ -82,12 +83,12 @@ class KazooLogger:
     def error(self, message: str, *args: object, **_kwargs: object) -> None:
         log.warning(message, *args)
 
-    # kazoo's `exception` logs a traceback, whose local variables may be secret. `spawn` keeps the error itself.
+    # kazoo's `exception` logs a traceback, whose local variables may be secret. `spawn` records the error instead.
     exception = error
 
 
 class KazooHandler:
-    """What kazoo's client and connection use of IHandler, for a program with another event loop."""
+    """Implements the part of kazoo's IHandler interface that is needed when trio is the event loop."""
 
     timeout_exception = ServerSilentError
     event_object = threading.Event
@@ -97,7 +98,7 @@ class KazooHandler:
         self.host_count = 1
         self.last_heard_s = time.monotonic()
         self.crash: Exception | None = None
-        self.last_failure = ""  # why the last attempt to connect has failed
+        self.last_failure = ""  # why the last connection attempt failed
         self._tls = tls
         self._end_wait = threading.Event()
         self._finish_by_s: float | None = None
@@ -105,21 +106,21 @@ class KazooHandler:
         self._requests_since_look = 0
         self._waiting_since_s = self._received_s = self.last_heard_s
 
-    # --- from any thread
+    # --- callable from any thread
 
     def cut(self) -> None:
-        """End the present connection or attempt to connect, and skip the pause before the next one."""
+        """Abort the current connection or connection attempt, and skip the backoff before the next attempt."""
         self._end_wait.set()
         current = self._socket
         if current is not None:
             current.cut()
 
     def finish_by(self, deadline_s: float) -> None:
-        """Wait for nothing beyond this moment of `time.monotonic()`."""
+        """Set a `time.monotonic()` deadline beyond which the connection thread never blocks."""
         self._finish_by_s = deadline_s
         self._end_wait.set()
 
-    # --- kazoo's interface, in the connection thread
+    # --- called by kazoo in the connection thread
 
     def start(self) -> None:
         pass
@@ -146,7 +147,7 @@ class KazooHandler:
     ) -> socket.socket:
         host, port = address
         if timeout is None:
-            # kazoo searches for a writable server while it is connected to a read-only one. This blocks.
+            # kazoo is probing for a writable server while connected to a read-only one. This call blocks.
             plain = socket.create_connection(address, PATIENCE_MIN_S)
             return plain if self._tls is None else self._tls.wrap_socket(plain, server_hostname=hostname or host)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -156,8 +157,8 @@ class KazooHandler:
             new = TlsSocket(family, self._note_received, self._tls, hostname or host)
         self._socket = new
         try:
-            # Each server gets an equal share of the session timeout, so that one that drops packets does not cost the
-            # session.
+            # Each server gets an equal share of the session timeout, so that one unreachable server cannot use it all
+            # up.
             wait_s = self._bounded(min(timeout, self.session_timeout_s / self.host_count), False)
             network.prepare(new, host, port, wait_s)
             error = new.connect_ex((host, port))
@@ -168,7 +169,7 @@ class KazooHandler:
                 error = new.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if error:
                 raise OSError(error, os.strerror(error))
-            new.getpeername()  # raises if the connection timed out or was cut
+            new.getpeername()  # raises if the attempt timed out or was aborted
             new.begin(wait_s)
             return new
         except BaseException:
@@ -178,10 +179,9 @@ class KazooHandler:
     def select(
         self, rlist: Sequence[Any], wlist: Sequence[Any], _xlist: Sequence[Any], timeout: float | None = None
     ) -> tuple[list[Any], list[Any], list[Any]]:
-        """Like select.select, for the two sockets that kazoo has from this handler, and with the timeouts of the
-        session.
+        """Emulate `select.select` for this handler's two sockets, and enforce the session's read timeout.
 
-        kazoo waits for the server alone in the middle of a frame, and for the server and new requests in its main loop.
+        In the middle of a frame, kazoo waits only for the server. In its main loop it also waits for new requests.
         """
         if wlist:
             return [], list(wlist), []  # BufferedSocket accepts any amount
@@ -206,12 +206,12 @@ class KazooHandler:
         silent_s = time.monotonic() - self.last_heard_s
         if silent_s >= self.session_timeout_s * SILENCE:
             raise self.timeout_exception(f"nothing heard from the server for {silent_s:.3f} s")
-        # An empty list would mean a missing ping reply to kazoo. An object that is none of its sockets makes it check
-        # the clock.
+        # kazoo would take an empty list for a missed ping reply. An object that is not one of its sockets just makes it
+        # check the clock.
         return [self], [], []
 
     def _poll(self, server: BufferedSocket, requests: WakeupTokens | None, wait_s: float) -> list[Any]:
-        """Send everything written, then return the sockets that are ready."""
+        """Flush buffered writes, wait up to `wait_s`, and return the sockets that are readable."""
         server.flush(self._bounded(None, False))
         poller = select.poll()
         poller.register(server, select.POLLIN)
@@ -228,7 +228,7 @@ class KazooHandler:
                 ready.append(requests)
         return ready
 
-    # --- inside
+    # --- internals
 
     def _bounded(self, timeout: float | None, in_main_loop: bool) -> float:
         wait_s = self.session_timeout_s if timeout is None else timeout
@@ -248,7 +248,7 @@ class KazooHandler:
         self._received_s = self._waiting_since_s
 
     def note_answer(self) -> None:
-        """The bytes that were received last had an answer."""
+        """Record that the most recently received bytes contained a reply, which proves that the server is alive."""
         self.last_heard_s = max(self.last_heard_s, self._received_s)
 
     def sleep_func(self, seconds: float) -> None:
@@ -257,9 +257,9 @@ class KazooHandler:
 
 
 class CallbackQueue:
-    """Runs functions in the trio thread, in order, for any thread.
+    """A thread-safe queue of functions to run in the trio thread, in order.
 
-    One wake-up covers all functions that are waiting.
+    A single wake-up runs all queued functions.
     """
 
     def __init__(self, token: trio.lowlevel.TrioToken) -> None:
@@ -268,7 +268,7 @@ class CallbackQueue:
         self._awake = False
 
     def post(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Add a function, which must not raise. After the end of the trio run it is dropped."""
+        """Queue a function, which must not raise. It is dropped if trio has already finished."""
         self._waiting.append((function, arguments))
         if not self._awake:
             self._awake = True
@@ -278,8 +278,8 @@ class CallbackQueue:
                 self._waiting.clear()
 
     def _deliver(self) -> None:
-        # The flag goes first: a function that was added before sees the flag and is counted, and a later one wakes
-        # again.
+        # Clear the flag first. A function posted before this line is counted below, and one posted after it schedules
+        # another wake-up.
         self._awake = False
         for _ in range(len(self._waiting)):
             function, arguments = self._waiting.popleft()
@@ -287,7 +287,7 @@ class CallbackQueue:
 
 
 class KazooConnection(ConnectionHandler):
-    """kazoo's connection, which keeps the granted timeout and sends pings at an even pace."""
+    """kazoo's connection handler, adapted to track the granted session timeout and to rate-limit pings."""
 
     def __init__(
         self,
@@ -324,17 +324,17 @@ class KazooConnection(ConnectionHandler):
             raise
 
     def _connect_after_outage(self, host: str, hostip: str, port: int) -> Any:
-        """Connect, and end the session if the service has lost writes that this client has seen.
+        """Reconnect, and expire the session if the service has lost writes that this client has seen.
 
-        A server that was restored from a backup closes the connection of a client with a newer zxid, without a reason.
-        The client would retry for ever, and its caches would show data that no longer exists. So after a whole session
-        timeout without an answer it claims no zxid, and compares the zxids itself before it sends any other request.
+        A server restored from a backup silently closes the connection of a client with a newer zxid. The client would
+        retry forever, and its caches would show data that no longer exists. So after a full session timeout without a
+        reply, the client connects with zxid 0 and compares the zxids itself before it sends any other request.
         """
         seen_zxid, self.client.last_zxid = self.client.last_zxid, 0
         try:
             timeouts = super()._connect(host, hostip, port)
             if self.client.client_state == KeeperState.CONNECTED_RO:
-                return timeouts  # such a server cannot sync, and the program has accepted stale data
+                return timeouts  # a read-only server cannot sync, and the program has opted in to stale data
             zxid = self._invoke(self._kazoo_handler.session_timeout_s, Sync("/"), xid=1)
         except (ConnectionLoss, SessionMovedError) as error:
             raise ConnectionDropped from error
@@ -364,7 +364,7 @@ class KazooConnection(ConnectionHandler):
         self._callbacks.post(self._watches.fired, event.type, event.path)
 
     def _send_request(self, read_timeout: float, connect_timeout: float) -> None:
-        # A caller that was cancelled before its request could be sent has gone, and nothing must be executed later.
+        # Drop requests whose callers were cancelled before they were sent, so that they are not executed later.
         queue, wake_ups = self.client._queue, self._read_sock
         while queue and wake_ups is not None and getattr(queue[0][1], "is_abandoned", False):
             queue.popleft()
@@ -374,7 +374,7 @@ class KazooConnection(ConnectionHandler):
             super()._send_request(read_timeout, connect_timeout)
 
     def _authenticate_with_sasl(self, _host: str, timeout: float) -> None:
-        """DIGEST-MD5, the mechanism that ZooKeeper has without Kerberos."""
+        """Authenticate with SASL DIGEST-MD5, the mechanism that ZooKeeper offers without Kerberos."""
         user, password = self.sasl_options
         self._submit(SASL(b""), timeout, 1)
         _, buffer, offset = self._read_header(timeout)
@@ -383,7 +383,7 @@ class KazooConnection(ConnectionHandler):
             response, proof = sasl.client_response(
                 challenge or b"", user=user, password=password, cnonce=secrets.token_hex(16)
             )
-        except sasl.SaslError:  # the server has another mechanism, or none
+        except sasl.SaslError:  # the server uses another mechanism, or none
             raise AuthFailedError from None
         self._submit(SASL(response), timeout, 2)
         try:
@@ -397,8 +397,8 @@ class KazooConnection(ConnectionHandler):
         self._has_proven_itself = True
 
     def _send_ping(self, connect_timeout: float) -> None:
-        # kazoo subtracts up to 0.4 s from the time between pings. With a session timeout below 1.2 s it would never
-        # pause.
+        # kazoo subtracts up to 0.4 s from the ping interval, so with a session timeout below 1.2 s it would ping
+        # continuously.
         now_s = time.monotonic()
         if now_s - self._last_ping_s >= self._kazoo_handler.session_timeout_s * PING_GAP:
             self._last_ping_s = now_s

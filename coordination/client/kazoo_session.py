@@ -1,17 +1,17 @@
-"""One session of the client: passes calls, answers and events between trio and kazoo's connection thread.
+"""One client session, which passes requests, replies and events between trio and kazoo's connection thread.
 
 ZooKeeper counterpart: ClientCnxn, with its send thread and event thread.
 
-(1) Answers and events reach the trio thread in the order in which the connection thread has received them. A watch
-    event therefore arrives before a reply that follows it on the wire.
-(2) Cancelling a call does not affect kazoo: the request stays sent, and its answer is dropped.
-(3) When the session ends, the connection thread ends, and every waiting call raises the reason. Nothing is ever sent on
-    another session in its place, which kazoo by itself would do.
-(4) During a planned reconnect (`reattach`) calls wait, and the state becomes SUSPENDED only if the reconnect fails.
-(5) `aclose` returns in time, with or without a server.
+* Replies and events reach the trio thread in the order in which they were received, so a watch event is delivered
+  before any reply that follows it on the wire.
+* Cancelling a call does not recall a request that was already sent. Its reply is dropped.
+* When the session ends, the connection thread exits and every pending call raises the reason. Unlike plain kazoo, this
+  class never continues on a new session.
+* During a planned reconnect (`reattach`), calls wait, and the state becomes SUSPENDED only if the reconnect fails.
+* `aclose` returns within its time limit, whether or not a server is reachable.
 
-The path from the bytes of an event to the waiting task takes 0.3 ms (median) and 0.9 ms (p99), measured on two busy
-cores. kazoo's own handler adds a worker thread in between, and starts three threads for each client instead of one.
+From the arrival of an event's bytes to the waiting task takes 0.3 ms (median) and 0.9 ms (p99), measured on two busy
+cores. kazoo's own handler adds a worker thread in between, and starts three threads per client instead of one.
 """
 
 # mypy: untyped-calls-exclude=kazoo
@@ -51,16 +51,16 @@ from coordination.wire.jute import FRAME_BYTES_MAX
 
 T = TypeVar("T")
 
-# The pauses between attempts to connect, in seconds: short after a restart, longer while a server stays away.
+# The reconnect backoff, in seconds: quick after a server restart, slower while a server stays down.
 PAUSES = {"max_tries": -1, "delay": 0.015, "max_delay": 0.200, "backoff": 1.6, "max_jitter": 0.2}
-# Time beyond the closing deadline for the thread that waits for the end of the connection thread.
+# Extra time after the close deadline for joining the connection thread.
 JOIN_GRACE_S = 0.5
 
 
 class _Call:
-    """A request without an answer yet, and the task that waits for it.
+    """A pending request, and the task that waits for its reply.
 
-    For kazoo this is the future (IAsyncResult) of the request: the connection thread calls `set` or `set_exception`.
+    kazoo sees this as the request's future (IAsyncResult): the connection thread calls `set` or `set_exception`.
     """
 
     __slots__ = ("is_abandoned", "path", "post", "task")
@@ -92,7 +92,7 @@ class _Call:
 
 
 class KazooSession:
-    """One session with a coordination service, on one kazoo client and its thread."""
+    """One ZooKeeper session, backed by one kazoo client and its connection thread."""
 
     def __init__(
         self,
@@ -112,21 +112,21 @@ class KazooSession:
         self.servers = connect_string.parse(hosts.rstrip("/"))
         self.watches = WatchTable(self._send, self.servers)
         self._request_bytes_max = jute_maxbuffer
-        self._accepted_bytes = FRAME_BYTES_MAX  # servers are known to accept requests of this size
+        self._accepted_bytes = FRAME_BYTES_MAX  # the largest request size that servers are known to accept
         self._has_credentials = bool(auth or sasl)
         self._states = states
-        self._began = began  # called when the session has begun, before any other task can see the state CONNECTED
+        self._began = began  # called once the session is established, before any task can see CONNECTED
         self._callbacks = CallbackQueue(trio.lowlevel.current_trio_token())
         self._calls: set[_Call] = set()
         self._idle = trio.Event()
         self._over: Callable[[str], CoordinationError] | None = None
         self._closing = False
-        self._has_chroot = not self.servers.chroot  # as far as the answers have shown
-        self._held: trio.Event | None = None  # exists while calls wait for a planned reconnect
+        self._has_chroot = not self.servers.chroot  # whether the chroot is known to exist
+        self._held: trio.Event | None = None  # not None while calls wait for a planned reconnect
         self._attached = trio.Event()
         self._handler = KazooHandler(session_timeout_ms, tls)
         kazoo: Any = KazooClient(
-            hosts=self.servers.hosts,  # `servers` has the chroot
+            hosts=self.servers.hosts,  # without the chroot, which `servers` applies
             handler=self._handler,
             auth_data=set(auth),
             read_only=read_only,
@@ -135,12 +135,12 @@ class KazooSession:
         )
         kazoo._session_timeout = session_timeout_ms  # the constructor rounds to seconds
         kazoo._connection = KazooConnection(kazoo, self._handler, self._callbacks, self.watches, sasl)
-        kazoo.state = KazooState.SUSPENDED  # it begins as LOST, and would not tell that a first connection has failed
+        kazoo.state = KazooState.SUSPENDED  # kazoo starts as LOST, and then would not report a failed first connection
         kazoo.add_listener(self._state_changed)
         self._handler.host_count = len(kazoo.hosts)
         self.kazoo = kazoo
 
-    # --- life
+    # --- lifecycle
 
     @property
     def session_timeout_ms(self) -> int:
@@ -148,11 +148,16 @@ class KazooSession:
 
     @property
     def last_heard_s(self) -> float:
-        """The `time.monotonic()` of the last bytes from the server, including answers to pings."""
+        """The `time.monotonic()` of the last reply from the server, including replies to pings."""
         return self._handler.last_heard_s
 
     async def open(self, connect_timeout_ms: int) -> None:
-        """Connect. NotConnectedError: no server answered in time. AuthFailedError: a credential was rejected."""
+        """Establish the session.
+
+        Raises:
+            NotConnectedError: No server responded in time.
+            AuthFailedError: The server rejected a credential.
+        """
         self.kazoo.start_async()
         with trio.move_on_after(connect_timeout_ms / 1000) as patience:
             await self._attached.wait()
@@ -160,7 +165,7 @@ class KazooSession:
             raise self._not_connected(f"answered within {connect_timeout_ms} ms")
         self.raise_if_over()
         if self._has_credentials:
-            await self.call("/", Exists, False)  # a rejected credential is answered before this request
+            await self.call("/", Exists, False)  # an authentication failure arrives before this reply
 
     def _not_connected(self, what: str) -> NotConnectedError:
         failure = f" ({self._handler.last_failure})" if self._handler.last_failure else ""
@@ -171,9 +176,9 @@ class KazooSession:
         )
 
     async def aclose(self, within_ms: int, why: type[SessionExpiredError] = ConnectionClosedError) -> None:
-        """Close the session, which deletes its ephemeral znodes. Calls that wait raise `why`.
+        """Close the session, which deletes its ephemeral znodes. Pending calls raise `why`.
 
-        Returns within about `within_ms`, also without a server.
+        This takes about `within_ms` at most, even if no server is reachable.
         """
         with trio.CancelScope(shield=True):
             if not self._closing:
@@ -187,9 +192,9 @@ class KazooSession:
                 self._states.publish(ConnectionState.LOST)
 
     def _stop_kazoo(self) -> None:
-        """Wait for the connection thread, which ends at the closing deadline. Called by a worker thread."""
+        """Stop the connection thread and wait until it exits, at the close deadline at the latest. Blocks."""
         if self.kazoo._stopped.is_set():
-            self.kazoo._connection.stop()  # the session was lost, and the thread ends by itself
+            self.kazoo._connection.stop()  # the session was lost, so the thread is already exiting
         else:
             self.kazoo.stop()
         self.kazoo.close()
@@ -197,11 +202,11 @@ class KazooSession:
     # --- calls
 
     async def call(self, path: str, request: Any, *fields: Any) -> Any:
-        """Send one of kazoo's requests, whose first field is the path, and return its answer."""
+        """Build a kazoo request of class `request` from `path` and `fields`, send it, and return the reply."""
         return await self.submit_request(path, request(self.servers.server_path(path), *fields))
 
     async def submit_request(self, path: str, request: Any) -> Any:
-        """Send one of kazoo's requests, and return its answer. Its errors become errors about `path`."""
+        """Send a kazoo request and return the reply. Errors are raised as KeeperErrors for `path`."""
         encoded = EncodedRequest(request, path, self._request_bytes_max)
         await trio.lowlevel.checkpoint_if_cancelled()
         while self._held is not None:
@@ -210,7 +215,7 @@ class KazooSession:
         call = _Call(self._callbacks.post, path)
         self._calls.add(call)
         try:
-            self.kazoo._call(encoded, call)  # kazoo's thread sends it, and gives the answer to `call.set`
+            self.kazoo._call(encoded, call)  # kazoo's thread sends it and passes the reply to `call.set`
             answer = await trio.lowlevel.wait_task_rescheduled(call.abandon)
             self._accepted_bytes = max(self._accepted_bytes, encoded.size_bytes)
             return answer
@@ -226,10 +231,11 @@ class KazooSession:
                 self._idle.set()
 
     def _raise_if_too_large(self, request: EncodedRequest, path: str) -> None:
-        """Blame a lost connection on the size of a request, if that is the likely cause.
+        """Raise RequestTooLargeError if the size of `request` is the likely cause of a lost connection.
 
-        A server gives no reason when it closes a connection. Callers repeat requests after ConnectionLossError, and
-        would repeat one that is too large for ever.
+        A server gives no reason when it closes a connection. Callers retry after ConnectionLossError, and would
+        otherwise
+        retry an oversized request forever.
         """
         timed_out = time.monotonic() - self.last_heard_s >= self._handler.session_timeout_s * SILENCE
         if request.was_sent and request.size_bytes > self._accepted_bytes and not timed_out:
@@ -241,10 +247,10 @@ class KazooSession:
             ) from None
 
     async def until_answered(self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        """Repeat a read after each lost connection, until it is answered or the session has ended.
+        """Call `call(*arguments)`, and retry after each lost connection until it returns or the session ends.
 
-        A write must not be repeated, because it may have been executed although its answer is lost. A second sequential
-        create would make two znodes, and a second versioned set would be rejected because of the first.
+        Use this only for idempotent requests, because a request whose reply was lost may have been executed. Retrying a
+        sequential create would create two znodes, and a retried versioned set would fail because of the first attempt.
         """
         while True:
             try:
@@ -254,7 +260,7 @@ class KazooSession:
                 self.raise_if_over()
 
     async def _look_for_chroot(self, path: str) -> None:
-        """Without the chroot of the connect string no znode can be there, and the error has to say so."""
+        """Raise a NoNodeError that names the chroot if the chroot itself does not exist."""
         if not self._has_chroot:
             self._has_chroot = await self.submit_request(path, Exists(self.servers.chroot, False)) is not None
             if not self._has_chroot:
@@ -265,7 +271,7 @@ class KazooSession:
                 ) from None
 
     def _send(self, path: str, request: Any, *fields: Any) -> None:
-        """Send a request whose answer nobody needs."""
+        """Send a request and ignore its reply."""
         if self._over is None:
             encoded = EncodedRequest(request(self.servers.server_path(path), *fields), path, self._request_bytes_max)
             self.kazoo._call(encoded, None)
@@ -275,8 +281,9 @@ class KazooSession:
             raise self._over_error(path)
 
     def _over_error(self, path: str) -> CoordinationError:
-        """Return a new exception for each task, because one exception raised in several tasks would collect all their
-        tracebacks.
+        """Return a new exception that says why the session ended.
+
+        Each task gets its own instance, because a shared one would accumulate the tracebacks of all tasks.
         """
         assert self._over is not None
         error = self._over(path)
@@ -287,9 +294,9 @@ class KazooSession:
     # --- states
 
     def _state_changed(self, state: str) -> None:
-        """Called by the connection thread when kazoo changes its state."""
+        """Handle a change of kazoo's connection state. Runs in the connection thread."""
         if state == KazooState.LOST:
-            # kazoo would start a new session on the same client.
+            # Stop kazoo, which would otherwise start a new session on the same client.
             self.kazoo._stopped.set()
             self._handler.finish_by(time.monotonic())
             self._callbacks.post(self._lost, self.kazoo.client_state)
@@ -345,13 +352,16 @@ class KazooSession:
     def is_over(self) -> bool:
         return self._over is not None
 
-    # --- the session timeout, live
+    # --- changing the session timeout
 
     async def reattach(self, session_timeout_ms: int, within_ms: int) -> int:
-        """Connect again to the same session with another timeout, and return the timeout that was granted (ms).
+        """Reconnect to the same session with a new timeout, and return the granted timeout in milliseconds.
 
-        A server reads the timeout whenever a client attaches (ZooKeeper's reopenSession). ConnectionLossError: this
-        took longer than `within_ms`. The new timeout is then requested at the next reconnect.
+        A server reads the timeout whenever a client connects (ZooKeeper's reopenSession).
+
+        Raises:
+            ConnectionLossError: Reconnecting took longer than `within_ms`. The new timeout is then requested at the
+                next reconnect.
         """
         while self._held is not None:
             await self._held.wait()

@@ -1,6 +1,6 @@
-"""The operations of a multi, Stat, and the requests that kazoo's connection thread sends for the client."""
+"""Stat, the operations of a multi, and the request objects that are passed to kazoo's connection thread."""
 
-# kazoo has no types.
+# kazoo has no type annotations.
 # mypy: disable-error-code=no-untyped-call
 
 import struct
@@ -24,23 +24,47 @@ Acl = tuple[int, str, str]
 
 
 class Stat(NamedTuple):
-    """The metadata of a znode (source: zookeeper.jute, Stat)."""
+    """The metadata of a znode, as defined by Stat in zookeeper.jute.
 
-    czxid: int  # the txn that created it
-    mzxid: int  # the txn that last set its value
-    ctime_ms: int  # wall clock of the server, ms since 1970
+    Attributes:
+        czxid: The zxid of the transaction that created the znode.
+        mzxid: The zxid of the transaction that last modified its value.
+        ctime_ms: The creation time on the server's clock, in milliseconds since the Unix epoch.
+        mtime_ms: The time of the last modification of its value, in the same unit.
+        version: The number of changes to its value.
+        cversion: The number of changes to its list of children.
+        aversion: The number of changes to its ACL.
+        ephemeral_owner: The id of the owning session, or 0 if the znode is not ephemeral.
+        data_length: The length of its value in bytes.
+        num_children: The number of children.
+        pzxid: The zxid of the transaction that last created or deleted a child.
+    """
+
+    czxid: int
+    mzxid: int
+    ctime_ms: int
     mtime_ms: int
-    version: int  # changes of the value
-    cversion: int  # changes of the children
-    aversion: int  # changes of the ACL
-    ephemeral_owner: int  # session id; 0 = not ephemeral
-    data_length: int  # bytes
+    version: int
+    cversion: int
+    aversion: int
+    ephemeral_owner: int
+    data_length: int
     num_children: int
-    pzxid: int  # the txn that last created or deleted a child
+    pzxid: int
 
 
 @dataclass(frozen=True, slots=True)
 class Create:
+    """An operation for `Client.multi` that creates a znode.
+
+    Attributes:
+        path: The path of the new znode.
+        value: Its initial value.
+        ephemeral: Delete the znode when the session ends.
+        sequence: Append a sequence number to the name.
+        acl: (permissions, scheme, id) tuples. By default everyone has all permissions.
+    """
+
     path: str
     value: bytes = b""
     ephemeral: bool = False
@@ -50,6 +74,14 @@ class Create:
 
 @dataclass(frozen=True, slots=True)
 class Set:
+    """An operation for `Client.multi` that replaces a znode's value.
+
+    Attributes:
+        path: The znode to change.
+        value: The new value.
+        version: The expected version, or -1 to match any version.
+    """
+
     path: str
     value: bytes
     version: int = ANY_VERSION
@@ -57,13 +89,25 @@ class Set:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
+    """An operation for `Client.multi` that deletes a znode.
+
+    Attributes:
+        path: The znode to delete.
+        version: The expected version, or -1 to match any version.
+    """
+
     path: str
     version: int = ANY_VERSION
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """Make the multi fail unless the znode's version is `version`."""
+    """An operation for `Client.multi` that fails the multi unless a znode exists and has the expected version.
+
+    Attributes:
+        path: The znode to check.
+        version: The expected version, or -1 to match any version.
+    """
 
     path: str
     version: int = ANY_VERSION
@@ -83,7 +127,7 @@ def kazoo_acl(acl: Sequence[Acl] | None) -> list[Any]:
 
 
 def kazoo_request(operation: Operation, server_path: Callable[[str], str]) -> Any:
-    """One of kazoo's requests for an operation of a multi."""
+    """Convert one operation of a multi to a kazoo request."""
     match operation:
         case Create(path, value, ephemeral, sequence, acl):
             paths.validate(path + "0" if sequence else path)
@@ -99,10 +143,10 @@ def kazoo_request(operation: Operation, server_path: Callable[[str], str]) -> An
 def results_of(
     answers: Sequence[Any], operations: Sequence[Operation], client_path: Callable[[str], str]
 ) -> list[Result]:
-    """The results of a multi for kazoo's answers. Raises the MultiError if it was rejected."""
+    """Convert kazoo's multi response to a list of results. Raise MultiError if an operation failed."""
     failed = [(i, answer) for i, answer in enumerate(answers) if isinstance(answer, BaseException)]
     if failed:
-        # The others were rolled back before the operation that failed (0), or not tried after it (-2).
+        # Code 0 marks operations that were rolled back, and -2 those that were skipped after the failure.
         at_fault = [(i, error) for i, error in failed if getattr(error, "code", 0) not in (0, -2)]
         index, error = (at_fault or failed)[0]
         raise MultiError(index, from_code(getattr(error, "code", -1), operations[index].path))
@@ -119,7 +163,7 @@ def results_of(
 
 
 class WatchRequest(NamedTuple):
-    """A path and a number. The reply has no content."""
+    """A request to add or remove a watch. `number` is the watch mode or type, and the reply is empty."""
 
     path: str
     number: int
@@ -141,23 +185,27 @@ class RemoveWatches(WatchRequest):
 
 
 class CreateContainer(serialization.Create2):
-    """create2 with another opcode."""
+    """A createContainer request, which has the same fields as create2."""
 
     type = opcodes.CREATE_CONTAINER
 
 
 class EncodedRequest:
-    """One of kazoo's requests in bytes, encoded in the task that makes it.
+    """A kazoo request that has already been serialized in the calling task.
 
-    kazoo encodes a request when it sends it. An argument that cannot be encoded would end the session of the whole
-    program. kazoo notes no watcher for this request; `WatchTable` has all of them.
+    kazoo normally serializes requests in its connection thread, where a bad argument would end the session for the
+    whole
+    program. kazoo registers no watcher for this request; `WatchTable` tracks all watches instead.
     """
 
     __slots__ = ("_body", "deserialize", "size_bytes", "type", "was_sent")
 
     def __init__(self, request: Any, path: str, bytes_max: int | None) -> None:
-        """Raise BadArgumentsError if a number does not fit into its field or the request is larger than `bytes_max`,
-        and TypeError if an argument has the wrong type.
+        """Serialize `request`.
+
+        Raises:
+            BadArgumentsError: A number does not fit its field, or the request is larger than `bytes_max`.
+            TypeError: An argument has the wrong type.
         """
         try:
             self._body = bytes(request.serialize())

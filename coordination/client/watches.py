@@ -1,14 +1,9 @@
-"""Watches as async iterators over the value, the Stat or the children of a znode, and the table of a session's watches.
+"""Watches as async iterators over a znode's value, Stat or children, and the table of a session's watches.
 
 kazoo counterparts: DataWatch, ChildrenWatch. Curator counterpart: NodeCache.
 
-(1) No change is missed: every item is read together with setting the watch for the next change. Changes that come
-    faster than they are read appear as one.
-(2) An item is repeated only if its zxid has changed. A reconnect alone gives no new item, and a znode that was deleted
-    and created again does.
-(3) After a reconnect every iterator reads again, because watches end with their connection.
-(4) At the end of the session the iterator raises the reason: SessionExpiredError, or ConnectionClosedError if this
-    program has closed the client.
+Every read also sets the watch for the next change, so no change goes unnoticed. Watches do not survive a lost
+connection, so every iterator reads again after a reconnect.
 """
 
 from collections.abc import Awaitable, Callable, Hashable
@@ -25,9 +20,9 @@ from coordination.wire import opcodes
 
 T = TypeVar("T")
 
-ONCE = -1  # a one-shot watch; less than the modes of addWatch
+ONCE = -1  # the mode of a one-shot watch; lower than all addWatch modes
 DATA, CHILDREN = "data", "children"  # the two kinds of one-shot watches
-# The one-shot watches that are gone after an event.
+# The kinds of one-shot watches that each event type consumes.
 _FIRED_BY = {
     opcodes.EVENT_CREATED: {DATA},
     opcodes.EVENT_DELETED: {DATA, CHILDREN},
@@ -37,7 +32,7 @@ _FIRED_BY = {
 
 
 class Session(Protocol):
-    """What a watch needs from `KazooSession`."""
+    """The part of `KazooSession` that watches use."""
 
     @property
     def watches(self) -> "WatchTable": ...
@@ -50,7 +45,7 @@ class Session(Protocol):
 
 
 class Reader(Protocol):
-    """An iterator of this program, and the kind of watch that it needs at its path."""
+    """A watch iterator as seen by `WatchTable`: its path, the watch mode it needs, and its callbacks."""
 
     @property
     def path(self) -> str: ...
@@ -64,7 +59,7 @@ class Reader(Protocol):
 
 
 class _Spot:
-    """The watches that the server has at one path, and their readers."""
+    """The watches that are set on the server for one path, and the iterators that share them."""
 
     def __init__(self) -> None:
         self.readers: set[Reader] = set()
@@ -73,16 +68,17 @@ class _Spot:
 
 
 class WatchTable:
-    """The watches of one session. All methods are called in the trio thread.
+    """Tracks the watches of one session and routes their events to iterators. Use it only in the trio thread.
 
-    A server keeps watches for a session and a path, and not for each reader. Up to ZooKeeper 3.8 it even keeps only one
-    kind of them: the one that was set last replaces the others, and a removal removes all. So the readers of a path
-    share what is there. While it has a persistent watch, no one-shot watch is set. The last reader that needs a watch
-    removes it, and the readers that stay look again, each with the watch that it needs itself.
+    A server stores watches per session and path, not per iterator. Up to ZooKeeper 3.8 it even stores only one kind per
+    path: setting a watch replaces the others, and removing one removes all. The iterators of a path therefore share
+    their
+    watches, and no one-shot watch is set while the path has a persistent one. The last iterator that needs a watch
+    removes it, and the remaining iterators then read again to set the watches they need.
     """
 
     def __init__(self, send: Callable[..., object], servers: ConnectString) -> None:
-        self._send = send  # sends a request, for whose answer nobody waits
+        self._send = send  # sends a request without waiting for the reply
         self._servers = servers
         self._spots: dict[str, _Spot] = {}
 
@@ -104,7 +100,7 @@ class WatchTable:
             self._end(spot)
 
     def set_once(self, path: str, kind: str) -> bool:
-        """Whether the next read at `path` has to set a watch."""
+        """Return whether the next read of `path` must set a one-shot watch, and if so record that watch."""
         spot = self._spots.get(path)
         if spot is None or spot.mode != ONCE:
             return False
@@ -112,18 +108,20 @@ class WatchTable:
         return True
 
     def not_set(self, path: str, kind: str) -> None:
-        """The read has found no znode, so the server has set no watch."""
+        """Forget a one-shot watch that the server did not set because the znode does not exist."""
         if path in self._spots:
             self._spots[path].once.discard(kind)
 
     def set_persistent(self, path: str) -> int:
-        """The mode of the persistent watch that the caller has to set now: the strongest that a reader needs."""
+        """Record and return the mode of the persistent watch to set: the strongest that any iterator of
+        `path` needs.
+        """
         spot = self._spots[path]
         spot.mode = max(reader.mode for reader in spot.readers)
         return spot.mode
 
     def fired(self, event: int, server_path: str) -> None:
-        """Tell the readers of the znode, and those of a recursive watch above it."""
+        """Deliver a watch event to the znode's iterators, and to those of ancestors with a recursive watch."""
         top = path = self._servers.client_path(server_path)
         while True:
             spot = self._spots.get(top)
@@ -137,7 +135,7 @@ class WatchTable:
             top = paths.parent_of(top)
 
     def recheck(self) -> None:
-        """The connection or the session has ended, and all watches with it."""
+        """Forget all watches and make every iterator read again. Called when the connection or session ends."""
         for spot in self._spots.values():
             self._end(spot)
 
@@ -148,13 +146,27 @@ class WatchTable:
             reader.recheck()
 
 
-# Reads and sets a watch; returns the item, which is None for a missing znode, and a mark that differs after a change.
+# A function that reads a znode and sets a watch. It returns the item (None if the znode is missing) and a marker that
+# changes whenever the znode does.
 Look = Callable[[Session, str], Awaitable[tuple[T | None, Hashable]]]
 _NO_MARK = object()
 
 
 class WatchStream(Generic[T]):
-    """An async context manager and async iterator over what is at a path."""
+    """An async context manager and iterator that yields the state of a znode now and after each change.
+
+    Create one with `Client.watch_data`, `Client.watch_exists` or `Client.watch_children`, and iterate over it inside
+    its `async with` block. The item is None while the znode does not exist.
+
+    The latest state is always delivered, but changes that happen faster than they are read are merged into one item. A
+    reconnect alone yields no item; deleting and recreating the znode does. Cancelling the wait for an item loses
+    nothing. When the session ends, iterating raises SessionExpiredError, or ConnectionClosedError if the client was
+    closed.
+
+    Attributes:
+        path: The watched znode.
+        mode: The kind of server-side watch that the stream needs; for internal use.
+    """
 
     mode = ONCE
 
@@ -168,13 +180,15 @@ class WatchStream(Generic[T]):
         self._last_mark: Hashable = _NO_MARK
 
     def changed(self, path: str) -> None:
+        """Handle a watch event for `path`. The client calls this; applications need not."""
         if path == self.path or self._look is look_at_children:
             self._stale.set()
 
     def recheck(self) -> None:
+        """Make the stream read the znode again. It yields an item only if the znode has changed."""
         self._stale.set()
 
-    look_again = recheck  # its name in the releases up to d5367be
+    look_again = recheck  # the name in releases up to d5367be
 
     async def __aenter__(self) -> "WatchStream[T]":
         self._session.watches.enter(self)
@@ -185,27 +199,29 @@ class WatchStream(Generic[T]):
     async def __aexit__(self, *_exc: object) -> None:
         self._session.watches.leave(self)
         self._left = True
-        self._stale.set()  # ends the loop of a task that still iterates
+        self._stale.set()  # ends the loop of any task that is still iterating
 
     def __aiter__(self) -> "WatchStream[T]":
         return self
 
     async def wait(self) -> None:
-        """Returns when the next item may be there, without reading it."""
+        """Wait until a new item may be available, without reading it."""
         await self._stale.wait()
 
     async def __anext__(self) -> T | None:
-        """Return the next item.
+        """Wait for the next change and return the znode's state.
 
-        Raises the reason after the end of the session, and StopAsyncIteration after the block.
+        Raises:
+            SessionExpiredError: The session has ended.
+            StopAsyncIteration: The `async with` block has exited.
         """
         if not self._entered:
-            raise RuntimeError("a watch is iterated inside its `async with`")
+            raise RuntimeError("a watch can only be iterated inside its `async with` block")
         while True:
             await self._stale.wait()
             if self._left:
                 raise StopAsyncIteration
-            # Reset before the read, so that a change during the read causes another one.
+            # Reset the event before reading, so that a change during the read triggers another read.
             self._stale = trio.Event()
             try:
                 item, mark = await self._session.until_answered(self._look, self._session, self.path)
@@ -228,25 +244,25 @@ async def _read(session: Session, path: str, kind: str, request: Any) -> Any:
 
 
 async def look_at_data(session: Session, path: str) -> tuple[tuple[bytes, Stat] | None, Hashable]:
-    """Read (value, Stat) after each create, set and delete."""
+    """Read a znode's value and Stat, and watch for its creation, modification or deletion."""
     while True:
         try:
             value, stat = await _read(session, path, DATA, GetData)
             return (value or b"", Stat._make(stat)), stat.mzxid
         except NoNodeError:
-            # A missing znode can only have an exists watch. It may have been created between the two requests.
+            # Only `exists` can watch a missing znode. If the znode was created in between, read it again.
             if await _read(session, path, DATA, Exists) is None:
                 return None, None
 
 
 async def look_at_stat(session: Session, path: str) -> tuple[Stat | None, Hashable]:
-    """Read the Stat after each create, set and delete, without the value."""
+    """Read a znode's Stat, and watch for its creation, modification or deletion."""
     stat = await _read(session, path, DATA, Exists)
     return (Stat._make(stat), stat.mzxid) if stat is not None else (None, None)
 
 
 async def look_at_children(session: Session, path: str) -> tuple[list[str] | None, Hashable]:
-    """Read the sorted names after each create and delete of a child, and None once the parent is deleted."""
+    """Read a znode's sorted child names, and watch for changes to them. The item is None if the znode is missing."""
     while True:
         try:
             names, stat = await _read(session, path, CHILDREN, GetChildren2)
@@ -257,9 +273,9 @@ async def look_at_children(session: Session, path: str) -> tuple[list[str] | Non
 
 
 async def look_until_deleted(session: Session, path: str) -> tuple[Stat | None, Hashable]:
-    """Read the Stat while the znode exists, and None once after its deletion.
+    """Read a znode's Stat, and watch for its modification or deletion.
 
-    No watch remains after that, where `look_at_stat` would wait for a new znode.
+    Unlike `look_at_stat`, this leaves no watch behind if the znode is missing.
     """
     try:
         _, stat = await _read(session, path, DATA, GetData)
@@ -269,15 +285,14 @@ async def look_until_deleted(session: Session, path: str) -> tuple[Stat | None, 
 
 
 class TreeWatch:
-    """`async with zk.watch_tree(path) as changes: async for changed in changes`.
+    """An async context manager and iterator over a persistent watch, created by `Client.watch_tree`.
 
-    An item is the set of paths that may have changed since the last one. It is None first, and after each reconnection:
-    then anything may have changed, and the reader reads everything again.
+    Each item is the set of paths that may have changed since the previous item. The first item, and the first after
+    each
+    reconnect, is None: anything may have changed, and the caller should read everything again.
 
-    ZooKeeper counterparts: AddWatchMode.PERSISTENT and PERSISTENT_RECURSIVE, from version 3.6 on.
-
-    One watch at the server covers a whole subtree. One-shot watches need two for each znode, and a request after each
-    change.
+    One persistent watch covers a whole subtree, whereas one-shot watches would take two per znode and a request after
+    every change. ZooKeeper counterparts: AddWatchMode.PERSISTENT and PERSISTENT_RECURSIVE (3.6 and later).
     """
 
     def __init__(self, session: Session, path: str, *, recursive: bool) -> None:
@@ -303,7 +318,7 @@ class TreeWatch:
             await trio.lowlevel.checkpoint_if_cancelled()
             self._session.raise_if_over(self.path)
             if not self._is_set:
-                # Noted before the request, because a lost connection resets it.
+                # Set the flag before the request, so that a connection loss during the request clears it.
                 self._is_set = True
                 self._changed.clear()
                 try:
@@ -319,11 +334,11 @@ class TreeWatch:
             await self._woken.wait()
 
     def changed(self, path: str) -> None:
-        """Note a change of the znode at `path`, which is this one or below it."""
+        """Record a change to `path`, which is the watched znode or one of its descendants."""
         if self.mode == opcodes.MODE_PERSISTENT_RECURSIVE:
             self._changed.add(path)
         elif path == self.path or paths.parent_of(path) == self.path:
-            # A recursive watch that serves this reader, too, tells of children and not of their parent.
+            # A shared recursive watch reports the child that changed; this iterator expects the parent.
             self._changed.add(self.path)
         self._woken.set()
 

@@ -1,7 +1,9 @@
-"""Service discovery in the model and JSON of Curator's x-discovery, and the same over DNS and HTTP.
+"""Service discovery that is compatible with Curator's x-discovery, with DNS and HTTP front ends.
 
-`instance` what is registered · `discovery` registering, finding and picking · `dns_server` and `http_server` for
-programs without this library (extra `discovery`).
+instance      `ServiceInstance` and its JSON encoding
+discovery     registering instances, looking them up and choosing one
+dns_server    lookups over DNS (needs the `discovery` extra)
+http_server   Curator's REST API (needs the `discovery` extra)
 """
 
 from coordination.discovery.discovery import (

@@ -1,7 +1,7 @@
-"""Registering service instances, finding them, and picking one. Curator counterparts: the classes of the same names.
+"""Registering service instances, looking them up and choosing one. The class names are the same as in Curator.
 
-An instance is a znode `<base path>/<service>/<id>`. The base path and the service's znode are containers, which the
-server deletes some time after the last instance is gone.
+Each instance is a znode at `<base path>/<service>/<id>`. The base path and the service's znode are containers, which
+the server deletes some time after their last child is removed.
 """
 
 import random
@@ -27,7 +27,7 @@ BASE_PATH = "/services"
 
 
 class _Registration:
-    """An instance that this program has registered, and its znode."""
+    """An instance that this client has registered, and the handle to its znode."""
 
     def __init__(self, instance: ServiceInstance) -> None:
         self.instance = instance
@@ -39,10 +39,22 @@ class _Registration:
 
 
 class ServiceDiscovery(Block):
-    """async with ServiceDiscovery(zk) as discovery: `await discovery.register(ServiceInstance("shop", "10.0.0.1", 80))`
+    """Registers service instances and looks them up.
 
-    Dynamic instances are registered again after the session was lost, and unregistered at the end of the block. The
-    client stays open. Queries need no block.
+        async with ServiceDiscovery(zk) as discovery:
+            await discovery.register(ServiceInstance("shop", "10.0.0.1", 80))
+
+    Inside the block, dynamic instances are registered again after a lost session. On exit they are unregistered, and
+    the
+    client stays open. The query methods also work without `async with`.
+
+    Args:
+        zk: The client.
+        base_path: The znode under which all services are registered.
+
+    Attributes:
+        zk: The client.
+        base_path: The znode under which all services are registered.
     """
 
     def __init__(self, zk: Client, base_path: str = BASE_PATH) -> None:
@@ -51,7 +63,11 @@ class ServiceDiscovery(Block):
         self._registered: dict[str, _Registration] = {}  # by path
 
     async def register(self, instance: ServiceInstance) -> ServiceInstance:
-        """Makes the instance visible, in place of one with the same id; returns it with its registration time."""
+        """Register an instance, replacing any instance of the service that has the same id.
+
+        Returns:
+            The instance, with `registration_time_utc` filled in if it was 0.
+        """
         if not instance.registration_time_utc:
             instance = replace(instance, registration_time_utc=time.time_ns() // 1_000_000)
         path = self.path_of(instance.name, instance.id)
@@ -65,8 +81,11 @@ class ServiceDiscovery(Block):
         return instance
 
     async def update(self, instance: ServiceInstance) -> None:
-        """Changes a registered instance. Raises KeyError if it is not registered here, and `NoNodeError` if its znode
-        was deleted.
+        """Replace the data of a registered instance, identified by its name and id.
+
+        Raises:
+            KeyError: The instance was not registered through this object.
+            NoNodeError: The instance's znode has been deleted.
         """
         path = self.path_of(instance.name, instance.id)
         registration = self._registered[path]
@@ -76,7 +95,7 @@ class ServiceDiscovery(Block):
             raise NoNodeError(path)
 
     async def unregister(self, instance: ServiceInstance) -> None:
-        """Unregister an instance, also one of another program. It may be gone already."""
+        """Unregister an instance, even one that another client registered. Do nothing if it is not registered."""
         path = self.path_of(instance.name, instance.id)
         if path in self._registered:
             await self._remove_instance(path)
@@ -84,15 +103,16 @@ class ServiceDiscovery(Block):
             await OwnZnode(self.zk, path, stat.czxid, self.zk.session_id).delete()
 
     async def unregister_stale(self, lifetime_ms: int) -> None:
-        """Unregister the STATIC instances of all programs that were not registered again for `lifetime_ms`.
+        """Unregister every client's STATIC instances that have not been re-registered for `lifetime_ms` milliseconds.
 
-        The age is that of the znode's last write. `registration_time_utc` is chosen by the program that registers, and
-        may be the same each time.
+        The age is measured from the last write to the znode. `registration_time_utc` is not used, because the
+        registering
+        client chooses it and may send the same value every time.
         """
         for name in await self.query_for_names():
             for id_ in await children_of(self.zk, paths.join(self.base_path, name)):
                 path = self.path_of(name, id_)
-                with suppress(ValueError, NoNodeError, NoAuthError, BadVersionError):  # the last: just registered again
+                with suppress(ValueError, NoNodeError, NoAuthError, BadVersionError):  # BadVersionError: just renewed
                     value, stat = await self.zk.get(path)
                     age_ms = time.time_ns() // 1_000_000 - stat.mtime_ms
                     if decode(value).service_type is ServiceType.STATIC and age_ms > lifetime_ms:
@@ -100,18 +120,20 @@ class ServiceDiscovery(Block):
                         self._registered.pop(path, None)
 
     async def query_for_names(self) -> list[str]:
-        """The services that have or had instances."""
+        """Return the sorted service names. A service may stay listed for a while after its last instance is gone."""
         return await children_of(self.zk, self.base_path)
 
     async def query_for_instances(self, name: str) -> list[ServiceInstance]:
-        """The instances of a service that can be read."""
+        """Return all instances of the service `name`, including disabled ones. Unreadable znodes are skipped."""
         directory = paths.join(self.base_path, name)
         return await self._read(directory, await children_of(self.zk, directory))
 
     async def query_for_instance(self, name: str, id_: str) -> ServiceInstance | None:
+        """Return the instance `id_` of the service `name`, or None if it is missing or unreadable."""
         return next(iter(await self._read(paths.join(self.base_path, name), [id_])), None)
 
     def path_of(self, name: str, id_: str) -> str:
+        """Return the znode path of the instance `id_` of the service `name`."""
         return paths.join(paths.join(self.base_path, name), id_)
 
     @asynccontextmanager
@@ -126,7 +148,10 @@ class ServiceDiscovery(Block):
             await all_at_once(self._remove_instance, mine)
 
     async def _stay_registered(self) -> None:
-        """Registers again what an earlier session had, and returns by the error that calls for the next session."""
+        """Re-register the instances of earlier sessions, then raise SessionExpiredError when this session ends.
+
+        The error makes `in_each_session` start a new session and call this method again.
+        """
         lost = [path for path, registered in self._registered.items() if registered.is_lost(self.zk.session_id)]
         await all_at_once(self._put, lost)
         await self.zk.wait_for(ConnectionState.LOST)
@@ -166,14 +191,30 @@ class ServiceDiscovery(Block):
 
 
 class InstanceChange(NamedTuple):
+    """A change that a `ServiceCache` reports.
+
+    Attributes:
+        kind: Whether the instance was added, changed or removed.
+        instance: The new state, or for REMOVED the last known state.
+    """
+
     kind: Kind
     instance: ServiceInstance
 
 
 class ServiceCache(CacheView[InstanceChange]):
-    """async with ServiceCache(discovery, "shop") as cache: `cache.instances()`, `async for change in cache.changes()`.
+    """A local list of one service's instances that is kept up to date while the `async with` block runs.
 
-    An instance whose program died is listed until its session has expired.
+        async with ServiceCache(discovery, "shop") as cache:
+            print(cache.instances())
+            async for change in cache.changes():
+                ...
+
+    A dynamic instance whose process has died remains listed until its session expires.
+
+    Args:
+        discovery: Provides the client and the base path.
+        name: The service name.
     """
 
     def __init__(self, discovery: ServiceDiscovery, name: str) -> None:
@@ -181,10 +222,11 @@ class ServiceCache(CacheView[InstanceChange]):
         super().__init__(ChildrenCache(discovery.zk, paths.join(discovery.base_path, name)))
 
     def instances(self) -> list[ServiceInstance]:
+        """Return the cached instances, including disabled ones, sorted by znode path."""
         return [self._instances[path] for path in sorted(self._instances)]
 
     def changes(self) -> Changes[InstanceChange]:
-        """The present instances, as added, and then each change."""
+        """Return an async iterator that yields every current instance as ADDED, and then every `InstanceChange`."""
         return self._publisher.follow([InstanceChange(Kind.ADDED, instance) for instance in self.instances()])
 
     def _changed(self, change: Change) -> None:
@@ -195,7 +237,7 @@ class ServiceCache(CacheView[InstanceChange]):
         try:
             new = None if change.kind is Kind.REMOVED else decode(change.znode.value)
         except ValueError:
-            new = None  # one znode that is no instance must not hide the others
+            new = None  # one malformed znode must not hide the others
         if new is not None:
             self._instances[path] = new
             self._publisher.publish(InstanceChange(Kind.ADDED if old is None else Kind.CHANGED, new))
@@ -204,12 +246,14 @@ class ServiceCache(CacheView[InstanceChange]):
 
 
 class Strategy(Protocol):
-    """Picks one of at least one instance."""
+    """A load-balancing strategy: a callable that chooses one instance from a non-empty sequence."""
 
     def __call__(self, instances: Sequence[ServiceInstance]) -> ServiceInstance: ...
 
 
 class RoundRobinStrategy:
+    """A strategy for `ServiceProvider` that cycles through the instances in order."""
+
     def __init__(self) -> None:
         self._next = 0
 
@@ -219,12 +263,18 @@ class RoundRobinStrategy:
 
 
 class RandomStrategy:
+    """A strategy for `ServiceProvider` that chooses an instance at random."""
+
     def __call__(self, instances: Sequence[ServiceInstance]) -> ServiceInstance:
         return random.choice(instances)
 
 
 class StickyStrategy:
-    """Stays with one instance while it is there; `strategy` picks the next one."""
+    """A strategy for `ServiceProvider` that keeps choosing the same instance for as long as it is available.
+
+    Args:
+        strategy: Chooses the first instance, and a replacement when the current one becomes unavailable.
+    """
 
     def __init__(self, strategy: Strategy) -> None:
         self._strategy = strategy
@@ -240,18 +290,31 @@ class StickyStrategy:
 
 @dataclass(frozen=True)
 class DownInstancePolicy:
-    """An instance with `error_threshold` errors is left out until `timeout_ms` after the first of them."""
+    """Determines when `ServiceProvider` treats an instance as down because of `note_error` calls.
+
+    Attributes:
+        timeout_ms: An instance's error count is reset this long after its first error.
+        error_threshold: The number of errors at which the instance is skipped until the count is reset.
+    """
 
     timeout_ms: int = 30_000
     error_threshold: int = 2
 
 
 class ServiceProvider(Block):
-    """async with ServiceProvider(discovery, "shop") as provider:
-        instance = provider.get_instance()
+    """Chooses an available instance of a service, for client-side load balancing.
 
-    Gives enabled instances that pass all `filters`, and leaves out failing ones: a program that cannot use an instance
-    says so with `note_error`.
+        async with ServiceProvider(discovery, "shop") as provider:
+            instance = provider.get_instance()
+
+    An instance is available if it is enabled, passes all filters, and has not been marked down through `note_error`.
+
+    Args:
+        discovery: Provides the client and the base path.
+        name: The service name.
+        strategy: Chooses among the available instances. The default is `RoundRobinStrategy`.
+        filters: Predicates that an instance must satisfy.
+        down_instance_policy: When to skip an instance that has had errors, and for how long.
     """
 
     def __init__(
@@ -267,14 +330,15 @@ class ServiceProvider(Block):
         self._strategy = strategy or RoundRobinStrategy()
         self._filters = filters
         self._policy = down_instance_policy
-        self._errors: dict[object, tuple[float, int]] = {}  # when the first one was noted, and how many
+        self._errors: dict[object, tuple[float, int]] = {}  # (time of the first error, error count) per instance
 
     def get_instance(self) -> ServiceInstance | None:
-        """One instance as the strategy picks it; None if there is none."""
+        """Return the available instance that the strategy chooses, or None if there is none."""
         instances = self.get_all_instances()
         return self._strategy(instances) if instances else None
 
     def get_all_instances(self) -> list[ServiceInstance]:
+        """Return all available instances."""
         return [
             instance
             for instance in self._cache.instances()
@@ -282,7 +346,8 @@ class ServiceProvider(Block):
         ]
 
     def note_error(self, instance: ServiceInstance) -> None:
-        self._is_down(instance)  # forgets errors that are old enough
+        """Report a failed request to `instance`. After enough errors it is skipped; see `DownInstancePolicy`."""
+        self._is_down(instance)  # called for its side effect: it resets an expired error count
         first_s, count = self._errors.get(_place(instance), (trio.current_time(), 0))
         self._errors[_place(instance)] = first_s, count + 1
 
@@ -300,5 +365,5 @@ class ServiceProvider(Block):
 
 
 def _place(instance: ServiceInstance) -> object:
-    """What differs after a restart, so that the errors of the old process do not count for the new one."""
+    """Return a key that changes when an instance restarts, so that the new process starts without errors."""
     return instance.id, instance.address, instance.port, instance.ssl_port, instance.registration_time_utc

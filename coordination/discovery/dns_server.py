@@ -1,10 +1,10 @@
-"""Service discovery over DNS, for programs that know no other way. Needs the extra `discovery`.
+"""A DNS front end for service discovery, for programs without a ZooKeeper client. Needs the `discovery` extra.
 
-`shop.DOMAIN` has an address record for each instance of the service `shop`, and an SRV record with its port. The SRV
-record is also found as `_shop._tcp.DOMAIN` (RFC 2782). Answers come from a local copy; nothing else is resolved.
+`shop.DOMAIN` has an address record and an SRV record for each instance of the service `shop`. The SRV records are also
+served as `_shop._tcp.DOMAIN` (RFC 2782). Queries are answered from a local cache, and no other domain is resolved.
 
-DNS ignores case, and a name has labels of at most 63 bytes. So services whose names differ in case are one here, a dot
-in a name separates labels, and an id that is no label has a hash as its label.
+DNS names are case-insensitive and their labels are limited to 63 bytes. So services whose names differ only in case are
+merged, a dot in a service name separates labels, and an instance id that is not a valid label is replaced by a hash.
 """
 
 import errno
@@ -34,15 +34,15 @@ from coordination.discovery.instance import ServiceInstance, decode
 from coordination.recipes.base import beside
 from coordination.recipes.cache import TreeCache, Znode
 
-UDP_ANSWER_BYTES = 512  # what every resolver takes (RFC 1035); a longer answer is asked for again over TCP
+UDP_ANSWER_BYTES = 512  # the limit in RFC 1035; resolvers retry over TCP if a response is truncated
 TCP_IDLE_S = 10
 
-# The enabled instances of a service by its DNS name, in small letters; None for a service that has no znode.
+# Maps a service's lowercase DNS name to its enabled instances, or to None if the service has no znode.
 Lookup = Callable[[str], list[ServiceInstance] | None]
 
 
 def services_of(znodes: Iterable[Znode], base_path: str) -> dict[str, list[ServiceInstance]]:
-    """What is registered. Whatever DNS cannot say is left out, because it must not hide the rest."""
+    """Group the enabled instances by their service's DNS name. Skip malformed instances and invalid DNS names."""
     services: dict[str, list[ServiceInstance]] = {}
     for znode in znodes:
         service, _, id_ = znode.path[len(base_path.rstrip("/")) + 1 :].partition("/")
@@ -62,7 +62,7 @@ def _text(name: dns.name.Name) -> str:
 
 
 def answer(query: dns.message.Message, domain: dns.name.Name, lookup: Lookup, ttl_s: int) -> dns.message.Message:
-    """The response to one query. Names outside `domain` are rejected, and unknown services do not exist."""
+    """Build the response to a query: REFUSED for names outside `domain`, and NXDOMAIN for unknown services."""
     response = dns.message.make_response(query)
     if query.opcode() != dns.opcode.QUERY or len(query.question) != 1:
         response.set_rcode(dns.rcode.FORMERR if query.opcode() == dns.opcode.QUERY else dns.rcode.NOTIMP)
@@ -84,7 +84,7 @@ def answer(query: dns.message.Message, domain: dns.name.Name, lookup: Lookup, tt
         response.find_rrset(section, owner, rdata.rdclass, rdata.rdtype, create=True).add(rdata, ttl_s)
 
     for instance in instances:
-        with suppress(ValueError, dns.exception.DNSException):  # what one instance has must not hide the others
+        with suppress(ValueError, dns.exception.DNSException):  # one bad instance must not hide the others
             ip, port = _ip_of(instance), instance.port or instance.ssl_port
             address = "AAAA" if ip is not None and ip.version == 6 else "A"
             if ip is not None and kind in (dns.rdatatype.ANY, dns.rdatatype.from_text(address)):
@@ -110,7 +110,7 @@ def _find(labels: tuple[bytes, ...], lookup: Lookup) -> list[ServiceInstance] | 
 
 
 def _label(instance: ServiceInstance) -> bytes:
-    """The name of an instance below its service, as the target of SRV records."""
+    """Return the DNS label of an instance, used in SRV targets: its id, or a hash if the id is not a valid label."""
     if re.fullmatch(r"[A-Za-z0-9_-]{1,63}", instance.id):
         return instance.id.encode()
     return hashlib.sha256(instance.id.encode(errors="surrogatepass")).hexdigest()[:32].encode()
@@ -124,7 +124,10 @@ def _ip_of(instance: ServiceInstance) -> ipaddress.IPv4Address | ipaddress.IPv6A
 
 
 def respond(data: bytes, domain: dns.name.Name, lookup: Lookup, ttl_s: int, max_bytes: int) -> bytes | None:
-    """The response in bytes, cut to `max_bytes`; None for what is no query and deserves no answer."""
+    """Return the encoded response to an encoded query, or None if `data` is not a valid query.
+
+    A response longer than `max_bytes` is replaced by an empty one with the truncation flag set.
+    """
     try:
         query = dns.message.from_wire(data)
     except dns.exception.DNSException:
@@ -150,7 +153,10 @@ async def serve(
     ttl_s: int = 1,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Answers over UDP and TCP until cancelled; starts with the port, which the system chooses for 0."""
+    """Serve DNS over UDP and TCP until cancelled.
+
+    `nursery.start` returns the bound port. Pass port 0 to let the system choose a free one.
+    """
     cache = TreeCache(zk, base_path, max_depth=2)
     services: dict[str, list[ServiceInstance]] = {}
 
@@ -176,7 +182,7 @@ async def serve(
 
 
 async def _bind(host: str, port: int) -> tuple[trio.socket.SocketType, list[trio.SocketListener]]:
-    """Sockets for UDP and TCP with the same port. One that the system chooses for UDP may be busy for TCP."""
+    """Bind a UDP socket and TCP listeners to the same port. For port 0, retry until a port is free for both."""
     while True:
         udp = trio.socket.socket(trio.socket.AF_INET6 if ":" in host else trio.socket.AF_INET, trio.socket.SOCK_DGRAM)
         try:
@@ -189,7 +195,7 @@ async def _bind(host: str, port: int) -> tuple[trio.socket.SocketType, list[trio
 
 
 async def _serve_tcp(ask: Callable[..., bytes | None], stream: trio.SocketStream) -> None:
-    """Each message has its length in front (RFC 1035, 4.2.2)."""
+    """Serve one TCP connection, on which each message has a two-byte length prefix (RFC 1035, section 4.2.2)."""
     buffer = bytearray()
     try:
         while True:

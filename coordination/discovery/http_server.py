@@ -1,10 +1,10 @@
-"""Service discovery over HTTP, with the routes and the JSON of curator-x-discovery-server. Needs the extra `discovery`.
+"""An HTTP front end for service discovery, compatible with curator-x-discovery-server. Needs the `discovery` extra.
 
-GET /v1/service                  the names of the services
-GET /v1/service/NAME             the instances of one
-GET /v1/service/NAME/ID          one instance; PUT registers and DELETE unregisters it
-GET /v1/anyservice/NAME          an instance chosen at random
-GET /openapi.json                this table for programs
+GET /v1/service                  list the service names
+GET /v1/service/NAME             list the instances of a service
+GET /v1/service/NAME/ID          get one instance; PUT registers it and DELETE unregisters it
+GET /v1/anyservice/NAME          get a random instance
+GET /openapi.json                the OpenAPI description of these routes
 """
 
 import json
@@ -34,14 +34,14 @@ from coordination.errors import BadArgumentsError, ConnectionLossError, SessionE
 from coordination.text_files import parse_json
 
 OUTAGE_WAIT_S = 2.0
-BODY_BYTES_MAX = 1 << 20  # a znode holds no more
-NO_CONTENT_FIELDS = ("port", "sslPort", "uriSpec")  # left out when they are null
+BODY_BYTES_MAX = 1 << 20  # about the largest value that a znode can hold
+NO_CONTENT_FIELDS = ("port", "sslPort", "uriSpec")  # omitted from responses when null
 
 
 def shown(instance: ServiceInstance) -> dict[str, Any]:
-    """Return an instance as the REST server of Curator writes it, whose payload has no type information.
+    """Return an instance in the JSON form of Curator's REST server, whose payload has no type information.
 
-    Another program may have stored a payload that JSON cannot express. NaN and the like become null, so that one such
+    Another client may have stored a payload that is not valid JSON. NaN and infinities become null, so that one such
     instance does not make the whole service unreadable.
     """
     fields = {name: value for name, value in fields_of(instance).items() if value or name not in NO_CONTENT_FIELDS}
@@ -54,7 +54,7 @@ def shown(instance: ServiceInstance) -> dict[str, Any]:
 
 
 def openapi() -> dict[str, Any]:
-    """The OpenAPI document."""
+    """Return the OpenAPI description of the routes."""
     text, number = {"type": "string"}, {"type": "integer"}
     name, instance = ({"$ref": f"#/components/schemas/{schema}"} for schema in ("Name", "Instance"))
     fields: dict[str, Any] = dict.fromkeys(("name", "id", "address", "uriSpec"), text)
@@ -90,7 +90,7 @@ Handler = Callable[[Request], Awaitable[Response]]
 
 
 def _or_503(handler: Handler) -> Handler:
-    """Without ZooKeeper a request is rejected after a moment, and the server goes on."""
+    """Wrap a handler to respond with 503 if ZooKeeper is unavailable, and with 400 if a name is invalid."""
 
     async def handle(request: Request) -> Response:
         try:
@@ -139,15 +139,15 @@ class _Routes:
         try:
             record = parse_json(body, "the request body")
             if not isinstance(record, dict):
-                raise ValueError("a service instance is a JSON object")
+                raise ValueError("a service instance must be a JSON object")
             instance = check_ports(from_fields(record))
-            encode(instance)  # ValueError for a text that is not Unicode, and for a URI template with wrong braces
+            encode(instance)  # raises ValueError for invalid Unicode, or unbalanced braces in the URI template
         except ValueError as error:
             return _error(str(error))
         if (instance.name, instance.id) != (name, id_):
-            return _error("name and id of the instance are those of the path")
+            return _error("the name and id of the instance must match the URL path")
         if instance.service_type.is_dynamic:
-            return _error("serviceType is STATIC or PERMANENT: a dynamic instance would belong to this server")
+            return _error("serviceType must be STATIC or PERMANENT: a dynamic instance needs its own session")
         await self._discovery.register(instance)
         return Response(status_code=201)
 
@@ -161,8 +161,9 @@ async def _openapi(_request: Request) -> Response:
 
 
 def application(discovery: ServiceDiscovery, allowed_hosts: list[str]) -> Starlette:
-    """`allowed_hosts` are the names under which the server may be asked, so that no web page can reach it by a name of
-    its own (DNS rebinding).
+    """Return the ASGI application.
+
+    Requests whose Host header is not in `allowed_hosts` are rejected, which prevents DNS rebinding attacks.
     """
     routes = _Routes(discovery)
     return Starlette(
@@ -186,8 +187,10 @@ async def serve(
     static_lifetime_ms: int = 60_000,
     task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serves until cancelled; starts with the URL. A STATIC instance that was not registered again for
-    `static_lifetime_ms` is unregistered, also if another program registered it.
+    """Serve HTTP until cancelled. `nursery.start` returns the server's URL.
+
+    STATIC instances that have not been re-registered for `static_lifetime_ms` are unregistered, including those that
+    were not registered through this server.
     """
     config = Config()
     listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
@@ -198,15 +201,18 @@ async def serve(
     hosts = ["*"] if host in ("0.0.0.0", "::") else [host, "localhost", "127.0.0.1"]
     async with ServiceDiscovery(zk, base_path) as discovery, trio.open_nursery() as nursery:
         nursery.start_soon(_delete_old, discovery, static_lifetime_ms)
-        # Without a trigger of ours hypercorn would take the program's signals.
+        # Without an explicit shutdown trigger, hypercorn would install its own signal handlers.
         run = partial(serve_http, application(discovery, hosts), config, shutdown_trigger=trio.sleep_forever)  # type: ignore[arg-type]
         await nursery.start(run)
         task_status.started(url)
 
 
 async def _delete_old(discovery: ServiceDiscovery, lifetime_ms: int) -> None:
-    """A program that registers over HTTP has no session, so it registers again and again to show that it lives."""
+    """Periodically unregister stale STATIC instances.
+
+    HTTP clients have no session, so they re-register as a heartbeat.
+    """
     while True:
         await trio.sleep(lifetime_ms / 2000)
-        with suppress(ConnectionLossError, SessionExpiredError):  # an outage; the block of `discovery` ends it
+        with suppress(ConnectionLossError, SessionExpiredError):  # an outage; `discovery` renews the session
             await discovery.unregister_stale(lifetime_ms)

@@ -1,7 +1,7 @@
-"""A service instance, and its JSON as Curator's x-discovery writes it, so that Java programs and ours see each other.
+"""`ServiceInstance`, and its JSON encoding, which matches Curator's x-discovery so that Java clients can share it.
 
-The JSON was compared with Curator 5.7.1 (`tests/peers`). Curator writes with Jackson, whose type information shows in
-the payload: a list is `["java.util.ArrayList", [...]]`, and an object may have a key `@class`.
+The encoding was compared with Curator 5.7.1 (`tests/peers`). Curator uses Jackson, which adds type information to the
+payload: a list becomes `["java.util.ArrayList", [...]]`, and an object may have an `@class` key.
 """
 
 import json
@@ -15,8 +15,13 @@ JAVA_INT_MAX = 2**31 - 1
 
 
 class ServiceType(Enum):
-    """DYNAMIC instances vanish with the session of the program that registered them. The others stay until they are
-    unregistered; a discovery server may delete STATIC ones that were not registered again for a while.
+    """Determines how long a registration lasts.
+
+    Attributes:
+        DYNAMIC: Removed when the session of the registering client ends.
+        STATIC: Outlives the session. A discovery HTTP server removes it unless it is re-registered periodically.
+        PERMANENT: Remains until it is unregistered.
+        DYNAMIC_SEQUENTIAL: Like DYNAMIC, with a sequence number appended to the znode's name.
     """
 
     DYNAMIC = "DYNAMIC"
@@ -26,14 +31,25 @@ class ServiceType(Enum):
 
     @property
     def is_dynamic(self) -> bool:
+        """True if the registration ends with the session."""
         return self in (ServiceType.DYNAMIC, ServiceType.DYNAMIC_SEQUENTIAL)
 
 
 @dataclass(frozen=True)
 class ServiceInstance:
-    """One place where a service runs. `payload` is anything that JSON can say.
+    """One running instance of a service.
 
-    `uri_spec` is a template such as `{scheme}://{address}:{port}/api`, filled in by `build_uri`.
+    Attributes:
+        name: The service name.
+        address: The host name or IP address.
+        port: The plaintext port, if any.
+        ssl_port: The TLS port, if any.
+        id: Identifies the instance within the service. The default is a random UUID.
+        payload: Any JSON-serializable value.
+        registration_time_utc: Milliseconds since the Unix epoch. If it is 0, `ServiceDiscovery.register` fills it in.
+        service_type: How long the registration lasts.
+        uri_spec: A template for `build_uri`, such as `{scheme}://{address}:{port}/api`.
+        enabled: If false, `ServiceProvider` and the DNS server skip the instance.
     """
 
     name: str
@@ -42,13 +58,23 @@ class ServiceInstance:
     ssl_port: int | None = None
     id: str = field(default_factory=lambda: str(uuid4()))
     payload: Any = None
-    registration_time_utc: int = 0  # ms since 1970; set by `ServiceDiscovery.register` if it is 0
+    registration_time_utc: int = 0
     service_type: ServiceType = ServiceType.DYNAMIC
     uri_spec: str | None = None
     enabled: bool = True
 
     def build_uri(self, **variables: object) -> str:
-        """The URI of this instance; `variables` add to the fields of the template and override them."""
+        """Return `uri_spec` with its placeholders filled in.
+
+        The built-in placeholders are `scheme`, `name`, `id`, `address`, `port`, `ssl-port`, `registration-time-utc` and
+        `service-type`. Write `{[}` and `{]}` for literal braces. A placeholder without a value is left empty.
+
+        Args:
+            **variables: Values for additional placeholders. They override the built-in ones.
+
+        Raises:
+            ValueError: The template has unbalanced braces.
+        """
         known = {
             "scheme": "http" if self.ssl_port is None else "https",
             "name": self.name,
@@ -67,8 +93,9 @@ class ServiceInstance:
 
 
 def encode(instance: ServiceInstance) -> bytes:
-    """The value of the instance's znode. Curator leaves out `enabled` by default, because old readers reject it; here
-    it is written if it is false.
+    """Serialize an instance to the value of its znode.
+
+    `enabled` is written only if it is false. Curator omits it by default, because old readers reject it.
     """
     record = {**fields_of(instance), "payload": _typed(instance.payload)}
     if instance.uri_spec is not None:
@@ -80,7 +107,7 @@ def encode(instance: ServiceInstance) -> bytes:
 
 
 def decode(value: bytes) -> ServiceInstance:
-    """Raises ValueError for what is no service instance."""
+    """Parse the value of an instance's znode. Raise ValueError if it is not a valid instance."""
     try:
         record = json.loads(value)
         uri_spec = record.get("uriSpec")
@@ -89,11 +116,11 @@ def decode(value: bytes) -> ServiceInstance:
             record["uriSpec"] = "".join(f"{{{part['value']}}}" if part["variable"] else part["value"] for part in parts)
         return from_fields({**record, "payload": _untyped(record.get("payload"))})
     except (AttributeError, LookupError, TypeError, RecursionError) as error:
-        raise ValueError(f"this is no service instance: {error!r}") from None
+        raise ValueError(f"not a valid service instance: {error!r}") from None
 
 
 def fields_of(instance: ServiceInstance) -> dict[str, Any]:
-    """The fields under Curator's names and in its order."""
+    """Return an instance's fields as a dict, with Curator's field names and order."""
     return {
         "name": instance.name,
         "id": instance.id,
@@ -108,16 +135,16 @@ def fields_of(instance: ServiceInstance) -> dict[str, Any]:
 
 
 def from_fields(record: dict[str, Any]) -> ServiceInstance:
-    """The opposite of `fields_of`. Raises ValueError, with the field that is missing or wrong."""
+    """Build an instance from a dict with Curator's field names. Raise ValueError if a field is missing or invalid."""
     for name in ("name", "id"):
         if not isinstance(record.get(name), str) or not record[name] or "/" in record[name]:
-            raise ValueError(f"the field {name} of a service instance is a text without / that is not empty")
+            raise ValueError(f"the field {name} of a service instance must be a non-empty string without '/'")
     for name in ("address", "uriSpec"):
         if not isinstance(record.get(name), str | None):
-            raise ValueError(f"the field {name} of a service instance is a text")
+            raise ValueError(f"the field {name} of a service instance must be a string")
     for name in ("port", "sslPort", "registrationTimeUTC"):
         if not isinstance(record.get(name), int | None):
-            raise ValueError(f"the field {name} of a service instance is a whole number")
+            raise ValueError(f"the field {name} of a service instance must be an integer")
     return ServiceInstance(
         name=record["name"],
         id=record["id"],
@@ -133,7 +160,7 @@ def from_fields(record: dict[str, Any]) -> ServiceInstance:
 
 
 def check_ports(instance: ServiceInstance) -> ServiceInstance:
-    """Return an instance that is to be registered. Raise ValueError if one of its numbers is out of range."""
+    """Return `instance` unchanged. Raise ValueError if a port or the registration time is out of range."""
     for port in (instance.port, instance.ssl_port):
         if port is not None and not 0 < port < 65536:
             raise ValueError(f"{port} is not a port; a port is 1 to 65535")
@@ -143,7 +170,7 @@ def check_ports(instance: ServiceInstance) -> ServiceInstance:
 
 
 def _parts(uri_spec: str) -> list[tuple[str, bool]]:
-    """(text, whether it names a variable), in order."""
+    """Split a URI template into (text, is_variable) pairs."""
     found = re.findall(r"\{([^{}]*)\}|([^{}]+)", uri_spec)
     if "".join(text or f"{{{name}}}" for name, text in found) != uri_spec:
         raise ValueError(f"the braces of the URI template {uri_spec!r} do not match")

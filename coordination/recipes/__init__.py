@@ -1,7 +1,7 @@
-"""The recipes of the ZooKeeper documentation, of Curator and of kazoo, for trio programs.
+"""The standard ZooKeeper recipes for trio programs, modelled on the ZooKeeper documentation, Curator and kazoo.
 
-Each recipe is a file with its decisions as plain functions on top. They share `base`: znodes that belong to one
-program, and blocks that end with the session. docs/recipes.md has an example of each.
+Each recipe's module keeps its decision logic in plain functions next to the class. The shared building blocks are in
+`base`. docs/recipes.md has an example of every recipe.
 """
 
 from coordination.client.exactly_once import RetryPolicy

@@ -1,4 +1,4 @@
-"""Barriers: `Barrier` holds clients back until it is removed; `DoubleBarrier` begins and ends work together."""
+"""Barriers: `Barrier` blocks clients until it is removed, and `DoubleBarrier` makes them start and finish together."""
 
 import re
 from collections.abc import AsyncIterator, Iterable
@@ -17,9 +17,15 @@ READY_NAME = re.compile(rf"{READY}(\d+)-(\d+)")
 
 
 class Barrier(Block):
-    """Clients that `wait()` go on when the znode is gone. `async with barrier:` keeps it closed for a block.
+    """A barrier that blocks clients in `wait` for as long as its znode exists.
 
-    The barrier is persistent: it stays closed if the program that closed it dies.
+    `async with barrier:` creates the barrier and removes it when the block exits, unless it already existed. The znode
+    is
+    persistent, so the barrier stays in place if the process that created it dies.
+
+    Args:
+        zk: The client.
+        path: The barrier's znode.
     """
 
     def __init__(self, zk: Client, path: str) -> None:
@@ -27,7 +33,7 @@ class Barrier(Block):
         self._path = paths.validate(path)
 
     async def create(self) -> bool:
-        """Closes the barrier; False if it was closed already."""
+        """Create the barrier. Return False if it already existed."""
         while True:
             try:
                 await exactly_once(self._zk, [Create(self._path)])
@@ -38,7 +44,7 @@ class Barrier(Block):
                 await self._zk.ensure_path(paths.parent_of(self._path))
 
     async def remove(self) -> bool:
-        """Opens the barrier; False if it was open already."""
+        """Remove the barrier, which releases all waiting clients. Return False if it did not exist."""
         try:
             await exactly_once(self._zk, [Delete(self._path)])
         except NoNodeError:
@@ -46,6 +52,7 @@ class Barrier(Block):
         return True
 
     async def wait(self) -> None:
+        """Wait until the barrier is removed. Return immediately if it does not exist."""
         await self._zk.wait_until_deleted(self._path)
 
     @asynccontextmanager
@@ -53,7 +60,7 @@ class Barrier(Block):
         try:
             own = await OwnZnode.create(self._zk, self._path, ephemeral=False)
         except NodeExistsError:
-            own = None  # whoever has closed the barrier opens it
+            own = None  # the client that created the barrier removes it
         try:
             yield
         finally:
@@ -62,7 +69,9 @@ class Barrier(Block):
 
 
 def round_of(names: Iterable[str], mine: str) -> tuple[int, int] | None:
-    """The first and last number of the round that `mine` belongs to, once a `ready` znode has closed that round."""
+    """Return the first and last sequence number of the round that member `mine` is in, or None if it has not
+    started.
+    """
     number = sequence_of(mine)
     for name in names:
         ready = READY_NAME.fullmatch(name)
@@ -72,23 +81,33 @@ def round_of(names: Iterable[str], mine: str) -> tuple[int, int] | None:
 
 
 def ended_rounds(names: Iterable[str]) -> list[str]:
-    """The `ready` znodes of rounds whose members have all left."""
+    """Return the names of the `ready` znodes whose rounds have no members left."""
     rounds = {round_of(names, name) for name in names if name.startswith(MEMBER)}
     found = [ready for name in names if (ready := READY_NAME.fullmatch(name))]
     return [ready[0] for ready in found if (int(ready[1]), int(ready[2])) not in rounds]
 
 
 def full_round(names: list[str], size: int) -> str | None:
-    """The name of the `ready` znode to create, if `size` members wait that belong to no round yet."""
+    """Return the name of the `ready` znode that starts the next round, or None if fewer than `size` members wait."""
     waiting = [name for name in in_order(names) if name.startswith(MEMBER) and round_of(names, name) is None]
     return f"{READY}{sequence_of(waiting[0])}-{sequence_of(waiting[size - 1])}" if len(waiting) >= size else None
 
 
 class DoubleBarrier(Block):
-    """`async with DoubleBarrier(zk, "/step", 3)`: begins when 3 clients are there, and ends when all 3 have finished.
+    """A barrier that makes a fixed number of clients start and finish a block together.
 
-    Clients may use it again and again; each `size` clients in the order of their arrival are one round. A client that
-    dies counts as finished.
+        async with DoubleBarrier(zk, "/step", 3):
+            ...
+
+    Entering waits until `size` clients have arrived, and a normal exit waits until all of them have finished. A client
+    that dies or is cancelled counts as finished. The barrier is reusable: every `size` clients, in order of arrival,
+    form
+    one round. If the session is lost, the block is cancelled and SessionExpiredError is raised.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the members.
+        size: The number of clients per round. All clients must use the same value.
     """
 
     def __init__(self, zk: Client, path: str, size: int) -> None:
@@ -118,7 +137,7 @@ class DoubleBarrier(Block):
                 async with self._zk.watch_children(self._path) as changes:
                     async for names in changes:
                         if own.name not in (names or ()):
-                            break  # somebody has deleted it, and this client asks for another place
+                            break  # another client deleted our znode: join again
                         mine = round_of(names or (), own.name)
                         if mine is not None:
                             return own, mine
@@ -131,7 +150,7 @@ class DoubleBarrier(Block):
 
     async def _depart(self, own: OwnZnode) -> None:
         await own.delete()
-        # The `ready` znode outlives the session, so a lost session is replaced.
+        # The `ready` znode is persistent, so remove it even if that takes a new session.
         await to_its_end(self._zk, partial(in_each_session, self._zk, self._remove_ended_rounds))
 
     async def _remove_ended_rounds(self) -> None:

@@ -1,4 +1,6 @@
-"""What the recipes are built from: blocks and tasks that end together, and znodes that belong to one program."""
+"""Building blocks of the recipes: context managers with background tasks, bulk reads, and znodes owned by one
+client.
+"""
 
 import time
 from abc import ABC, abstractmethod
@@ -29,9 +31,9 @@ T = TypeVar("T")
 
 
 class Block(ABC):
-    """An object for `async with` whose life is one method: a generator that yields while the block runs.
+    """A base class for async context managers that are written as one generator method, `_run`.
 
-    Tasks that enter the same object at the same time have a generator each.
+    If several tasks enter the same object concurrently, each gets its own generator.
     """
 
     _running: tuple[tuple[trio.lowlevel.Task, AbstractAsyncContextManager[None]], ...] = ()
@@ -42,7 +44,7 @@ class Block(ABC):
     async def __aenter__(self) -> Self:
         running = self._run()
         await running.__aenter__()
-        # Not before: of several tasks that enter a lock at the same time, one has it.
+        # Register only after entering: if several tasks enter a lock at once, only one of them holds it.
         self._running = (*self._running, (trio.lowlevel.current_task(), running))
         return self
 
@@ -55,7 +57,7 @@ class Block(ABC):
 
 
 async def in_each_session(zk: Client, work: Callable[[], Awaitable[T]]) -> T:
-    """Runs `work`, and runs it again in a new session whenever the session was lost."""
+    """Run `work` and return its result, restarting it in a new session whenever the session is lost."""
     while True:
         try:
             await zk.ensure_session()
@@ -63,13 +65,15 @@ async def in_each_session(zk: Client, work: Callable[[], Awaitable[T]]) -> T:
         except ConnectionClosedError:
             raise
         except (SessionExpiredError, NotConnectedError):
-            pass  # ensure_session has waited for as long as the client waits for a connection
+            pass  # no backoff needed: ensure_session has already waited for the connect timeout
 
 
 @asynccontextmanager
 async def beside(task: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-    """Runs `task` while the block runs. The first error, of the task or of the block, ends both and is raised as it is,
-    where a nursery alone would wrap it in an ExceptionGroup: `sys.exit(3)` in the block ends the program with 3.
+    """Run `task` in the background while the block runs.
+
+    The first exception from either one cancels the other, and is raised without the ExceptionGroup that a plain nursery
+    would add. For example, `sys.exit(3)` in the block exits the program with status 3.
     """
     errors: list[BaseException] = []
     try:
@@ -89,7 +93,7 @@ async def beside(task: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
                 errors.append(error)
             nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        errors += leaves(group)  # a cancellation from outside, or Ctrl-C while a task was running
+        errors += leaves(group)  # an outer cancellation, or Ctrl-C while the task was running
     if errors:
         raise next((error for error in errors if not isinstance(error, trio.Cancelled)), errors[0])
 
@@ -100,12 +104,12 @@ def leaves(error: BaseException) -> list[BaseException]:
     return [error]
 
 
-# Reads that are sent before the first of them is answered.
+# The maximum number of reads that `all_at_once` has in flight.
 READS_AT_ONCE = 500
 
 
 async def children_of(zk: Client, path: str) -> list[str]:
-    """The names of the children; none if the znode does not exist."""
+    """Return the names of a znode's children, or an empty list if the znode does not exist."""
     try:
         return await zk.children(path)
     except NoNodeError:
@@ -113,7 +117,7 @@ async def children_of(zk: Client, path: str) -> list[str]:
 
 
 async def values_below(zk: Client, directory: str, names: Iterable[str]) -> dict[str, bytes]:
-    """The values of those children that exist, in the order of `names`."""
+    """Read the named children of `directory`, and return their values by name, in order. Skip missing children."""
 
     async def read(path: str) -> bytes | None:
         try:
@@ -126,9 +130,7 @@ async def values_below(zk: Client, directory: str, names: Iterable[str]) -> dict
 
 
 async def all_at_once(read: Callable[[str], Awaitable[T]], wanted: list[str]) -> list[tuple[str, T]]:
-    """The result of `read` for each path, in order, with many requests under way at the same time. Raises the first
-    error.
-    """
+    """Call `read` concurrently for every path, and return (path, result) pairs in order. Raise the first error."""
     results: dict[str, T] = {}
     errors: list[Exception] = []
 
@@ -152,10 +154,12 @@ async def all_at_once(read: Callable[[str], Awaitable[T]], wanted: list[str]) ->
 
 @dataclass(frozen=True)
 class OwnZnode:
-    """`czxid` tells the znode from a later one at the same path, which somebody else may have made after this one was
-    deleted. So this object changes and deletes nothing but its own znode, and nothing after its session has ended.
+    """A handle to a znode that this client created.
 
-    `czxid` is also a fencing token: every later znode has a larger one.
+    The handle identifies the znode by `czxid` as well as by path. It therefore never modifies or deletes a znode that
+    another client created at the same path later, and it does nothing to an ephemeral znode once its session has ended.
+
+    `czxid` also serves as a fencing token, because every later znode has a larger one.
     """
 
     zk: Client
@@ -167,8 +171,9 @@ class OwnZnode:
     async def create(
         cls, zk: Client, path: str, value: bytes = b"", *, ephemeral: bool = True, sequence: bool = False
     ) -> "OwnZnode":
-        """Creates it, exactly once. Missing parents are created as containers, which the server deletes when they are
-        empty. Raises `NodeExistsError`.
+        """Create a znode exactly once and return its handle. Raise NodeExistsError if it already exists.
+
+        Missing parents are created as containers, which the server deletes once they are empty.
         """
         create = Create(path, value, ephemeral=ephemeral, sequence=sequence)
         while True:
@@ -179,17 +184,17 @@ class OwnZnode:
 
     @classmethod
     async def put(cls, zk: Client, path: str, value: bytes, *, ephemeral: bool = True) -> "OwnZnode":
-        """Creates it in place of a znode that is there.
+        """Create a znode, replacing any existing znode at `path`, and return its handle.
 
-        The new znode has another version than the old one. So a program that is just deleting the old one, at its
-        version, cannot hit the new one.
+        The new znode gets a different version from the old one, so that a concurrent versioned delete of the old znode
+        cannot remove it.
         """
         while True:
             old = await zk.exists(path)
             try:
                 if old is None:
                     return await cls.create(zk, path, value, ephemeral=ephemeral)
-                if not ephemeral and not old.ephemeral_owner:  # it may have children, and keeps them
+                if not ephemeral and not old.ephemeral_owner:  # update in place, to keep any children
                     adopted = cls(zk, path, old.czxid, None)
                     if await adopted.change(lambda version: Set(path, value, version)):
                         return adopted
@@ -197,11 +202,14 @@ class OwnZnode:
                 operations: list[Operation] = [Delete(path, old.version), Create(path, value, ephemeral=ephemeral)]
                 return await cls.made_by(zk, operations if old.version else [*operations, Set(path, value)])
             except (NodeExistsError, NoNodeError, BadVersionError):
-                pass  # somebody else was quicker
+                pass  # lost a race with another client: retry
 
     @classmethod
     async def made_by(cls, zk: Client, operations: Sequence[Operation]) -> "OwnZnode":
-        """The znode that `operations` create. It is deleted again if the caller is cancelled."""
+        """Apply `operations` and return a handle to the znode that they create.
+
+        If the caller is cancelled, the znode is deleted again.
+        """
         is_ephemeral = any(isinstance(operation, Create) and operation.ephemeral for operation in operations)
 
         def own(executed: Executed) -> "OwnZnode":
@@ -215,34 +223,39 @@ class OwnZnode:
 
     @property
     def is_certain(self) -> bool:
-        """Whether the server must still have it. Without a connection it may be gone one session timeout after the
-        server was last heard.
+        """True if the znode's session is certainly still alive on the server.
+
+        While disconnected, this becomes False one session timeout after the server's last reply.
         """
         heard_s = time.monotonic() - self.zk.last_heard()
         is_alive = self.zk.state is not ConnectionState.LOST and heard_s < self.zk.session_timeout_ms / 1000
         return self.session_id in (None, self.zk.session_id) and is_alive
 
     def raise_if_lost(self) -> None:
-        """Raises `SessionExpiredError` if the client has another session by now. The server may not have ended the old
-        one yet, so the znode may still be there.
+        """Raise SessionExpiredError if the client has moved on to a new session.
+
+        The znode may still exist at that point, because the server may not have expired the old session yet.
         """
         if self.session_id not in (None, self.zk.session_id):
-            raise SessionExpiredError(self.path, "the session in which this client asked is over")
+            raise SessionExpiredError(self.path, "the session that created this znode has ended")
 
     async def delete(self) -> None:
-        """Deletes it, if it is there. Without a connection that is done as soon as there is one."""
+        """Delete the znode if it still exists.
+
+        While disconnected, this continues in the background until it succeeds.
+        """
 
         async def delete() -> None:
             try:
                 await self.change(lambda version: Delete(self.path, version))
             except SessionExpiredError:
                 if self.session_id is None:
-                    raise  # it outlives the session, and is deleted in the next one
+                    raise  # a persistent znode outlives the session, so retry in the next one
 
         await to_its_end(self.zk, partial(in_each_session, self.zk, delete) if self.session_id is None else delete)
 
     async def change(self, operation: Callable[[int], Operation]) -> bool:
-        """Executes `operation(version of the znode)`; False if the znode is gone."""
+        """Apply `operation(version)` at the znode's current version. Return False if the znode no longer exists."""
         while True:
             try:
                 self.raise_if_lost()
@@ -252,33 +265,42 @@ class OwnZnode:
                 await exactly_once(self.zk, [operation(stat.version)], session_id=self.session_id)
                 return True
             except BadVersionError:
-                pass  # its value was changed meanwhile
+                pass  # modified concurrently: retry
             except NoNodeError:
                 return False
 
     @asynccontextmanager
     async def cancel_when_lost(self) -> AsyncIterator[None]:
-        """Cancels the block when the znode is gone, and raises why: another client may have what it stands for."""
+        """Cancel the block if the znode is lost, because another client may then hold the lock or item it represents.
+
+        Raises:
+            SessionExpiredError: The session ended.
+            NoNodeError: Another client deleted the znode.
+        """
         with self.zk.while_connected(ends_on=ConnectionState.LOST) as scope:
             async with beside(self._until_gone):
                 yield
         if scope.cancelled_caught:
-            raise SessionExpiredError(self.path, "the session is over, and another client may have what it stood for")
+            raise SessionExpiredError(
+                self.path, "the session has ended, so another client may have taken over this znode's role"
+            )
 
     async def _until_gone(self) -> None:
         async with self.zk.watch_exists(self.path) as changes:
             async for stat in changes:
                 if stat is None or stat.czxid != self.czxid:
-                    raise NoNodeError(self.path, "somebody has deleted it, and another may have what it stood for")
+                    raise NoNodeError(
+                        self.path, "the znode was deleted, so another client may have taken over its role"
+                    )
 
 
 def sequence_of(name: str) -> int | None:
-    """The number that the server gave to a sequential znode; None for any other name."""
+    """Return the sequence number at the end of a znode name, or None if there is none."""
     digits = name[-paths.SEQUENCE_DIGITS :]
     return int(digits) if len(digits) == paths.SEQUENCE_DIGITS and digits.isascii() and digits.isdigit() else None
 
 
 def in_order(names: Iterable[str]) -> list[str]:
-    """The sequential names, oldest first, whatever stands before their numbers."""
+    """Return the names that have a sequence number, sorted by that number regardless of their prefixes."""
     numbered = [(number, name) for name in names if (number := sequence_of(name)) is not None]
     return [name for _, name in sorted(numbered)]

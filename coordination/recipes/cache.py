@@ -1,9 +1,9 @@
-"""Local copies of znodes that follow the server: `NodeCache`, `ChildrenCache` and `TreeCache`; `ConfigWatcher` on top.
+"""Local copies of znodes that stay up to date: `NodeCache`, `ChildrenCache`, `TreeCache` and `ConfigWatcher`.
 
-A cache reads what may have changed after each watch event, and everything after a lost connection, and tells the
-differences. So no final state is missed; values that follow each other faster than they are read are told as one.
+After a watch event, a cache rereads the affected znodes and reports the differences. After a lost connection it rereads
+everything. The latest state is therefore never missed, but changes in quick succession may be reported as one.
 
-Curator counterpart: CuratorCache. One persistent watch at the server serves a whole cache (servers from 3.6 on).
+Each cache uses one persistent watch, which needs ZooKeeper 3.6 or later. Curator counterpart: CuratorCache.
 """
 
 import math
@@ -27,27 +27,49 @@ T = TypeVar("T")
 
 
 class Kind(Enum):
+    """The kind of a change that a cache reports.
+
+    Attributes:
+        ADDED: The znode was created, or has just been loaded into the cache.
+        CHANGED: Its value was modified.
+        REMOVED: It was deleted.
+    """
+
     ADDED = "added"
     CHANGED = "changed"
     REMOVED = "removed"
 
 
 class Znode(NamedTuple):
+    """A cached copy of a znode.
+
+    Attributes:
+        path: The full path.
+        value: The value when it was last read.
+        stat: The Stat when it was last read.
+    """
+
     path: str
     value: bytes
     stat: Stat
 
 
 class Change(NamedTuple):
-    """What happened to a znode; with REMOVED, `znode` is the last that was known of it."""
+    """A change to a cached znode.
+
+    Attributes:
+        kind: Whether the znode was added, changed or removed.
+        znode: The new state, or for REMOVED the last known state.
+    """
 
     kind: Kind
     znode: Znode
 
 
 def differences(old: Znode | None, new: Znode | None) -> Iterator[Change]:
-    """The changes that lead from one state of a znode to another. A znode that was deleted and created again between
-    two looks has another czxid, and is told as removed and added.
+    """Yield the changes between two cached states of a znode.
+
+    A znode that was deleted and recreated in between has a new czxid, and is reported as removed and then added.
     """
     if old is not None and new is not None and old.stat.czxid == new.stat.czxid:
         if old.stat.mzxid != new.stat.mzxid:
@@ -60,14 +82,23 @@ def differences(old: Znode | None, new: Znode | None) -> Iterator[Change]:
 
 
 class TreeCache(Block):
-    """A znode and everything below it, down to `max_depth` levels.
+    """A local copy of a subtree that is kept up to date while the `async with` block runs.
 
-    async with TreeCache(zk, "/config") as cache:
-        cache.get("/config/a")
-        async for change in cache.changes(): ...
+        async with TreeCache(zk, "/config") as cache:
+            cache.get("/config/a")
+            async for change in cache.changes():
+                ...
 
-    The cache is complete when the block begins, and goes on in a new session when its session is lost. A znode that the
-    client may not read counts as absent.
+    The cache is fully loaded when the block starts, and continues in a new session if the session is lost. Znodes that
+    the client may not read are treated as missing. Iterating yields each `Znode` in path order, and `len` counts them.
+
+    Args:
+        zk: The client.
+        path: The root of the subtree. It need not exist.
+        max_depth: The number of levels below `path` to cache. By default there is no limit.
+
+    Attributes:
+        path: The root of the subtree.
     """
 
     def __init__(self, zk: Client, path: str, *, max_depth: float = math.inf) -> None:
@@ -80,7 +111,7 @@ class TreeCache(Block):
         self._loaded = trio.Event()
 
     def get(self, path: str) -> Znode | None:
-        """The znode at `path` as last read; None if there is none."""
+        """Return the cached znode with the full path `path`, or None if it is not in the cache."""
         return self._znodes.get(path)
 
     def __iter__(self) -> Iterator[Znode]:
@@ -90,15 +121,18 @@ class TreeCache(Block):
         return len(self._znodes)
 
     def changes(self) -> Changes[Change]:
-        """Return everything that is cached, as added, and then each change until the cache's block ends."""
+        """Return an async iterator that yields every cached znode as ADDED, and then every `Change`.
+
+        The iterator ends when the cache's `async with` block exits.
+        """
         return self._publisher.follow([Change(Kind.ADDED, znode) for znode in self])
 
     def listen(self, listener: Callable[[Change], object]) -> None:
-        """Calls `listener(change)` for each change from now on."""
+        """Register a callback that receives every future `Change`. It must not block."""
         self._publisher.listen(listener)
 
     def on_update(self, function: Callable[[], object]) -> None:
-        """Calls `function()` from now on, once after all changes that arrived together."""
+        """Register a callback that is called without arguments after each batch of changes. It must not block."""
         self._updates.append(function)
 
     @asynccontextmanager
@@ -122,7 +156,7 @@ class TreeCache(Block):
         return path.rstrip("/").count("/") - self.path.rstrip("/").count("/")
 
     def _apply(self, found: dict[str, Znode | None]) -> None:
-        """Parents are added before their children and removed after them."""
+        """Update the cache and publish the changes. Parents are added before their children and removed after them."""
         removed = sorted((path for path, znode in found.items() if znode is None), reverse=True)
         for path in [*removed, *sorted(path for path, znode in found.items() if znode is not None)]:
             new = found[path]
@@ -137,7 +171,7 @@ class TreeCache(Block):
             function()
 
     async def _read_all(self) -> dict[str, Znode | None]:
-        """Level by level, because a level's names are known only from the level above it."""
+        """Read the whole subtree, breadth first. Cached paths that no longer exist map to None."""
         found: dict[str, Znode | None] = dict.fromkeys(self._znodes)
         level = [self.path]
         while level:
@@ -169,30 +203,41 @@ class TreeCache(Block):
 
 
 class NodeCache(TreeCache):
-    """One znode: `cache.znode` is None while there is none."""
+    """A `TreeCache` of a single znode.
+
+    Args:
+        zk: The client.
+        path: The znode to cache. It need not exist.
+    """
 
     def __init__(self, zk: Client, path: str) -> None:
         super().__init__(zk, path, max_depth=0)
 
     @property
     def znode(self) -> Znode | None:
+        """The cached znode, or None if it does not exist."""
         return self.get(self.path)
 
 
 class ChildrenCache(TreeCache):
-    """The children of a znode with their values, and the znode itself. Curator counterpart: PathChildrenCache."""
+    """A `TreeCache` of a znode and its direct children. Curator counterpart: PathChildrenCache.
+
+    Args:
+        zk: The client.
+        path: The parent znode. It need not exist.
+    """
 
     def __init__(self, zk: Client, path: str) -> None:
         super().__init__(zk, path, max_depth=1)
 
     @property
     def children(self) -> dict[str, Znode]:
-        """By name, sorted."""
+        """The cached children, keyed and sorted by name."""
         return {paths.name_of(znode.path): znode for znode in self if znode.path != self.path}
 
 
 class CacheView(Block, Generic[T]):
-    """What another recipe makes of a cache: its block is that of the cache, and its changes end with it."""
+    """The base class of recipes that derive their state from a cache. Entering the recipe starts the cache."""
 
     def __init__(self, cache: TreeCache) -> None:
         self._cache = cache
@@ -210,14 +255,23 @@ class CacheView(Block, Generic[T]):
 
 
 class ConfigWatcher(CacheView[T]):
-    """A znode that is read as settings; the last good value stays while the znode is absent or cannot be parsed.
+    """Keeps a parsed copy of a configuration znode, and retains the last valid value if the znode is missing or
+    invalid.
 
-    async with ConfigWatcher(zk, "/config/limits", json.loads, default={}) as config:
-        config.value["clients"]
-        async for value in config.changes(): ...
+        async with ConfigWatcher(zk, "/config/limits", json.loads, default={}) as config:
+            config.value["clients"]
+            async for value in config.changes():
+                ...
 
-    `parse` gets the znode's value, and any error that it raises means that the value is bad; `config.error` is that
-    error until a good value comes.
+    Args:
+        zk: The client.
+        path: The configuration znode.
+        parse: Converts the znode's bytes to a value. Any exception that it raises marks the bytes as invalid.
+        default: The value to use until a valid one has been read.
+
+    Attributes:
+        value: The last valid value, or `default`.
+        error: The exception from the most recent call of `parse`, or None if that call succeeded.
     """
 
     def __init__(self, zk: Client, path: str, parse: Callable[[bytes], T], default: T) -> None:
@@ -227,7 +281,7 @@ class ConfigWatcher(CacheView[T]):
         super().__init__(NodeCache(zk, path))
 
     def changes(self) -> Changes[T]:
-        """The present value, and then each good one."""
+        """Return an async iterator that yields the current value and then every new valid value."""
         return self._publisher.follow([self.value])
 
     def _changed(self, change: Change) -> None:

@@ -1,4 +1,4 @@
-"""A number that many clients change, none of whose changes is lost or counted twice."""
+"""A shared counter whose updates are never lost or applied twice."""
 
 from contextlib import suppress
 
@@ -13,9 +13,14 @@ from coordination.recipes.cache import CacheView, Change, Kind, NodeCache
 
 
 class Counter(CacheView[int]):
-    """`await Counter(zk, "/visits").add(1)`; the znode holds the number as text, as kazoo's Counter does.
+    """A shared integer with atomic updates: `await Counter(zk, "/visits").add(1)`.
 
-    Inside `async with`, `changes()` follows the number.
+    The znode stores the number as decimal text, like kazoo's Counter. Only `changes` needs an `async with` block.
+
+    Args:
+        zk: The client.
+        path: The counter's znode. It is created by the first `add`.
+        default: The value while the znode is missing or empty.
     """
 
     def __init__(self, zk: Client, path: str, default: int = 0) -> None:
@@ -26,14 +31,24 @@ class Counter(CacheView[int]):
         super().__init__(NodeCache(zk, path))
 
     async def get(self) -> int:
-        """The number. Raises `UnreadableError` if the znode holds something else."""
+        """Return the current value.
+
+        Raises:
+            UnreadableError: The znode does not contain an integer.
+        """
         try:
             return self._parse((await self._zk.get(self._path))[0])
         except NoNodeError:
             return self._default
 
     async def add(self, number: int) -> int:
-        """Adds to the counter and returns the new value. Tries again when another client was quicker."""
+        """Add `number` exactly once and return the new value. Conflicts with other clients are retried.
+
+        If the call is cancelled and the addition succeeds anyway, it is reverted in the background.
+
+        Raises:
+            UnreadableError: The znode does not contain an integer.
+        """
 
         async def undo(_executed: Executed) -> None:
             await self.add(-number)
@@ -51,7 +66,10 @@ class Counter(CacheView[int]):
                     await OwnZnode.create(self._zk, self._path, b"%d" % self._default, ephemeral=False)
 
     def changes(self) -> Changes[int]:
-        """The present value, and then each one that was seen."""
+        """Return an async iterator over the current value and later ones. Use it inside `async with counter:`.
+
+        Values that change faster than they are read may be skipped.
+        """
         return self._publisher.follow([self._default if self._last is None else self._last])
 
     def _parse(self, value: bytes) -> int:
@@ -64,6 +82,6 @@ class Counter(CacheView[int]):
         if change.kind is Kind.REMOVED:
             self._last = None
             return
-        with suppress(UnreadableError):  # another program has written it; the last number stays
+        with suppress(UnreadableError):  # not an integer: keep the previous value
             self._last = self._parse(change.znode.value)
             self._publisher.publish(self._last)

@@ -1,4 +1,4 @@
-"""Leader election: one candidate leads, and the next one in line takes over when it is gone."""
+"""Leader election: one candidate leads, and the next in line takes over when the leader leaves or dies."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -12,21 +12,41 @@ from coordination.recipes.lock import Lock
 
 
 class Stage(Enum):
-    """Source: LeaderElectionSupport.State."""
+    """A candidate's progress in an `Election`. ZooKeeper counterpart: LeaderElectionSupport.State.
 
-    OFFER = "offer"  # the candidate's znode is being created
-    DETERMINE = "determine"  # the candidate looks for its place in the line
+    Attributes:
+        OFFER: The candidate is creating its znode.
+        DETERMINE: The candidate is checking its position in the queue.
+        ELECTED: The candidate is the leader.
+        READY: Another candidate leads, and this one is watching its predecessor.
+        FAILED: The session was lost, or a request failed.
+        STOPPED: The candidate is not taking part in the election.
+    """
+
+    OFFER = "offer"
+    DETERMINE = "determine"
     ELECTED = "elected"
-    READY = "ready"  # another candidate leads, and this one watches the one before it
-    FAILED = "failed"  # the session was lost
+    READY = "ready"
+    FAILED = "failed"
     STOPPED = "stopped"
 
 
 class Election(Lock):
-    """async with Election(zk, "/election", b"host:port") as election: this program leads.
+    """A leader election. The `async with` block runs while this client is the leader.
 
-    An election is a lock whose waiting is observable: `election.stage`, and `async for stage in election.stages()`.
-    ZooKeeper counterpart: LeaderElectionSupport, whose candidates take part in the same elections.
+        async with Election(zk, "/election", b"host:port") as election:
+            ...
+
+    An election is a `Lock` that also reports its progress. If the session is lost, the block is cancelled and
+    SessionExpiredError is raised. ZooKeeper's LeaderElectionSupport can take part in the same election.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the candidates. It is created if missing.
+        identifier: Identifies this candidate to others; see `leader`.
+
+    Attributes:
+        stage: The current `Stage` of this candidate.
     """
 
     def __init__(self, zk: Client, path: str, identifier: bytes) -> None:
@@ -35,14 +55,19 @@ class Election(Lock):
         self._stages: Publisher[Stage] = Publisher()
 
     def stages(self) -> Changes[Stage]:
-        """The present stage, and then each one."""
+        """Return an async iterator that yields the current `Stage` and then every change."""
         return self._stages.follow([self.stage])
 
     async def leader(self) -> bytes | None:
-        """The identifier of the candidate that leads; None if there is no candidate."""
+        """Return the identifier of the current leader, or None if there are no candidates."""
         return next(iter(await self.contenders()), None)
 
     async def release(self) -> None:
+        """Step down as leader, so that the next candidate takes over.
+
+        Raises:
+            RuntimeError: This candidate has not been elected.
+        """
         await super().release()
         if self.stage is not Stage.FAILED:
             self._enter(Stage.STOPPED)

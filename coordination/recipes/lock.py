@@ -1,4 +1,4 @@
-"""Locks: a fair `Lock`, the `SimpleLock` of courses, and `ReadWriteLock` and `Semaphore` for several holders."""
+"""Distributed locks: the fair `Lock`, the textbook `SimpleLock`, `ReadWriteLock` and `Semaphore`."""
 
 import math
 from abc import abstractmethod
@@ -13,36 +13,51 @@ from coordination.client.client import Client
 from coordination.errors import NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode, children_of, in_order, values_below
 
-# A timeout limits the wait for other clients. The server's answers may take this much longer.
+# An acquire timeout limits the wait for other clients. The server's replies may take this much longer.
 ANSWERS_S = 1.0
 
 
 class Grant(Block):
-    """`async with grant:` waits for its turn, and cancels the block when the session is lost.
+    """The base class of the locks, the semaphore and the election.
 
-    A paused process does not notice the end of its session. So whatever the block writes to must reject a
-    `fencing_token` that is lower than one it has seen (see docs/recipes.md).
+    `async with lock:` acquires the lock and releases it when the block exits. If the session is lost, the block is
+    cancelled and SessionExpiredError is raised; if another client deletes the lock's znode, NoNodeError is raised.
 
-    Tasks that share an object take turns in the program itself; each client has one znode in the queue.
+    A paused process does not notice that its session has expired. Any resource that the block writes to must therefore
+    reject a `fencing_token` lower than the highest that it has seen (see docs/recipes.md).
+
+    Tasks that share one object queue up locally, so the object has at most one znode on the server.
     """
 
     def __init__(self, zk: Client) -> None:
         self._zk = zk
         self._own: OwnZnode | None = None
-        self._turn = trio.Semaphore(1)  # and no trio.Lock, so that another task may release the grant
+        self._turn = trio.Semaphore(1)  # not a trio.Lock, so that a different task may release it
         self._holder: trio.lowlevel.Task | None = None
 
     @abstractmethod
     async def _obtain(self, deadline_s: float) -> OwnZnode | None:
-        """Returns this client's znode once the grant is this client's, and None if that is not so at `deadline_s`.
-        Leaves no other znode behind.
+        """Acquire the lock on the server and return this client's znode, or return None at `deadline_s`.
+
+        An implementation must leave no other znode behind.
         """
 
     async def acquire(self, timeout_ms: float | None = None) -> bool:
-        """True once the grant is held, False if others have it for longer than `timeout_ms`; 0 tries without waiting.
-        Raises `SessionExpiredError`.
+        """Acquire the lock.
 
-        Prefer `async with`, which also ends the work when the session is lost.
+        Prefer `async with`, which also cancels the block if the session is lost. If this call is cancelled or times
+        out,
+        the client leaves the queue.
+
+        Args:
+            timeout_ms: How long to wait for other holders. None waits without limit, and 0 tries once.
+
+        Returns:
+            True if the lock was acquired, False on timeout.
+
+        Raises:
+            SessionExpiredError: The session ended while waiting.
+            RuntimeError: The calling task already holds this object. Locks are not reentrant.
         """
         if self._holder is trio.lowlevel.current_task():
             raise RuntimeError(f"this task holds the {type(self).__name__} already, and would wait for itself")
@@ -67,7 +82,13 @@ class Grant(Block):
         return False
 
     async def release(self) -> None:
-        """Gives the grant back."""
+        """Release the lock.
+
+        This works even in a cancelled scope. While disconnected, the release continues in the background.
+
+        Raises:
+            RuntimeError: The lock is not held.
+        """
         own = self._held()
         self._own = self._holder = None
         try:
@@ -77,7 +98,13 @@ class Grant(Block):
 
     @asynccontextmanager
     async def holding(self) -> AsyncIterator[Self]:
-        """The block of `async with`, for a grant that `acquire` has obtained."""
+        """Guard a block with a lock that was already acquired with `acquire`.
+
+        As with `async with lock:`, the block is cancelled if the lock is lost, and the lock is released on exit.
+
+        Raises:
+            RuntimeError: The lock is not held.
+        """
         try:
             async with self._held().cancel_when_lost():
                 yield self
@@ -86,17 +113,21 @@ class Grant(Block):
 
     @property
     def is_owner(self) -> bool:
-        """Is the grant certainly held? False as soon as the server may have given it to another client."""
+        """True if the lock is held and the session cannot have expired yet."""
         return self._own is not None and self._own.is_certain
 
     @property
     def id(self) -> str | None:
-        """The path of this client's znode while the grant is held."""
+        """The path of this client's znode while the lock is held, otherwise None."""
         return None if self._own is None else self._own.path
 
     @property
     def fencing_token(self) -> int:
-        """A number that is higher than that of every earlier holder: the czxid of this client's znode."""
+        """A number higher than the token of every earlier holder: the czxid of this client's znode.
+
+        Raises:
+            RuntimeError: The lock is not held.
+        """
         return self._held().czxid
 
     def _held(self) -> OwnZnode:
@@ -112,19 +143,26 @@ class Grant(Block):
 
 
 def lock_prefix(session_id: int) -> str:
-    """A name that other libraries order like their own: ZooKeeper's WriteLock by the number after the last hyphen,
-    Curator's InterProcessMutex by the one after `lock-`.
+    """Return a name prefix for lock znodes that other libraries sort correctly.
+
+    ZooKeeper's WriteLock sorts by the number after the last hyphen, and Curator's InterProcessMutex by the one after
+    `lock-`.
     """
     return f"x-{session_id}-lock-"
 
 
 class Lock(Grant):
-    """A fair lock: clients get it in the order in which they asked, and a release wakes one of them.
+    """A fair distributed lock. Clients acquire it in order of arrival, and a release wakes only the next one.
 
-    async with Lock(zk, "/locks/stock") as lock:
-        await write(stock, fencing_token=lock.fencing_token)
+        async with Lock(zk, "/locks/stock") as lock:
+            await write(stock, fencing_token=lock.fencing_token)
 
-    ZooKeeper counterpart: WriteLock. `value` is for people who look at the znodes.
+    If the session is lost, the block is cancelled and SessionExpiredError is raised. ZooKeeper counterpart: WriteLock.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the contenders. It is created if missing.
+        value: Stored in this client's znode to identify it; see `contenders`.
     """
 
     def __init__(self, zk: Client, path: str, value: bytes = b"") -> None:
@@ -133,7 +171,7 @@ class Lock(Grant):
         self._value = value
 
     async def contenders(self) -> list[bytes]:
-        """The values of the holder and of the clients that wait, in the order of their turns."""
+        """Return the `value` of the holder, followed by the values of the waiting clients in queue order."""
         names = in_order(await children_of(self._zk, self._directory))
         return list((await values_below(self._zk, self._directory, names)).values())
 
@@ -141,13 +179,17 @@ class Lock(Grant):
         return lock_prefix(self._zk.session_id)
 
     def _ahead_of(self, names: list[str], mine: str) -> str | None:
-        """Which of the `names` in order must be gone before it is this client's turn: the one right before `mine`."""
+        """Return the contender that `mine` must wait for, or None if `mine` holds the lock.
+
+        `names` is in queue order.
+        """
         place = names.index(mine)
         return names[place - 1] if place else None
 
     async def _obtain(self, deadline_s: float) -> OwnZnode | None:
-        """Locks and elections are ordered groups of clients, each with one sequential znode. Each waiter watches only
-        the znode that it waits for, so that a departure wakes one client and not all of them.
+        """Join the queue with a sequential znode, and wait until no contender is ahead of it.
+
+        Each waiter watches only the znode that it waits for, so a release wakes one client instead of all.
         """
         while True:
             own = await OwnZnode.create(
@@ -163,7 +205,7 @@ class Lock(Grant):
                     with trio.CancelScope(deadline=deadline_s):
                         await self._zk.wait_for_change(paths.join(self._directory, ahead))
                 else:
-                    continue  # somebody has deleted this client's place, so it asks for another one
+                    continue  # another client deleted our znode: join the queue again
             except BaseException:
                 await own.delete()
                 raise
@@ -171,9 +213,11 @@ class Lock(Grant):
             return None
 
     async def _members(self, own: OwnZnode) -> list[str] | None:
-        """The members in order; None if `own` is not among them any more.
+        """Return the contenders in queue order, or None if `own` is no longer one of them.
 
-        The numbers of a directory that was deleted and created again begin at 0, so another client may have the name.
+        If the parent was deleted and recreated, sequence numbers restart at 0 and another client may have the same
+        name.
+        The parent's czxid reveals that.
         """
         try:
             names, stat = await self._zk.children_with_stat(self._directory)
@@ -184,10 +228,15 @@ class Lock(Grant):
 
 
 class SimpleLock(Grant):
-    """One ephemeral znode is the lock: a client that cannot create it waits until it is gone, and tries again.
+    """A lock that is a single ephemeral znode. Clients that fail to create it wait for its deletion and retry.
 
-    It is not fair, and a release wakes all N waiters, of which N - 1 wait again (the herd effect). Use it to teach;
-    `Lock` wakes one.
+    It is not fair, and a release wakes all waiters although only one can win (the herd effect). It is meant for
+    teaching; prefer `Lock`.
+
+    Args:
+        zk: The client.
+        path: The lock's znode.
+        value: Stored in the znode to identify the holder.
     """
 
     def __init__(self, zk: Client, path: str, value: bytes = b"") -> None:
@@ -210,14 +259,21 @@ READ, WRITE = "read-", "write-"
 
 
 def last_writer_before(names: list[str], mine: str) -> str | None:
-    """What a reader waits for: readers that stand between do not matter to it."""
+    """Return the nearest writer queued ahead of reader `mine`, or None. Readers do not wait for other readers."""
     return next((name for name in reversed(names[: names.index(mine)]) if name.startswith(WRITE)), None)
 
 
 class ReadWriteLock:
-    """async with ReadWriteLock(zk, "/catalog").read(): ..., and likewise `write()`.
+    """A lock that is held by either one writer or any number of readers.
 
-    Requests are granted in their order, so a waiting writer comes before readers that ask later.
+        async with ReadWriteLock(zk, "/catalog").read():
+            ...
+
+    Requests are granted in order of arrival, so a waiting writer blocks readers that arrive after it.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the contenders. It is created if missing.
     """
 
     def __init__(self, zk: Client, path: str) -> None:
@@ -225,21 +281,23 @@ class ReadWriteLock:
         self._path = paths.validate(path)
 
     def read(self) -> "ReadLock":
+        """Return a new `Lock` object for shared access."""
         return ReadLock(self._zk, self._path)
 
     def write(self) -> "WriteLock":
+        """Return a new `Lock` object for exclusive access."""
         return WriteLock(self._zk, self._path)
 
 
 class WriteLock(Lock):
-    """Held by one client, and by no reader."""
+    """The exclusive side of a `ReadWriteLock`."""
 
     def _prefix(self) -> str:
         return WRITE
 
 
 class ReadLock(Lock):
-    """Held by any number of clients, and by no writer."""
+    """The shared side of a `ReadWriteLock`."""
 
     def _prefix(self) -> str:
         return READ
@@ -249,10 +307,19 @@ class ReadLock(Lock):
 
 
 class Semaphore(Grant):
-    """`async with Semaphore(zk, "/printers", 3)`: up to 3 clients hold it. All clients must give the same limit.
+    """A fair distributed semaphore that up to `limit` clients can hold at once.
 
-    A lock makes it fair: only the client that holds the lock waits for a free place, and the others wait for the lock.
-    Curator counterpart: InterProcessSemaphoreV2.
+        async with Semaphore(zk, "/printers", 3):
+            ...
+
+    Waiting clients queue on an internal `Lock`, and only its holder waits for a free slot. If the session is lost, the
+    block is cancelled and SessionExpiredError is raised. Curator counterpart: InterProcessSemaphoreV2.
+
+    Args:
+        zk: The client.
+        path: The semaphore's parent znode. It is created if missing.
+        limit: The maximum number of holders. All clients must use the same value.
+        value: Stored in this client's znode to identify it.
     """
 
     def __init__(self, zk: Client, path: str, limit: int, value: bytes = b"") -> None:
@@ -283,6 +350,6 @@ class Semaphore(Grant):
                 if own is not None:
                     await own.delete()
                     own = None
-                if not isinstance(error, NoNodeError):  # somebody has deleted the directory with the lock
+                if not isinstance(error, NoNodeError):  # NoNodeError means that the lock's znode was deleted: retry
                     raise
         return own

@@ -1,11 +1,11 @@
-"""The master-worker pattern of the ZooKeeper book: a master assigns tasks to the workers that are there.
+"""The master-worker pattern from the ZooKeeper book: an elected master assigns tasks to the live workers.
 
     /app/master          the master's host and port, ephemeral
     /app/workers/NAME    a worker's host and port, ephemeral
     /app/tasks/NAME      a task and its data
-    /app/assignments     which worker has which tasks, as JSON; written by the master
+    /app/assignments     the tasks of each worker, as JSON; written by the master
 
-Every program keeps a copy of these znodes and looks at the whole picture again after each change.
+Every participant caches these znodes and re-evaluates the full state after each change.
 """
 
 import json
@@ -31,7 +31,10 @@ Assignments = dict[str, list[str]]
 
 
 def assign(tasks: Iterable[str], workers: Iterable[str], present: Mapping[str, Iterable[str]]) -> Assignments:
-    """Every task to one worker, and no worker has two more than another. A task stays with its worker if it can."""
+    """Assign each task to one worker, so that the workers' loads differ by at most one task.
+
+    Tasks stay with their worker in `present` where possible.
+    """
     unassigned = set(tasks)
     new: Assignments = {}
     for worker in sorted(workers):
@@ -51,10 +54,25 @@ def assign(tasks: Iterable[str], workers: Iterable[str], present: Mapping[str, I
 
 
 class MasterWorker(Block):
-    """async with MasterWorker(zk, "/app", "10.0.0.1:9000") as me: `async for tasks in me.assignments()`.
+    """A participant in a group whose elected master distributes tasks evenly among the workers.
 
-    Every program is a worker and a candidate for master, unless `worker` or `candidate` is False. A task that moves may
-    run on both workers for a moment: a worker stops a task when it is no longer among its assignments.
+        async with MasterWorker(zk, "/app", "10.0.0.1:9000") as me:
+            async for tasks in me.assignments():
+                ...
+
+    A worker must stop a task when it disappears from its assignments. A reassigned task may briefly run on both
+    workers.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the group.
+        host_and_port: This participant's address, which is published to the others.
+        worker: Accept tasks.
+        candidate: Take part in the election of the master.
+
+    Attributes:
+        name: This participant's worker name, chosen at random.
+        is_master: True while this participant is the master.
     """
 
     def __init__(
@@ -74,25 +92,37 @@ class MasterWorker(Block):
 
     @property
     def master(self) -> str | None:
-        """Host and port of the master; None while there is none."""
+        """The master's `host:port`, or None if there is currently no master."""
         znode = self._cache.get(self._at("master"))
         return None if znode is None else znode.value.decode(errors="replace")
 
     @property
     def workers(self) -> dict[str, str]:
-        """Host and port of each worker."""
+        """The `host:port` of each live worker, keyed by worker name."""
         return {name: znode.value.decode(errors="replace") for name, znode in self._below("workers").items()}
 
     async def submit(self, task: str, data: bytes = b"") -> None:
-        """Adds a task. Raises `NodeExistsError`."""
+        """Add a task for the master to assign. It remains until `finish` is called.
+
+        Args:
+            task: A unique name for the task.
+            data: Passed to the worker along with the name.
+
+        Raises:
+            NodeExistsError: A task with this name already exists.
+        """
         await OwnZnode.create(self._zk, paths.join(self._at("tasks"), task), data, ephemeral=False)
 
     async def finish(self, task: str) -> None:
-        """Removes a task. Raises `NoNodeError`."""
+        """Remove a task.
+
+        Raises:
+            NoNodeError: There is no task with this name.
+        """
         await exactly_once(self._zk, [Delete(paths.join(self._at("tasks"), task))])
 
     def assignments(self) -> Changes[dict[str, bytes]]:
-        """This worker's tasks with their data now, and after each change."""
+        """Return an async iterator that yields this worker's tasks, as {name: data}, now and after every change."""
         return self._mine.follow([self._last_mine])
 
     @asynccontextmanager
@@ -119,7 +149,11 @@ class MasterWorker(Block):
                 self.is_master = False
 
     async def _assign(self) -> None:
-        """The version check rejects a plan that was made from an old picture; the next change brings a new plan."""
+        """Recompute the assignments and store them if they have changed.
+
+        The version check rejects assignments computed from a stale cache. The cache's next update then triggers a
+        retry.
+        """
         present = self._cache.get(self._at("assignments"))
         new = assign(self._below("tasks"), self._below("workers"), _decode(present))
         if present is not None and new == _decode(present):
@@ -151,7 +185,7 @@ class MasterWorker(Block):
 
 
 def _decode(znode: Znode | None) -> Assignments:
-    """No worker has a task if somebody else has written the znode."""
+    """Parse the assignments znode. Treat a missing or malformed znode as empty."""
     try:
         found = json.loads(b"{}" if znode is None else znode.value)
         return {worker: [str(task) for task in tasks] for worker, tasks in found.items()}

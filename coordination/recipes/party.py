@@ -1,4 +1,4 @@
-"""Who is there: the members of a group, each with an ephemeral znode that goes when its program ends or dies."""
+"""Group membership with one ephemeral znode per member (`Party`), and dividing work among members (`Partitioner`)."""
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
@@ -16,13 +16,23 @@ from coordination.recipes.persistent_node import PersistentNode
 
 
 class Party(CacheView[list[bytes]]):
-    """The members of a group, and with an `identifier` this program as one of them.
+    """A live view of a group's members, optionally with this client as one of them.
 
-    async with Party(zk, "/party", b"host:port") as party:
-        list(party)
-        async for members in party.changes(): ...
+        async with Party(zk, "/party", b"host:port") as party:
+            print(list(party))
+            async for members in party.changes():
+                ...
 
-    A membership outlives a lost session.
+    Iterating yields the members' identifiers in the order in which they joined, and `len` counts them. After a lost
+    session, this client rejoins automatically.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the members.
+        identifier: Identifies this member to others. With None, the client observes the group without joining.
+
+    Attributes:
+        name: The name of this member's znode, chosen at random.
     """
 
     def __init__(self, zk: Client, path: str, identifier: bytes | None = None) -> None:
@@ -32,12 +42,12 @@ class Party(CacheView[list[bytes]]):
         super().__init__(self._members)
 
     def names(self) -> list[str]:
-        """The members' znodes, in the order in which the members joined."""
+        """Return the names of the members' znodes, in the order in which the members joined."""
         children = self._members.children
         return sorted(children, key=lambda name: children[name].stat.czxid)
 
     def __iter__(self) -> Iterator[bytes]:
-        """The members' identifiers, in the same order."""
+        """Iterate over the members' identifiers, in the order in which the members joined."""
         children = self._members.children
         return iter([children[name].value for name in self.names()])
 
@@ -45,11 +55,11 @@ class Party(CacheView[list[bytes]]):
         return len(self._members.children)
 
     def changes(self) -> Changes[list[bytes]]:
-        """The members now, and after each change."""
+        """Return an async iterator that yields the list of identifiers now and after every change."""
         return self._publisher.follow([list(self)])
 
     def listen(self, listener: Callable[[list[bytes]], object]) -> None:
-        """Calls `listener(members)` after each change."""
+        """Register a callback that receives the list of identifiers after every change. It must not block."""
         self._publisher.listen(listener)
 
     @asynccontextmanager
@@ -63,21 +73,28 @@ class Party(CacheView[list[bytes]]):
 
 
 def share_of(items: Sequence[str], members: Sequence[str], member: str) -> list[str]:
-    """Every item goes to one member, and no member has two more than another."""
+    """Return the items assigned to `member`. Each item has one owner, and the shares differ in size by at most one."""
     if member not in members:
         return []
     return sorted(items)[sorted(members).index(member) :: len(members)]
 
 
 class Partitioner(Block):
-    """async with Partitioner(zk, "/shards", ["a", "b", "c"]) as partitioner:
-        while True:
-            async with partitioner.share() as items:
-                await work(items)
+    """Divides a fixed set of items evenly among the clients of a group.
 
-    `items` maps each item of this program's share to a fencing token. A program joins or dies: then the block is
-    cancelled, and the next `share()` has the new division. A lock for each item makes sure that its former program has
-    let go. All programs give the same items. kazoo counterpart: SetPartitioner.
+        async with Partitioner(zk, "/shards", ["a", "b", "c"]) as partitioner:
+            while True:
+                async with partitioner.share() as items:
+                    await work(items)
+
+    Each item is guarded by a lock, so its new owner starts only after the previous owner has stopped. kazoo
+    counterpart:
+    SetPartitioner.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the group and its locks.
+        items: The names to divide. All clients must pass the same items.
     """
 
     def __init__(self, zk: Client, path: str, items: Sequence[str]) -> None:
@@ -90,7 +107,17 @@ class Partitioner(Block):
 
     @asynccontextmanager
     async def share(self) -> AsyncIterator[dict[str, int]]:
-        """Waits for this program's share; the block ends when the division changes."""
+        """Acquire this client's items and hold them for the block.
+
+        When a member joins or leaves, the block is cancelled without an exception. Call `share` again to get the new
+        assignment.
+
+        Yields:
+            A dict that maps each of this client's items to its fencing token.
+
+        Raises:
+            SessionExpiredError: The session was lost, and the block was cancelled.
+        """
         await trio.lowlevel.checkpoint()  # a loop over empty shares must let other tasks run
         has_begun = False
         while not has_begun:

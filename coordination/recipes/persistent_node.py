@@ -1,4 +1,4 @@
-"""A znode that is there as long as its owner wants it: created again when it was deleted or its session was lost."""
+"""A znode that is recreated whenever it is deleted or its session is lost."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -13,10 +13,22 @@ from coordination.recipes.base import Block, OwnZnode, beside, in_each_session
 
 
 class PersistentNode(Block):
-    """`async with PersistentNode(zk, path, value)`: the ephemeral znode exists when the block begins.
+    """Keeps a znode in existence while the `async with` block runs, and deletes it on exit.
 
-    At the beginning of a session it replaces a znode that another session left at the path, because that is usually the
-    one that this program had before its restart. Curator counterpart: PersistentNode.
+    The znode exists when the block starts, and is recreated if it is deleted or the session is lost. At the start of
+    each
+    session it replaces any existing znode at `path`, which is usually a leftover from before this process restarted.
+    Curator counterpart: PersistentNode.
+
+    Args:
+        zk: The client.
+        path: The znode to maintain. Missing parents are created.
+        value: Its initial value.
+        ephemeral: Create an ephemeral znode, which disappears if the process dies.
+
+    Attributes:
+        path: The znode to maintain.
+        value: The current value. Change it with `set`.
     """
 
     def __init__(self, zk: Client, path: str, value: bytes = b"", *, ephemeral: bool = True) -> None:
@@ -28,7 +40,7 @@ class PersistentNode(Block):
         self._present = trio.Event()
 
     async def set(self, value: bytes) -> None:
-        """Changes the value, now and whenever the znode is created again."""
+        """Update the znode's value. The new value is also used whenever the znode is recreated."""
         self.value = value
         if self._own is not None:
             await self._own.change(lambda version: Set(self.path, self.value, version))

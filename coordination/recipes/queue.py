@@ -1,7 +1,7 @@
-"""Queues whose items are taken once: `Queue` in order of arrival, `PriorityQueue`, `DelayQueue`.
+"""Distributed queues: the FIFO `Queue`, `PriorityQueue`, `DelayQueue` and `LockingQueue`.
 
-The consumer that takes an item removes it, so the item is lost if the consumer dies before it has done its work;
-`LockingQueue` keeps it.
+The first three remove an item when it is taken, so the item is lost if its consumer dies while processing it.
+`LockingQueue` removes an item only after it has been processed.
 """
 
 import math
@@ -23,7 +23,7 @@ from coordination.errors import NodeExistsError, NoNodeError
 from coordination.recipes.base import OwnZnode, all_at_once, children_of, values_below
 
 PREFIX = "qn-"
-# Values that are read at the same time; other consumers may take some of these items first.
+# The number of item values to prefetch. Other consumers may take some of those items first.
 READ_AHEAD = 20
 
 
@@ -32,54 +32,76 @@ class NoSuchElement(LookupError):
 
 
 def items_in_order(names: list[str]) -> list[str]:
-    """What stands before the number has the same length in all names of a queue, so text order is the queue's order."""
+    """Return the item names in queue order.
+
+    Their prefixes have equal length within a queue, so a text sort suffices.
+    """
     return sorted(name for name in names if name.startswith(PREFIX))
 
 
 class Queue:
-    """First in, first out. Every item goes to one consumer, and `async for item in queue` takes one after the other.
+    """A distributed FIFO queue that delivers each item to one consumer.
 
-    ZooKeeper counterpart: DistributedQueue, whose programs may use the same queue.
+    `async for item in queue` takes items indefinitely. Taking an item removes it, so it is lost if the consumer then
+    dies; see `LockingQueue` for at-least-once processing. ZooKeeper's DistributedQueue can share the same queue.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the items. It is created by the first `offer`.
     """
 
     def __init__(self, zk: Client, path: str) -> None:
         self._zk = zk
         self._path = paths.validate(path)
-        # Names that were listed and not tried yet: one listing serves many takes, and later items are behind them.
+        # Items that were listed but not tried yet. One listing serves many takes, because newer items sort after them.
         self._listed: deque[str] = deque()
-        self._values: dict[str, bytes | None] = {}  # of the first ones; None if another consumer has the item
+        self._values: dict[str, bytes | None] = {}  # prefetched values; None if the item is already gone
 
     async def offer(self, value: bytes) -> None:
-        """Adds an item to the end."""
+        """Append an item to the queue, exactly once.
+
+        If the call is cancelled and the item is added anyway, it is removed again unless it has already been taken.
+        """
         await self._add(PREFIX, value)
 
     async def element(self) -> bytes:
-        """The first item, which stays in the queue. Raises `NoSuchElement`."""
+        """Return the first item without removing it.
+
+        Raises:
+            NoSuchElement: The queue is empty.
+        """
         for name in self._due(await children_of(self._zk, self._path)):
             for value in (await values_below(self._zk, self._path, [name])).values():
-                return value  # and no consumer has taken it meanwhile
+                return value  # skipped if another consumer has just taken the item
         raise NoSuchElement(self._path)
 
     async def remove(self) -> bytes:
-        """Takes the first item. Raises `NoSuchElement`."""
+        """Remove and return the first item, without waiting.
+
+        Raises:
+            NoSuchElement: The queue is empty.
+        """
         item = await self.poll()
         if item is None:
             raise NoSuchElement(self._path)
         return item
 
     async def poll(self) -> bytes | None:
-        """Takes the first item; None if the queue is empty."""
+        """Remove and return the first item, or return None if the queue is empty."""
         while True:
             item = await self._take_listed()
             if item is not None:
                 return item
-            # These reads go on when the caller is cancelled, so that a loop of short timeouts comes to the items.
+            # Let the read finish even if the caller is cancelled, so that a loop with short timeouts makes progress.
             self._list(await uninterrupted(self._zk, partial(children_of, self._zk, self._path)))
             if not self._listed:
                 return None
 
     async def take(self) -> bytes:
-        """Takes the first item, and waits for one if the queue is empty."""
+        """Remove and return the first item, waiting for one if the queue is empty.
+
+        Cancellation loses no item: if the removal succeeds after the caller was cancelled, the item is put back.
+        """
         item = await self.poll()
         if item is not None:
             return item
@@ -95,11 +117,12 @@ class Queue:
                     return item
 
     async def items(self) -> list[bytes]:
-        """All items in order; they stay in the queue."""
+        """Return all items in order, without removing them."""
         names = items_in_order(await children_of(self._zk, self._path))
         return list((await values_below(self._zk, self._path, names)).values())
 
     async def size(self) -> int:
+        """Return the number of items in the queue."""
         return len(items_in_order(await children_of(self._zk, self._path)))
 
     def __aiter__(self) -> Self:
@@ -109,11 +132,11 @@ class Queue:
         return await self.take()
 
     def _due(self, names: list[str]) -> list[str]:
-        """The items that may be taken now, first one first."""
+        """Return the names of the items that may be taken now, in queue order."""
         return items_in_order(names)
 
     def _next_due_s(self, _names: list[str]) -> float:
-        """When to look again although nothing has changed."""
+        """Return the seconds until an item becomes available without any change to the znodes."""
         return math.inf
 
     def _list(self, names: list[str]) -> None:
@@ -136,7 +159,7 @@ class Queue:
         return None
 
     async def _remove(self, name: str, value: bytes) -> bool:
-        """False if another consumer was quicker."""
+        """Delete an item. Return False if another consumer took it first."""
         path = paths.join(self._path, name)
         put_back = partial(OwnZnode.create, self._zk, path, value, ephemeral=False)
         try:
@@ -144,20 +167,34 @@ class Queue:
         except NoNodeError:
             return False
         except BaseException:
-            self._listed.appendleft(name)  # it is still the first one
+            self._listed.appendleft(name)  # not removed, so it is still first
             self._values[name] = value
             raise
         return True
 
 
 class PriorityQueue(Queue):
-    """Items with a lower `priority` (0 to 999) come first, and items of the same priority in order of arrival."""
+    """A `Queue` that delivers items by priority, and items of equal priority in order of arrival.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the items.
+    """
 
     async def offer(self, value: bytes, priority: int = 100) -> None:
+        """Add an item.
+
+        Args:
+            value: The item.
+            priority: From 0 to 999. Lower numbers are delivered first.
+
+        Raises:
+            ValueError: `priority` is out of range.
+        """
         await self._add(f"{PREFIX}{_priority_digits(priority)}-", value)
 
     def _list(self, names: list[str]) -> None:
-        self._listed = deque(self._due(names)[:1])  # a later item may come before the second one
+        self._listed = deque(self._due(names)[:1])  # only the first: a newer item may outrank the second
 
     async def _take_listed(self) -> bytes | None:
         try:
@@ -173,9 +210,18 @@ def _priority_digits(priority: int) -> str:
 
 
 class DelayQueue(Queue):
-    """An item can be taken `delay_ms` after it was offered, by the clocks of the producer and the consumer."""
+    """A `Queue` whose items become available after a delay.
+
+    The due time is set by the producer's clock and checked against the consumer's, so the clocks should be
+    synchronized.
+
+    Args:
+        zk: The client.
+        path: The parent znode of the items.
+    """
 
     async def offer(self, value: bytes, delay_ms: int = 0) -> None:
+        """Add an item that consumers can take after `delay_ms` milliseconds."""
         await self._add(f"{PREFIX}{_now_ms() + delay_ms:015d}-", value)
 
     def _due(self, names: list[str]) -> list[str]:
@@ -188,7 +234,7 @@ class DelayQueue(Queue):
 
 
 def _due_ms(name: str) -> int:
-    """0 for an item of a program that knows no delays."""
+    """Return the due time in an item's name, in milliseconds since the Unix epoch, or 0 if the name has none."""
     due = name.removeprefix(PREFIX).partition("-")[0]
     return int(due) if due.isascii() and due.isdigit() else 0
 
@@ -198,21 +244,36 @@ def _now_ms() -> int:
 
 
 class Item(NamedTuple):
+    """An item claimed from a `LockingQueue`.
+
+    Attributes:
+        name: The name of the item's znode.
+        value: The bytes that were passed to `offer`.
+        fencing_token: A number that is higher for each later claim of the same item.
+    """
+
     name: str
     value: bytes
     fencing_token: int
 
 
 def free_items(entries: list[str], taken: list[str]) -> list[str]:
-    """The items no consumer is working on, in order: their names begin with the priority."""
+    """Return the names of the unclaimed items, sorted by priority and then by arrival."""
     return sorted(set(entries) - set(taken))
 
 
 class LockingQueue:
-    """async with queue.take() as item: the item is this client's for the block, and removed if the block succeeds.
+    """A priority queue that removes an item only after it has been processed successfully.
 
-    If the block raises or the consumer dies, another consumer gets the item: each one is worked on at least once.
-    kazoo counterpart: LockingQueue, whose programs may use the same queue.
+        async with queue.take() as item:
+            await process(item.value)
+
+    If the block raises or the consumer dies, the item is delivered again, so each item is processed at least once.
+    kazoo's LockingQueue can share the same queue.
+
+    Args:
+        zk: The client.
+        path: The queue's parent znode.
     """
 
     def __init__(self, zk: Client, path: str) -> None:
@@ -222,17 +283,34 @@ class LockingQueue:
         self._taken = paths.join(path, "taken")
 
     async def offer(self, value: bytes, priority: int = 100) -> None:
-        """Adds an item; lower priorities (0 to 999) come first."""
+        """Add an item.
+
+        Args:
+            value: The item.
+            priority: From 0 to 999. Lower numbers are delivered first.
+
+        Raises:
+            ValueError: `priority` is out of range.
+        """
         entry = f"{self._entries}/entry-{_priority_digits(priority)}-"
         await OwnZnode.create(self._zk, entry, value, ephemeral=False, sequence=True)
 
     async def size(self) -> int:
-        """The items that wait or are worked on."""
+        """Return the number of items, including those that are being processed."""
         return len(await children_of(self._zk, self._entries))
 
     @asynccontextmanager
     async def take(self) -> AsyncIterator[Item]:
-        """Waits for an item. The block is cancelled when the session is lost, because the item is free then."""
+        """Wait for an item and claim it for the block.
+
+        The item is removed if the block exits normally, and released for other consumers if it raises or is cancelled.
+
+        Yields:
+            The claimed `Item`.
+
+        Raises:
+            SessionExpiredError: The session was lost, which releases the item. The block was cancelled.
+        """
         item, claim = await self._next()
         try:
             async with claim.cancel_when_lost():
@@ -252,7 +330,7 @@ class LockingQueue:
                 found = await self._claim_free()
                 if found is not None:
                     return found
-        raise AssertionError("a watch ends with an error")
+        raise AssertionError("a tree watch only ends by raising")
 
     async def _claim_free(self) -> tuple[Item, OwnZnode] | None:
         (_, entries), (_, taken) = await all_at_once(partial(children_of, self._zk), [self._entries, self._taken])
@@ -269,5 +347,5 @@ class LockingQueue:
             await self._zk.ensure_path(self._taken)
             own = await OwnZnode.made_by(self._zk, [Check(entry), Create(claim, ephemeral=True)])
         except (NoNodeError, NodeExistsError):
-            return None  # another consumer was quicker
+            return None  # another consumer claimed it first
         return Item(name, value, own.czxid), own

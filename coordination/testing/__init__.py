@@ -1,12 +1,13 @@
-"""Real servers for tests and benchmarks, as processes on loopback.
+"""Real servers for tests and benchmarks, run as child processes on the loopback interface.
 
-    server            our coordination server
-    apache            Apache ZooKeeper, alone or as an ensemble
+    server            this project's coordination server
+    apache            Apache ZooKeeper, standalone or as an ensemble
     raw_client        a blocking client that sends exactly the requests it is given
-    ephemeral_owner   a client process that owns an ephemeral znode, to be killed or paused
-    process           one child process
+    ephemeral_owner   a client process that owns an ephemeral znode, for tests to kill or pause
+    process           the child process class that the others build on
 
-The package is public, as trio.testing is. Its functions block, so that they fit pytest's session fixtures and scripts.
+Like trio.testing, this package is public. Its functions are blocking, so they work in pytest session fixtures and in
+scripts.
 
     from coordination.testing import apache, server
 
@@ -14,7 +15,7 @@ The package is public, as trio.testing is. Its functions block, so that they fit
         ours.connect            # "127.0.0.1:40123"
         ours.kill(); ours.restart()
 
-    reason = apache.why_unavailable()       # None, or why there is no Apache ZooKeeper here
+    reason = apache.why_unavailable()       # None if Apache ZooKeeper can run on this machine
     with apache.ensemble(3) as zoo:
         zoo.connect, zoo.members[0].kill()
 """

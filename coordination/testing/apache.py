@@ -1,10 +1,8 @@
-"""Apache ZooKeeper as processes on loopback: downloaded once, then run alone or as an ensemble.
+"""Runs Apache ZooKeeper on the loopback interface, standalone or as an ensemble. Needs Java and Maven.
 
-This needs Java and Maven.
-
-(1) The downloaded files are in the user's cache directory. An interrupted download leaves nothing behind.
-(2) The system chooses every port. If another program takes one of them before the server does, the start is repeated.
-(3) A server is ready when its answer to `srvr` contains its mode.
+* The jars are downloaded once, into the user's cache directory. An interrupted download leaves nothing behind.
+* The system chooses all ports. If another program takes one before the server binds it, the start is retried.
+* A server counts as ready once its reply to `srvr` includes its mode.
 """
 
 import fcntl
@@ -21,7 +19,7 @@ from pathlib import Path
 from coordination.testing.process import Process, ServerDied, environment_path
 
 VERSION = os.environ.get("ZOOKEEPER_VERSION", "3.9.5")
-# The artifact of ZooKeeper lacks classes that a server needs: metrics, compression, logging.
+# A server needs more than the ZooKeeper artifact: metrics, compression and logging libraries.
 LIBRARIES = (
     ("org.apache.zookeeper", "zookeeper", VERSION),
     ("org.xerial.snappy", "snappy-java", "1.1.10.5"),
@@ -33,11 +31,11 @@ COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-depende
 FETCH_TIMEOUT_S = 300.0
 READY_TIMEOUT_S = 60.0
 PROBE_TIMEOUT_S = 5.0
-# The time between two checks of a server that is starting.
+# The polling interval while waiting for a server to start.
 LOOK_EVERY_S = 0.02
 STARTS = 3
 
-# Options for a quick start, for tests. A benchmark passes its own and gets the optimising compiler.
+# JVM options for a fast start in tests. Benchmarks pass their own options to get the optimising compiler.
 QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx256m")
 LOGBACK = """<configuration>
   <appender name="OUT" class="ch.qos.logback.core.ConsoleAppender">
@@ -49,6 +47,7 @@ LOGBACK = """<configuration>
 
 
 def cache_dir() -> Path:
+    """Return the directory in which the downloaded ZooKeeper jars are cached."""
     return environment_path("XDG_CACHE_HOME", Path.home() / ".cache") / "brokerdemo" / f"zookeeper-{VERSION}"
 
 
@@ -64,14 +63,23 @@ def _pom(libraries: Sequence[tuple[str, str, str]]) -> str:
 
 
 def _fetch() -> Path:
-    """Return the directory of ZooKeeper's jars."""
+    """Return the directory with ZooKeeper's jars, downloading them on first use."""
     return fetch(cache_dir(), LIBRARIES)
 
 
 def fetch(home: Path, libraries: Sequence[tuple[str, str, str]]) -> Path:
-    """Return a directory with these libraries (group, name, version) and their dependencies.
+    """Download Java libraries and their dependencies with Maven, unless they are already in `home`.
 
-    Maven downloads them the first time. Raises CalledProcessError, TimeoutExpired.
+    Args:
+        home: The cache directory for this set of libraries.
+        libraries: (group, artifact, version) tuples.
+
+    Returns:
+        The directory that contains the jars.
+
+    Raises:
+        subprocess.CalledProcessError: Maven failed.
+        subprocess.TimeoutExpired: Maven took longer than five minutes.
     """
     jars = home / "lib"
     home.mkdir(parents=True, exist_ok=True)
@@ -96,9 +104,9 @@ def fetch(home: Path, libraries: Sequence[tuple[str, str, str]]) -> Path:
 
 @functools.cache
 def why_unavailable() -> str | None:
-    """Return why Apache ZooKeeper cannot run here, or None if it can.
+    """Return the reason why Apache ZooKeeper cannot run on this machine, or None if it can.
 
-    The first call downloads it, which takes up to a minute.
+    The first call downloads ZooKeeper if it is not cached, which takes up to a minute.
     """
     for program, package in (("java", "a Java runtime"), ("mvn", "Maven")):
         if shutil.which(program) is None:
@@ -116,7 +124,7 @@ def why_unavailable() -> str | None:
 
 
 def ask(port: int, word: str) -> str:
-    """Return a server's answer to a four letter word, or an empty string if it does not answer."""
+    """Send a four letter word to the local server on `port`. Return the reply, or an empty string if there is none."""
     try:
         with socket.create_connection(("127.0.0.1", port), PROBE_TIMEOUT_S) as connection:
             connection.sendall(word.encode())
@@ -126,7 +134,7 @@ def ask(port: int, word: str) -> str:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return different ports that no program uses at this moment."""
+    """Return `count` distinct TCP ports that are currently free."""
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
         for one in sockets:
@@ -135,11 +143,11 @@ def free_ports(count: int) -> list[int]:
 
 
 Program = Callable[[Path], Sequence[str]]
-"""Gives the command that serves with a zoo.cfg; `server.member_command` is the one of this project."""
+"""A function that maps a zoo.cfg path to a server's command line, like `java_command` or `server.member_command`."""
 
 
 def java_command(config: Path, jvm: Sequence[str] = QUICK_JVM) -> list[str]:
-    """The command that starts Apache ZooKeeper with a zoo.cfg."""
+    """Return the command line that runs Apache ZooKeeper with the zoo.cfg file `config` and the JVM options `jvm`."""
     jars = _fetch()
     command = ["java", *jvm, f"-Dlogback.configurationFile={jars / 'logback.xml'}"]
     command += ["-Dzookeeper.admin.enableServer=false", "-cp", f"{jars}/*"]
@@ -147,7 +155,13 @@ def java_command(config: Path, jvm: Sequence[str] = QUICK_JVM) -> list[str]:
 
 
 class Member(Process):
-    """One server process, Apache ZooKeeper unless `program` says otherwise."""
+    """One server process of an `Ensemble`.
+
+    Attributes:
+        port: The client port.
+        data_dir: The data directory.
+        config: The path of the server's zoo.cfg.
+    """
 
     def __init__(self, home: Path, port: int, settings: Mapping[str, str], my_id: int | None, program: Program) -> None:
         self.port = port
@@ -159,12 +173,12 @@ class Member(Process):
         self.settings = "".join(
             f"{k}={v}\n" for k, v in {"dataDir": self.data_dir, "clientPort": port, **settings}.items()
         )
-        """The first content of its zoo.cfg; a reconfig changes the file."""
+        """The initial content of the server's zoo.cfg. A reconfig changes the file but not this text."""
         self.config.write_text(self.settings)
         super().__init__(program(self.config), home / "output")
 
     def replace(self, program: Program) -> None:
-        """Stop the server, and start another program on the same settings and data; returns when it serves."""
+        """Stop the server, start `program` with the same configuration and data, and wait until it is ready."""
         self.stop()
         self.command = list(program(self.config))
         self.start()
@@ -172,14 +186,20 @@ class Member(Process):
 
     @property
     def connect(self) -> str:
+        """This server's connect string, `127.0.0.1:PORT`."""
         return f"127.0.0.1:{self.port}"
 
     def mode(self) -> str:
-        """leader, follower or standalone; empty while the server is not ready."""
+        """Return the server's mode, such as `leader`, `follower` or `standalone`, or "" if it is not serving."""
         lines = ask(self.port, "srvr").splitlines()
         return next((line.partition(": ")[2] for line in lines if line.startswith("Mode: ")), "")
 
     def await_ready(self) -> None:
+        """Wait until the server is serving clients.
+
+        Raises:
+            ServerDied: The server exited, or was not ready within about a minute.
+        """
         for _ in range(int(READY_TIMEOUT_S / LOOK_EVERY_S)):
             if self.mode():
                 return
@@ -188,45 +208,57 @@ class Member(Process):
         raise self.died(f"Apache ZooKeeper was not ready within {READY_TIMEOUT_S:g} s")
 
     def restart(self) -> None:
-        """Kill the server if it runs, start it on the same port and data, and wait until it is ready."""
+        """Kill the server if it is running, start it with the same port and data, and wait until it is ready."""
         self.kill()
         self.start()
         self.await_ready()
 
 
 class Ensemble:
-    """The members of an ensemble, or a single server. `connect` is the connect string of all members."""
+    """A running ensemble or standalone server. Create it with `ensemble` or `standalone`.
+
+    Attributes:
+        members: The server processes in order of their ids, voters first.
+    """
 
     def __init__(self, members: list[Member]) -> None:
         self.members = members
 
     @property
     def connect(self) -> str:
+        """The connect string that lists all members."""
         return ",".join(member.connect for member in self.members)
 
     def leader(self) -> Member:
-        """The leader, or the single server. LookupError: there is none at the moment."""
+        """Return the current leader, or the only member if the server is standalone.
+
+        Raises:
+            LookupError: There is currently no leader.
+        """
         for member in self.members:
             if member.is_running and member.mode() in ("leader", "standalone"):
                 return member
         raise LookupError("no member of the ensemble leads at the moment")
 
     def kill(self) -> None:
+        """Kill every member with SIGKILL."""
         for member in self.members:
             member.kill()
 
     def restart(self) -> None:
-        """Kill every member, and start them all on the same ports and data."""
+        """Kill every member, restart them all with the same ports and data, and wait until they are ready."""
         self.kill()
         self.serve()
 
     def serve(self) -> None:
+        """Start every member and wait until all are ready."""
         for member in self.members:
             member.start()
         for member in self.members:
             member.await_ready()
 
     def stop(self) -> None:
+        """Stop every member with SIGTERM."""
         for member in self.members:
             member.stop()
 
@@ -254,8 +286,22 @@ def ensemble(
     program: Program | Sequence[Program] | None = None,
     observers: int = 0,
 ) -> Iterator[Ensemble]:
-    """Start an ensemble of `size` voters and some observers in a temporary directory. At the end of the block they are
-    stopped and removed. `program` replaces Apache ZooKeeper; in a sequence each member has its own.
+    """Start an ensemble in a temporary directory. Stop it and delete its data when the `with` block exits.
+
+    Args:
+        size: The number of voting members.
+        tick_time_ms: ZooKeeper's `tickTime`.
+        settings: Additional zoo.cfg entries, which override the defaults.
+        jvm: Options for the JVM.
+        program: The server to run instead of Apache ZooKeeper, such as `server.member_command`. Pass a sequence to
+            choose one for each member.
+        observers: The number of observers, in addition to the voters.
+
+    Yields:
+        The `Ensemble`, once all members are ready.
+
+    Raises:
+        ServerDied: The ensemble failed to start in three attempts.
     """
     voters, size = size, size + observers
     java: Program = functools.partial(java_command, jvm=jvm)
@@ -294,6 +340,6 @@ def ensemble(
 def standalone(
     *, tick_time_ms: int = 2000, settings: Mapping[str, str] | None = None, jvm: Sequence[str] = QUICK_JVM
 ) -> Iterator[Ensemble]:
-    """Start a single server. The parameters are those of `ensemble`."""
+    """Start a standalone Apache ZooKeeper server for a `with` block. The arguments are the same as for `ensemble`."""
     with ensemble(1, tick_time_ms=tick_time_ms, settings=settings, jvm=jvm) as zoo:
         yield zoo

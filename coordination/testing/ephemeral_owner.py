@@ -1,6 +1,6 @@
-"""A client process that owns an ephemeral znode, to be killed or paused in tests of failure detection.
+"""A client process that owns an ephemeral znode, for tests of failure detection to kill or pause.
 
-The password of its session comes through an inherited pipe, and is neither on a command line nor in a file.
+The process reports its session password through an inherited pipe, so that it appears in no command line or file.
 """
 
 import os
@@ -15,7 +15,13 @@ from coordination.testing.process import Process
 
 
 class EphemeralOwner(Process):
-    """The process, with the id, timeout and password of its session."""
+    """A client process that owns an ephemeral znode. Create it with `start`.
+
+    Attributes:
+        session_id: The id of the process's session.
+        session_timeout_ms: The session timeout that the server granted.
+        password: The password of the session.
+    """
 
     session_id = 0
     session_timeout_ms = 0
@@ -24,9 +30,19 @@ class EphemeralOwner(Process):
 
 @contextmanager
 def start(connect: str, path: str, *, session_timeout_ms: int, then_timeout_ms: int = 0) -> Iterator[EphemeralOwner]:
-    """Start a client process, and return when it has created the ephemeral znode `path`.
+    """Start a client process that creates an ephemeral znode, and stop it when the `with` block exits.
 
-    With `then_timeout_ms` it has also changed its session timeout to that.
+    Args:
+        connect: A ZooKeeper connect string.
+        path: The ephemeral znode to create.
+        session_timeout_ms: The session timeout to request when connecting.
+        then_timeout_ms: If not 0, the process changes its session timeout to this after creating the znode.
+
+    Yields:
+        The `EphemeralOwner`, once the znode exists.
+
+    Raises:
+        ServerDied: The process exited, or was not ready in time.
     """
     with tempfile.TemporaryDirectory(prefix="ephemeral-owner-") as scratch:
         command = [sys.executable, "-P", "-m", "coordination.testing.ephemeral_owner", connect, path]
@@ -40,11 +56,11 @@ def start(connect: str, path: str, *, session_timeout_ms: int, then_timeout_ms: 
             owner.stop()
 
 
-Victim, hold = EphemeralOwner, start  # their names in 41f4bd1
+Victim, hold = EphemeralOwner, start  # the names in release 41f4bd1
 
 
 def main(arguments: list[str]) -> None:
-    """The client process: connect, create the znode, report the session, and wait."""
+    """Run the client process: connect, create the znode, report the session through the pipe, and sleep forever."""
     import trio
 
     from coordination.client.client import connect

@@ -1,7 +1,8 @@
-"""A child process that serves a port: start it, wait for it, kill it, start it again.
+"""A child process that tests can start, pause, kill and restart.
 
-A child does not outlive its parent: it is stopped at exit, and on Linux the kernel kills it if the parent is killed.
-The latter needs the program setpriv, and a start from the main thread, because the kernel ties the child to the thread.
+The child does not outlive its parent. It is stopped at interpreter exit, and on Linux the kernel kills it if the parent
+is killed. The latter needs the `setpriv` program and a start from the main thread, because the kernel ties the child to
+the thread that started it.
 """
 
 import atexit
@@ -17,16 +18,25 @@ from signal import SIGCONT, SIGSTOP, Signals
 
 READY_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
-# The part of a failed child's output that the error quotes.
+# How many trailing bytes of a failed child's output to include in the error.
 QUOTED_BYTES = 2000
 
 
 class ServerDied(Exception):
-    """A server ended before it was ready. The message quotes its output."""
+    """A server exited before it was ready, or did not become ready in time. The message includes its output."""
 
 
 class Process:
-    """A child process with its output in a file. `start` may be called again after its end."""
+    """A restartable child process whose output is written to a file.
+
+    Args:
+        command: The program and its arguments.
+        output: The file to which stdout and stderr are appended.
+
+    Attributes:
+        command: The program and its arguments.
+        output: The file to which stdout and stderr are appended.
+    """
 
     def __init__(self, command: Sequence[str], output: Path) -> None:
         self.command = list(command)
@@ -36,15 +46,26 @@ class Process:
 
     @property
     def pid(self) -> int:
+        """The process id from the most recent start. Raises RuntimeError if the process was never started."""
         if self._child is None:
             raise RuntimeError("not running")
         return self._child.pid
 
     @property
     def is_running(self) -> bool:
+        """True if the process has been started and has not exited. A paused process counts as running."""
         return self._child is not None and self._child.poll() is None
 
     def start(self, *, pass_fds: Sequence[int] = (), extra: Sequence[str] = ()) -> None:
+        """Start the process without waiting for it to become ready.
+
+        Args:
+            pass_fds: File descriptors for the child to inherit.
+            extra: Arguments to append to `command` for this start only.
+
+        Raises:
+            RuntimeError: The process is already running.
+        """
         if self.is_running:
             raise RuntimeError(f"already running as {self.pid}")
         guard: list[str] = []
@@ -62,8 +83,18 @@ class Process:
             )
 
     def start_until_ready(self, *arguments: str) -> str:
-        """Start the child with a pipe as its last argument. Return the line that it writes there when it is ready."""
-        ready, ready_fd = os.pipe()  # the second end is for the child
+        """Start the process and wait until it writes a line to a readiness pipe.
+
+        Args:
+            *arguments: Appended to `command`, followed by the number of the pipe's file descriptor.
+
+        Returns:
+            The line that the process wrote.
+
+        Raises:
+            ServerDied: The process exited first, or wrote nothing within 20 seconds.
+        """
+        ready, ready_fd = os.pipe()  # the child gets the write end
         with open(ready) as reader:
             try:
                 self.start(pass_fds=[ready_fd], extra=[*arguments, str(ready_fd)])
@@ -77,7 +108,7 @@ class Process:
         return line
 
     def ended_within(self, seconds: float) -> bool:
-        """Wait for the end of the child for at most `seconds`, and tell whether it came."""
+        """Wait up to `seconds` for the process to exit, and return whether it did."""
         if self._child is None:
             return True
         try:
@@ -87,23 +118,30 @@ class Process:
         return True
 
     def signal(self, number: Signals) -> None:
+        """Send a signal to the process, if it is running."""
         if self._child is not None:
             self._child.send_signal(number)
 
     def kill(self) -> None:
-        """Send SIGKILL and wait for the end of the process."""
+        """Send SIGKILL and wait for the process to exit."""
         if self._child is not None:
             self._child.kill()
             self._child.wait()
 
     def pause(self) -> None:
+        """Suspend the process with SIGSTOP."""
         self.signal(SIGSTOP)
 
     def resume(self) -> None:
+        """Resume a paused process with SIGCONT."""
         self.signal(SIGCONT)
 
     def stop(self) -> int | None:
-        """Send SIGTERM, and SIGKILL if that is not enough. Return the exit status, or None if it never ran."""
+        """Stop the process with SIGTERM, followed by SIGKILL if it is still running after 10 seconds.
+
+        Returns:
+            The exit status, or None if the process was never started.
+        """
         atexit.unregister(self.stop)
         child = self._child
         if child is None:
@@ -116,7 +154,9 @@ class Process:
         return child.wait()
 
     def died(self, what: str) -> ServerDied:
-        """Return the error for a child that did not start, with the end of its output."""
+        """Kill the process, and return a ServerDied error with the message `what` and the end of the
+        process's output.
+        """
         self.kill()
         output = self.output.read_bytes()[-QUOTED_BYTES:].decode(errors="replace") if self.output.exists() else ""
         status = self._child.returncode if self._child is not None else None
@@ -124,9 +164,9 @@ class Process:
 
 
 def environment_path(variable: str, default: Path) -> Path:
-    """Return a directory from an environment variable.
+    """Return the path in an environment variable, or `default` if it is unset.
 
-    An empty or relative value counts as unset (source: XDG rules).
+    As in the XDG specification, an empty or relative value counts as unset.
     """
     value = os.environ.get(variable, "")
     return Path(value) if value.startswith("/") else default

@@ -1,6 +1,6 @@
 """A blocking client that sends exactly the requests it is given: no pings, no retries, no reconnects.
 
-For tests and benchmarks of a server, which need to see every frame and to break the rules of the protocol.
+It is meant for server tests and benchmarks, which need to see every frame and to violate the protocol on purpose.
 """
 
 import socket
@@ -16,12 +16,12 @@ from coordination.wire.requests import CloseSession, Create, Request
 
 
 def create(path: str, data: bytes = b"", flags: int = 0) -> Create:
-    """A create request with an open ACL. `flags`: the create mode, such as `opcodes.EPHEMERAL`."""
+    """Return a create request with an open ACL. `flags` is the create mode, such as `opcodes.EPHEMERAL`."""
     return Create(0, CREATE, path, data, OPEN_ACL, flags)
 
 
 class RawClient:
-    """A session on one connection. The context manager closes the socket and leaves the session alive."""
+    """A blocking client with one connection. Leaving its `with` block closes the socket but not the session."""
 
     def __init__(
         self,
@@ -35,9 +35,20 @@ class RawClient:
         tls: ssl.SSLContext | None = None,
         answer_timeout_s: float = 20.0,
     ) -> None:
-        """Connect and begin a session, or attach to the one of `session_id` and `password`.
+        """Connect, and either start a new session or attach to an existing one.
 
-        OSError: the server cannot be reached. TimeoutError, here and later: no answer within `answer_timeout_s`.
+        Args:
+            port: The server's client port.
+            session_timeout_ms: The session timeout to request.
+            host: The server's address.
+            session_id: The session to attach to, or 0 for a new session.
+            password: The password of the session to attach to.
+            last_zxid: The last zxid that the client claims to have seen.
+            tls: The TLS context for connecting to a secure client port.
+            answer_timeout_s: The socket timeout. This call and later ones raise TimeoutError when it expires.
+
+        Raises:
+            OSError: The server cannot be reached.
         """
         self.sock = socket.create_connection((host, port), answer_timeout_s)
         try:
@@ -45,7 +56,7 @@ class RawClient:
             if tls is not None:
                 self.sock = tls.wrap_socket(self.sock, server_hostname=host)
             self.events: list[WatcherEvent] = []
-            """Watch events that arrived before the replies to `call` and `error_codes`."""
+            """The watch events that were received while `call` or `error_codes` waited for replies."""
             self._protocol = ClientConnection()
             self._file = self.sock.makefile("rb")
             request = ConnectRequest(0, last_zxid, session_timeout_ms, session_id, password)
@@ -56,14 +67,14 @@ class RawClient:
             raise
         assert response is None or isinstance(response, ConnectResponse)
         self.session = response
-        """The server's answer, with timeout 0 if the session has expired. None: the server closed the connection."""
+        """The ConnectResponse, whose timeout is 0 if the session has expired. None if the server hung up instead."""
 
     def send(self, *requests: Request) -> None:
-        """Send requests at once, each with the next xid."""
+        """Send requests in a single write, with consecutive xids, without waiting for replies."""
         self.sock.sendall(b"".join(map(self._protocol.request, requests)))
 
     def frame(self) -> bytes | None:
-        """Return the next frame without its length, or None at the end of the connection."""
+        """Read the next frame and return it without its length prefix, or return None if the connection is closed."""
         try:
             length = self._file.read(4)
             return self._file.read(unpack_int(length, 0)[0]) if len(length) == 4 else None
@@ -71,12 +82,16 @@ class RawClient:
             return None
 
     def receive(self) -> Event | None:
-        """Return the next reply or watch event, or None at the end of the connection."""
+        """Read the next reply or watch event, or return None if the connection is closed."""
         frame = self.frame()
         return None if frame is None else self._protocol.receive_data(pack_int(len(frame)) + frame)[0]
 
     def call(self, request: Request) -> Reply:
-        """Send a request and return its reply, whether it succeeded or not. ConnectionError: there is none."""
+        """Send a request and return its reply, even if the reply is an error.
+
+        Raises:
+            ConnectionError: The server closed the connection without replying.
+        """
         self.send(request)
         reply = self._reply()
         if reply is None:
@@ -84,7 +99,10 @@ class RawClient:
         return reply
 
     def error_codes(self, *requests: Request) -> list[int]:
-        """Send requests at once and return the error codes of their replies, up to the end of the connection."""
+        """Send requests in a single write and return the error codes of their replies, with 0 for success.
+
+        The list is shorter than `requests` if the server closes the connection first.
+        """
         self.send(*requests)
         codes: list[int] = []
         while len(codes) < len(requests) and (reply := self._reply()) is not None:
@@ -98,7 +116,7 @@ class RawClient:
         return event
 
     def end_session(self) -> None:
-        """Close the session at the server, if it still answers, and the socket."""
+        """Close the session if the server still responds, and then close the socket."""
         try:
             self.error_codes(CloseSession(0))
         except OSError:

@@ -1,8 +1,7 @@
-"""Our coordination server as a process: `with serve() as server: server.connect`.
+"""Runs this project's coordination server as a child process: `with serve() as server: server.connect`.
 
-(1) `serve` and `restart` return when the server is ready, which it reports through a pipe.
-(2) After `kill` nothing of the server remains but its data directory.
-(3) `apache.ensemble(3, program=member_command)` starts an ensemble of these servers.
+The server reports readiness through a pipe, so `serve` and `restart` return only once it accepts clients. For an
+ensemble of these servers, use `apache.ensemble(3, program=member_command)`.
 """
 
 import sys
@@ -19,12 +18,19 @@ SESSION_TIMEOUT_MAX_MS = 60_000
 
 
 def member_command(config: Path) -> list[str]:
-    """The command that starts this project's server with a zoo.cfg."""
+    """Return the command line that runs this project's server with the zoo.cfg file `config`."""
     return [sys.executable, "-P", "-m", "coordination", "serve", "--config", str(config)]
 
 
 class Server(Process):
-    """A server process. `connect` is its connect string."""
+    """A coordination server running as a child process. Create it with `serve`.
+
+    Only the data directory survives `kill`.
+
+    Attributes:
+        port: The client port.
+        data_dir: The data directory, or None if the server keeps its data in memory.
+    """
 
     def __init__(self, data_dir: Path | None, output: Path, options: Sequence[str]) -> None:
         where = ["--in-memory"] if data_dir is None else ["--data", str(data_dir)]
@@ -48,24 +54,42 @@ class Server(Process):
 
     @property
     def connect(self) -> str:
+        """The server's connect string, `127.0.0.1:PORT`."""
         return f"127.0.0.1:{self.port}"
 
     def serve(self) -> None:
-        """Start the server, or start it again on the same port, and wait until it is ready."""
+        """Start the server and wait until it is ready. After the first start, the same port is reused.
+
+        Raises:
+            ServerDied: The server exited, or was not ready in time.
+        """
         _, port = self.start_until_ready("--port", str(self.port), "--ready-fd").split()
         self.port = int(port)
 
     def restart(self) -> None:
-        """Kill the server if it runs, and start it on the same port and data."""
+        """Kill the server if it is running, start it with the same port and data directory, and wait until it
+        is ready.
+        """
         self.kill()
         self.serve()
 
 
 @contextmanager
 def serve(data_dir: Path | None = None, *, options: Sequence[str] = (), port: int = 0) -> Iterator[Server]:
-    """Start a server on loopback, and stop it at the end of the block.
+    """Start a server on the loopback interface, and stop it when the `with` block exits.
 
-    Without `data_dir` it keeps its data in memory. With port 0 the system chooses the port.
+    The server grants session timeouts from 100 ms to 60 s, so that tests can expire sessions quickly.
+
+    Args:
+        data_dir: The data directory. By default the data is kept in memory.
+        options: Additional command-line arguments for `coordination serve`.
+        port: The client port. By default the system chooses a free one.
+
+    Yields:
+        The running `Server`.
+
+    Raises:
+        ServerDied: The server exited, or was not ready in time.
     """
     with tempfile.TemporaryDirectory(prefix="coordination-") as scratch:
         server = Server(data_dir, Path(scratch, "output"), options)
