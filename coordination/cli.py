@@ -50,7 +50,7 @@ def build_parser() -> argparse.ArgumentParser:
     option = serve.add_argument
     option("--config", type=Path, metavar="FILE", help="read settings from this zoo.cfg (Apache ZooKeeper's format)")
     option("--check", type=Path, metavar="FILE", help="validate this zoo.cfg, print the effective settings and exit")
-    option("--props", type=Path, metavar="FILE", help="read Java system properties (key=value lines) from FILE")
+    option("--props", type=Path, metavar="FILE", help="read key=value properties, as Java takes with -D, from FILE")
     option("--host", help="address to listen on (default: 127.0.0.1)")
     option("--port", type=port_number, help="client port; 0 picks a free port (default: 2181)")
     option("--data", type=Path, metavar="DIR", help="directory for transaction logs and snapshots")

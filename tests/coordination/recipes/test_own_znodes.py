@@ -84,7 +84,7 @@ async def test_waiting_survives_the_deletion_of_the_directory(
 async def test_a_block_ends_when_its_znode_was_deleted(
     zk: coordination.Client, other: coordination.Client, path: str, make: Any
 ) -> None:
-    with trio.fail_after(10), pytest.raises(coordination.NoNodeError, match="somebody has deleted it"):  # noqa: PT012
+    with trio.fail_after(10), pytest.raises(coordination.NoNodeError, match="the znode was deleted"):  # noqa: PT012
         async with make(zk, path) as grant:
             await other.delete(grant.id)
             await trio.sleep_forever()
