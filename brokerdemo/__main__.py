@@ -1,9 +1,7 @@
-"""The process entry: `brokerdemo ...` and `python -m brokerdemo ...`. Decides who runs, before anything heavy loads.
+"""The entry point of `brokerdemo` and `python -m brokerdemo`. Dispatches on the command before any slow import.
 
-In: argv. Out: an exit code. `broker` is one broker by hand and never sees the command line's libraries; everything else
-is the command line (`brokerdemo.cli`).
-
-(1) `up` starts the zygote's interpreter before the command line is imported: the two import side by side.
+`brokerdemo broker` runs a single broker, and does not import the CLI's libraries. All other commands are handled by
+`brokerdemo.cli`. For `up` and `run`, the zygote process is spawned first, so that its imports overlap with the CLI's.
 """
 
 import gc
@@ -12,14 +10,14 @@ import signal
 import sys
 from collections.abc import Sequence
 
-# A command lives for a moment and imports a lot: collecting meanwhile costs a tenth of its time (measured).
+# Commands are short-lived and import a lot. With the default threshold, garbage collection takes a tenth of their time.
 GC_THRESHOLD = 50_000
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command; returns its exit code (`cluster.errors.Code`)."""
+    """Run one command and return its exit code (see `brokerdemo.errors.Code`)."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        # Until the command line takes over, Ctrl-C ends this without a word, not with the traceback of an import.
+        # Until the CLI installs its own handler, let Ctrl-C exit silently instead of printing an import traceback.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from coordination.__main__ import prepare
 
@@ -48,12 +46,12 @@ def main(argv: Sequence[str] | None = None) -> int:
 
         return app.run(args)
     finally:
-        # A command rejected before it started anything: what it had begun must not serve the next one of this process.
+        # If the command failed before using the early zygote, discard it so that a later `main` call cannot reuse it.
         launcher.abandon_early()
 
 
 if __name__ == "__main__":
     if os.path.dirname(os.path.dirname(__file__)) == sys.path[0]:
-        # This runs from a checkout that may not be installed, and child processes ignore the working directory (-P).
+        # Running from a checkout that may not be installed. Child processes (-P) need it on PYTHONPATH.
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [sys.path[0], os.environ.get("PYTHONPATH")]))
     raise SystemExit(main())

@@ -1,6 +1,6 @@
-"""Command line of brokerdemo: each command asks the supervisor and prints the answer.
+"""The `brokerdemo` command line. Most commands send a request to the supervisor and print the response.
 
-A command imports only its own module and what that needs, because most of its time is spent on imports.
+Each command imports only the modules that it needs, because imports dominate its run time.
 """
 
 from collections.abc import Mapping
@@ -43,4 +43,4 @@ COMMANDS: Mapping[str, str] = {
     "doctor": "doctor",
     "version": "doctor",
 }
-"""Every command in the order of `--help`, with the module that defines it."""
+"""Maps each command, in `--help` order, to the module that defines it."""

@@ -1,7 +1,7 @@
-"""Entry point of the command line: finds the command, runs it and turns its outcome into an exit code.
+"""The CLI's entry point: looks up the command, runs it, and converts its outcome to an exit code.
 
-Only the module of the command that was typed is imported; `--help` imports all of them. Global flags may stand anywhere
-on the line.
+Only the module of the requested command is imported; the top-level `--help` imports all of them. Global options may
+appear anywhere on the command line.
 """
 
 import importlib
@@ -22,24 +22,24 @@ _FLAGS = ("--no-color", "--ascii", "--quiet", "-q")
 _CLUSTER = ("--cluster", "--name")
 
 MEANING: Mapping[Code, str] = {
-    Code.OK: "ok",
-    Code.BUG: "a bug in brokerdemo",
-    Code.USAGE: "usage",
-    Code.NOT_FOUND: "no such cluster, broker or topic",
-    Code.CONFLICT: "conflict: already running, port busy, lock held",
-    Code.TIMED_OUT: "timed out waiting",
-    Code.UNHEALTHY: "unhealthy (status --check)",
-    Code.ENVIRONMENT: "environment (doctor, unsupported system)",
-    Code.THRESHOLD: "scenario, certify: failed",
-    Code.SCENARIO_BROKEN: "scenario, certify: could not run",
+    Code.OK: "success",
+    Code.BUG: "internal error (a bug in brokerdemo)",
+    Code.USAGE: "invalid usage",
+    Code.NOT_FOUND: "cluster, broker or topic not found",
+    Code.CONFLICT: "conflict: already running, port in use, lock held",
+    Code.TIMED_OUT: "timeout",
+    Code.UNHEALTHY: "cluster is unhealthy (status --check)",
+    Code.ENVIRONMENT: "problem with this machine (see doctor)",
+    Code.THRESHOLD: "scenario or check failed",
+    Code.SCENARIO_BROKEN: "scenario or check could not run",
     Code.INTERRUPTED: "interrupted",
 }
 EPILOG = "\n".join(
     [
         "\b",
         "Examples:",
-        "  brokerdemo up -n 5                # here, in the foreground",
-        "  brokerdemo kill controller        # in a second terminal: time the failover",
+        "  brokerdemo up -n 5                # start five brokers in the foreground",
+        "  brokerdemo kill controller        # in a second terminal: time a failover",
         "  brokerdemo scenario run kill_master --repeat 5",
         "",
         "\b",
@@ -52,10 +52,10 @@ EPILOG = "\n".join(
 
 
 def build(command: str | None) -> typer.Typer:
-    """The typer app with the module of `command`, or with all modules if there is no such command."""
+    """Build the typer app with only the module of `command`, or with all modules if the command is unknown."""
     app = typer.Typer(
         name="brokerdemo",
-        help="A Kafka-style broker cluster on a ZooKeeper-compatible service. Kill brokers, see failover in ms.",
+        help="Run a Kafka-style cluster on a ZooKeeper-compatible service, inject faults, and measure how it recovers.",
         epilog=screen.typeable(EPILOG),
         no_args_is_help=True,
         rich_markup_mode=None,
@@ -71,11 +71,16 @@ def build(command: str | None) -> typer.Typer:
 
 def _globals(
     cluster: Annotated[
-        str, typer.Option("--cluster", metavar="NAME", help="Which cluster (default, or the only one that runs).")
+        str,
+        typer.Option(
+            "--cluster",
+            metavar="NAME",
+            help="Cluster to operate on (default: the cluster named 'default', or the only running one).",
+        ),
     ] = "",
-    no_color: Annotated[bool, typer.Option("--no-color", help="No colours, as with NO_COLOR.")] = False,
-    ascii_only: Annotated[bool, typer.Option("--ascii", help="ASCII characters only.")] = False,
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="No progress and hints on stderr.")] = False,
+    no_color: Annotated[bool, typer.Option("--no-color", help="Disable colored output.")] = False,
+    ascii_only: Annotated[bool, typer.Option("--ascii", help="Use only ASCII characters in the output.")] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Suppress progress messages and hints.")] = False,
 ) -> None:
     if cluster:
         os.environ["BROKERDEMO_CLUSTER"] = cluster
@@ -83,9 +88,9 @@ def _globals(
 
 
 def globals_first(argv: list[str]) -> list[str]:
-    """The command line with its global flags in front, where typer expects them. Words after `--` stay.
+    """Move the global options to the front, where typer expects them. Arguments after `--` are left alone.
 
-    `--name` is another word for `--cluster`; `up` and `run` have an option of that name.
+    `--name` is an alias for `--cluster`, except for `up` and `run`, which have their own `--name` option.
     """
     front: list[str] = []
     rest: list[str] = []
@@ -108,7 +113,7 @@ def globals_first(argv: list[str]) -> list[str]:
 
 
 def command_of(argv: list[str]) -> str | None:
-    """The first word that is not a global flag or its value."""
+    """Return the command name: the first argument that is neither an option nor the value of `--cluster`."""
     words = iter(argv)
     for word in words:
         if word in _CLUSTER:
@@ -170,11 +175,11 @@ def _interrupt(signum: int, frame: FrameType | None) -> None:
     raise Interrupted()
 
 
-# --- how a command ends early
+# --- early exits
 
 
 class Interrupted(BaseException):
-    """Ctrl-C, as an exception that typer does not handle. `note` is printed at the end."""
+    """Raised on Ctrl-C in place of KeyboardInterrupt, which typer would catch. `note` is printed before exiting."""
 
     def __init__(self, note: str = "") -> None:
         super().__init__(note)
@@ -183,9 +188,10 @@ class Interrupted(BaseException):
 
 @contextmanager
 def cleaning_up_first(note: str) -> Iterator[None]:
-    """Let the event loop inside of the block end in order at Ctrl-C, SIGTERM and SIGHUP; then `Interrupted`.
+    """Let trio shut down cleanly inside the block on Ctrl-C, SIGTERM or SIGHUP, then raise `Interrupted`.
 
-    For commands with processes of their own, which would outlive them. Trio takes over `default_int_handler` only.
+    This is for commands whose child processes would otherwise outlive them. It installs `default_int_handler`, because
+    trio only handles SIGINT if that handler is in place.
     """
 
     def interrupt(signum: int, frame: object) -> None:
@@ -204,4 +210,4 @@ def cleaning_up_first(note: str) -> Iterator[None]:
 
 
 class PrintedError(ClusterError):
-    """An error whose result is on stdout already, as JSON, so that no second object is printed."""
+    """An error whose result has already been printed. With `--json`, no additional error object is printed."""

@@ -1,4 +1,4 @@
-"""The commands `restart`, `add` and `remove`: the brokers of a running cluster."""
+"""The commands `restart`, `add` and `remove`, which manage the brokers of a running cluster."""
 
 import time
 from contextlib import suppress
@@ -18,17 +18,17 @@ SHARE_WITHIN_S = 5.0
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo restart 2               # waits until it is in sync again",
-            "brokerdemo restart all --rolling   # one after the other",
-            "brokerdemo restart coordination    # SIGKILL and start: sessions survive",
+            "brokerdemo restart 2               # restart broker 2, wait until in sync",
+            "brokerdemo restart all --rolling   # one broker at a time",
+            "brokerdemo restart coordination    # SIGKILL and restart; sessions survive",
         )
     )(restart)
-    app.command("add", epilog=opt.examples("brokerdemo add        # one more broker", "brokerdemo add 2"))(add_brokers)
+    app.command("add", epilog=opt.examples("brokerdemo add        # add one broker", "brokerdemo add 2"))(add_brokers)
     app.command(
         "remove",
         epilog=opt.examples(
             "brokerdemo remove 5 --drain   # move its replicas to other brokers first",
-            "brokerdemo remove 5           # they move after reassign.delay.ms",
+            "brokerdemo remove 5           # replicas move after reassign.delay.ms",
         ),
     )(remove_brokers)
 
@@ -36,19 +36,22 @@ def add(app: typer.Typer) -> None:
 def restart(
     targets: opt.Targets,
     rolling: Annotated[
-        bool, typer.Option("--rolling", help="One after the other, each in sync before the next.")
+        bool, typer.Option("--rolling", help="Restart one broker at a time, waiting until each is in sync.")
     ] = False,
-    clean: Annotated[bool, typer.Option("--clean", help="Wipe its data first.")] = False,
+    clean: Annotated[bool, typer.Option("--clean", help="Delete the broker's data before starting it.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Stop and start brokers, or start dead ones."""
+    """Restart running brokers, or start dead ones.
+
+    Waits until the brokers are registered and in sync.
+    """
     found = opt.client().call(
         "restart", targets=targets, rolling=rolling, clean=clean, within_ms=opt.duration_ms(within, "--within")
     )
     if brokers := {one["broker"] for one in found["restarted"] if "broker" in one}:
         status = opt.client().call("status")
-        for line in waits(status):  # a broker that lost its disk is in the last ISR, and still cannot lead
+        for line in waits(status):  # a broker that lost its disk may be in the last ISR, yet unable to lead
             screen.say(line)
         _wait_for_shares(brokers, status)
     if as_json:
@@ -65,13 +68,13 @@ def restart(
 
 
 def _wait_for_shares(brokers: set[int], status: dict[str, Any]) -> None:
-    """Wait briefly until brokers that lost all their replicas while they were away have new ones."""
+    """Wait briefly until brokers whose replicas were all reassigned during their downtime have received new ones."""
     client, deadline = opt.client(), time.monotonic() + SHARE_WITHIN_S
     if not (empty := _due_for_a_share(status) & brokers):
         return
     for broker in sorted(empty):
         screen.say(f"broker {broker} holds no replicas any more, and gets a new share")
-    with suppress(ClusterError):  # a large share is copied in the background
+    with suppress(ClusterError):  # on timeout, the copying continues in the background
         while empty & (_due_for_a_share(status) | _receiving(status)):
             within_ms = max(0.0, deadline - time.monotonic()) * 1000
             client.call(
@@ -89,16 +92,21 @@ def _receiving(status: dict[str, Any]) -> set[int]:
 
 
 def add_brokers(
-    count: Annotated[str, typer.Argument(metavar="[N]", help="How many (1).", show_default=False)] = "1",
+    count: Annotated[
+        str, typer.Argument(metavar="[N]", help="Number of brokers to add (default: 1).", show_default=False)
+    ] = "1",
     within: opt.Within = "",
     yes: opt.ManyBrokers = False,
     as_json: opt.Json = False,
 ) -> None:
-    """Start more brokers; the controller moves replicas to them."""
+    """Add brokers to the cluster.
+
+    The controller then moves a share of the replicas to the new brokers.
+    """
     brokers, within_ms = opt.whole(count, "N", 1, BROKERS_MAX), opt.duration_ms(within, "--within")
     if not yes and screen.look().interactive:
         total = brokers + len(opt.client().call("status")["brokers"])
-        if total <= BROKERS_MAX:  # the supervisor rejects more
+        if total <= BROKERS_MAX:  # above the maximum, the supervisor rejects the request anyway
             opt.confirm_many_brokers(total)
     found = opt.client().call("add", brokers=brokers, within_ms=within_ms)
     if as_json:
@@ -111,11 +119,11 @@ def add_brokers(
 
 def remove_brokers(
     targets: opt.Targets,
-    drain: Annotated[bool, typer.Option("--drain", help="Move its replicas to other brokers first.")] = False,
+    drain: Annotated[bool, typer.Option("--drain", help="Move all replicas to other brokers first.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Stop brokers for good and remove their data."""
+    """Remove brokers permanently and delete their data."""
     on_step = None if as_json else screen.say_step
     within_ms = opt.duration_ms(within, "--within")
     found = opt.client().call("remove", on_step, targets=targets, drain=drain, within_ms=within_ms)

@@ -1,4 +1,4 @@
-"""`brokerdemo config get|set|unset|watch`: live settings, and how long each broker took to apply a change."""
+"""`brokerdemo config get|set|unset|watch`: dynamic settings, and how long each broker takes to apply a change."""
 
 import textwrap
 from collections.abc import Mapping, Sequence
@@ -12,15 +12,15 @@ from brokerdemo.cli import shared_options as opt
 JSON = Mapping[str, Any]
 
 Scope = Annotated[
-    str, typer.Argument(metavar="SCOPE", help="cluster, broker:3, topic:orders or group:shop.", show_default=False)
+    str, typer.Argument(metavar="SCOPE", help="One of cluster, broker:ID, topic:NAME or group:ID.", show_default=False)
 ]
 
 
 def ask(verb: str, bootstrap: str, client_config: str, **arguments: Any) -> Any:
-    """Ask the supervisor, or the brokers that the options name, which gives the same answer."""
+    """Send a request to the supervisor or, with `--bootstrap` or `--client-config`, directly to the brokers."""
     if not bootstrap and not client_config:
         return opt.client().call(verb, **arguments)
-    from brokerdemo.cli import kafka_admin  # imports trio, which the other commands do without
+    from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
 
     return kafka_admin.answer(verb, bootstrap, client_config, arguments)
 
@@ -29,8 +29,8 @@ def add(app: typer.Typer) -> None:
     config = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
     config.command(
         epilog=opt.examples(
-            "brokerdemo config get                         # every setting of the cluster",
-            "brokerdemo config get broker:3 log.level      # one value",
+            "brokerdemo config get                         # list all cluster settings",
+            "brokerdemo config get broker:3 log.level      # print one value",
         )
     )(get)
     config.command(
@@ -44,7 +44,7 @@ def add(app: typer.Typer) -> None:
     )(set_)
     config.command(epilog=opt.examples("brokerdemo config unset cluster log.level"))(unset)
     config.command(epilog=opt.examples("brokerdemo config watch cluster"))(watch)
-    app.add_typer(config, name="config", help="Read, change and watch live settings.")
+    app.add_typer(config, name="config", help="View and change settings at run time.")
 
 
 def get(
@@ -54,12 +54,15 @@ def get(
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """List every setting of a scope with its value, default and source, or print the value of one."""
+    """Show settings and their current values.
+
+    Lists each setting of the scope (default: cluster) with its value, its default, and where the value comes from.
+    """
     found = ask("config_get", bootstrap, client_config, scope=scope, key=key or None)
     if as_json:
         screen.emit(found, schema="brokerdemo.settings/1")
         return
-    settings = found.get("settings", ())  # the supervisor of the first release has none
+    settings = found.get("settings", ())  # missing in responses from the first release
     if key:
         screen.out(str(settings[0]["value"] if settings else found["config"][key]))
         return
@@ -71,14 +74,14 @@ def get(
 
 
 def table_of(settings: Sequence[JSON], width: int) -> list[str]:
-    """One row per setting; the sentence about each is wrapped in its own column."""
+    """Format the settings as a table, with each description wrapped in the last column."""
     rows = [(one["name"], one["value"] or "-", one["default"] or "-", one["source"]) for one in settings]
     table = screen.table(("SETTING", "VALUE", "DEFAULT", "FROM"), rows)
     left = max(len(line) for line in table) + 2
     paint = screen.look().paint
     lines = [paint(table[0], "dim")]
     for row, one in zip(table[1:], settings, strict=True):
-        # A narrow terminal gets the sentence on lines of its own.
+        # On a narrow terminal, the description goes below the row.
         beside = width - left >= 36
         does = textwrap.wrap(one["does"], width - left if beside else width - 4)
         lines += [row.ljust(left) + paint(does.pop(0), "dim")] if beside else [row]
@@ -88,26 +91,29 @@ def table_of(settings: Sequence[JSON], width: int) -> list[str]:
 
 def set_(
     scope: Scope,
-    settings: Annotated[list[str], typer.Argument(metavar="KEY=VALUE", show_default=False)],
+    settings: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", show_default=False)],
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Change settings; returns when every live broker has applied them."""
+    """Change settings.
+
+    Waits until every live broker has applied the change.
+    """
     wanted = opt.pairs(settings, "brokerdemo config set cluster log.level=debug")
     _write(scope, wanted, within, bootstrap, client_config, as_json)
 
 
 def unset(
     scope: Scope,
-    keys: Annotated[list[str], typer.Argument(metavar="KEY", show_default=False)],
+    keys: Annotated[list[str], typer.Argument(metavar="KEY...", show_default=False)],
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Remove settings, so that the next source or the default applies again."""
+    """Remove settings, restoring their inherited or default values."""
     _write(scope, dict.fromkeys(keys), within, bootstrap, client_config, as_json)
 
 
@@ -130,7 +136,11 @@ def _write(
 
 
 def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
-    """Print what is set in a scope, then each change and which brokers applied it, until Ctrl-C."""
+    """Watch a scope for changes.
+
+    Prints the current settings of the scope (default: cluster), then each change as brokers apply or reject it.
+    Press Ctrl-C to stop.
+    """
     from brokerdemo.cli import events
 
     screen.stop_when_output_ends()
@@ -142,7 +152,7 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
     else:
         settings = "  ".join(f"{key}={value}" for key, value in sorted(found["config"].items()))
         screen.out(f"{found['znode']}  {settings or 'nothing is set; the defaults apply'}")
-    # A change written by another client shows in the reports of the brokers.
+    # Changes written directly to the znode by another client appear only in the brokers' events.
     about_settings = {"config_written", "config_applied", "config_rejected"}
     with client.request("events", follow=True, since=since) as answers:
         for answer in answers:

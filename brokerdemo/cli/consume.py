@@ -1,4 +1,4 @@
-"""`brokerdemo consume`: prints the records of a topic, in the formats of kcat."""
+"""`brokerdemo consume`: prints the records of a topic, using kcat's output formats."""
 
 import json
 import os
@@ -28,8 +28,8 @@ from brokerdemo.observe.visible_text import visible_lines
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo consume demo           # all records, and those to come",
-            "brokerdemo consume demo -g shop   # in two terminals: they share partitions",
+            "brokerdemo consume demo           # print all records, then wait for more",
+            "brokerdemo consume demo -g shop   # consume as a member of the group shop",
             "brokerdemo consume demo -e -f '%p/%o %k: %s\\n'",
             "brokerdemo consume demo --from 10m -c 5 --json | jq .payload",
         )
@@ -41,28 +41,35 @@ def consume(
     begin: Annotated[
         str,
         typer.Option(
-            "--from", metavar="PLACE", help="beginning, end, an offset, -N before the end, a time, or 10m ago."
+            "--from",
+            metavar="POSITION",
+            help="Start position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an age "
+            "such as 10m.",
         ),
     ] = "beginning",
     exit_at_end: Annotated[bool, typer.Option("-e", "--exit", help="Exit at the end of the topic.")] = False,
     count: Annotated[str, typer.Option("-c", "--count", metavar="N", help="Exit after N records.")] = "",
-    partition: Annotated[str, typer.Option("-p", "--partition", metavar="N", help="Only this one.")] = "",
+    partition: Annotated[str, typer.Option("-p", "--partition", metavar="N", help="Read only this partition.")] = "",
     form: Annotated[
         str,
         typer.Option(
             "-f",
             "--format",
-            help="%s value, %k key, %S %K their sizes, %h headers, %t topic, %p partition, %o offset, %T timestamp.",
+            help="Output format: %s value, %k key, %S value size, %K key size, %h headers, %t topic, %p partition, %o "
+            "offset, %T timestamp.",
         ),
     ] = "%s\\n",
     group: Annotated[
-        str, typer.Option("-g", "--group", help="Share the partitions with other members, and go on where it was.")
+        str, typer.Option("-g", "--group", help="Join this consumer group and resume from its committed offsets.")
     ] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Print the records of a topic. Follows the leaders, and waits for more until Ctrl-C."""
+    """Print the records of a topic.
+
+    Follows leader changes and waits for new records until you press Ctrl-C.
+    """
     kafka_client.check_topic(topic)
     number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count", 0, opt.INT64_MAX)
     if group and partition:
@@ -77,7 +84,7 @@ def consume(
 
 
 def begin_at(option: str, text: str) -> Begin:
-    """The place that the value of `option` names; ClusterError 2 for anything else."""
+    """Parse the start position given to `--from` or `--to`. Raise a usage error if it is invalid."""
     if text in ("beginning", "start", "earliest"):
         return Begin(Place.START)
     if text in ("end", "latest"):
@@ -125,9 +132,10 @@ class _Run:
         self._scope.cancel()
 
     def _print(self, broker: int, found: Iterator[tuple[int, Record]]) -> None:
-        write, terminal = sys.stdout.buffer.write, sys.stdout.isatty()  # a pipe gets the bytes of the records
+        # a pipe gets the raw bytes; a terminal gets escapes
+        write, terminal = sys.stdout.buffer.write, sys.stdout.isatty()
         try:
-            # A record that is taken counts as read: the group goes on after it.
+            # Take no more records than are printed: a record taken from the iterator counts as consumed by the group.
             for partition, record in islice(found, self._left):
                 printed = self._format(Printed(self._topic, partition, broker, record))
                 write(visible_lines(printed.decode(errors="backslashreplace")).encode() if terminal else printed)
@@ -141,11 +149,11 @@ class _Run:
             self._scope.cancel()
 
 
-# --- how a record is printed: kcat's format strings (`-f`), and kcat's JSON
+# --- output formats: kcat's format strings (`-f`) and kcat's JSON
 
 
 class Printed(NamedTuple):
-    """A record, and where it came from."""
+    """A record to print, with the topic, partition and broker that it was fetched from."""
 
     topic: str
     partition: int
@@ -180,7 +188,7 @@ _TOKEN = re.compile(r"%(.?)|\\x([0-9a-fA-F]{2})|\\(.?)|([^%\\]+)", re.DOTALL)
 
 
 def parse_format(text: str) -> Format:
-    """The function for a format string; ClusterError 2 names a part that kcat does not know either."""
+    """Compile a kcat format string into a function that formats a record. Raise a usage error for an unknown token."""
     parts: list[Format | bytes] = []
     for token in _TOKEN.finditer(text):
         field, hexadecimal, escape, plain = token.groups()
@@ -200,7 +208,7 @@ def parse_format(text: str) -> Format:
 
 
 def kcat_json(printed: Printed) -> bytes:
-    """One object on a line, with the fields of `kcat -J`."""
+    """Format a record as one line of JSON, with the fields of `kcat -J`."""
     record = printed.record
     headers = [text for name, value in record.headers for text in (name, _text(value))]
     fields = {

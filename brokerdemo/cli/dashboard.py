@@ -1,4 +1,4 @@
-"""The command `dashboard`: a page that shows the cluster, and replays its faults in slow motion."""
+"""The command `dashboard`: serves a web page that shows the cluster and replays its faults in slow motion."""
 
 import importlib.util
 import json
@@ -23,22 +23,34 @@ LIBRARIES = ("starlette", "hypercorn")
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo dashboard             # Ctrl-C ends the page, not the cluster",
-            "brokerdemo up --dashboard        # a cluster and its page",
-            "brokerdemo dashboard --no-open   # only print the link",
-            "brokerdemo dashboard --share 192.168.1.5   # others may watch there",
+            "brokerdemo dashboard             # open the dashboard in a browser",
+            "brokerdemo up --dashboard        # start a cluster with its dashboard",
+            "brokerdemo dashboard --no-open   # only print the URL",
+            "brokerdemo dashboard --share 192.168.1.5   # also share a read-only view",
         )
     )(dashboard)
 
 
 def dashboard(
-    port: Annotated[str, typer.Option("--port", metavar="PORT", help="On 127.0.0.1 (18080, or a free one).")] = "",
-    share: Annotated[str, typer.Option("--share", metavar="ADDRESS", help="Where others may watch.")] = "",
+    port: Annotated[
+        str,
+        typer.Option("--port", metavar="PORT", help="Port to listen on at 127.0.0.1 (default: 18080, or a free port)."),
+    ] = "",
+    share: Annotated[
+        str,
+        typer.Option(
+            "--share", metavar="ADDRESS", help="Also serve a read-only view on this IP address of the machine."
+        ),
+    ] = "",
     no_open: Annotated[bool, typer.Option("--no-open", help="Do not open a browser.")] = False,
-    until_down: Annotated[bool, typer.Option("--until-down", help="End when the cluster is stopped.")] = False,
+    until_down: Annotated[bool, typer.Option("--until-down", help="Exit when the cluster stops.")] = False,
     as_json: opt.Json = False,
 ) -> None:
-    """Show the cluster in the browser. Kill brokers there, and replay each fault in slow motion."""
+    """Open a live view of the cluster in the browser.
+
+    In the dashboard you can inject faults and replay each recovery in slow motion. Ctrl-C stops the dashboard and
+    leaves the cluster running.
+    """
     check_installed()
     from brokerdemo.dashboard import server
 
@@ -61,13 +73,13 @@ def dashboard(
                 screen.out(f"Others may watch, and change nothing: http://{share}:{found.port}/")
             if found.listener is not None:
                 screen.say("Ctrl-C ends the page, not the cluster.")
-        # In a terminal without a screen, a text browser would take the terminal.
+        # Without a display, `webbrowser` would start a text-mode browser that takes over the terminal.
         has_screen = sys.platform == "darwin" or os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
         if has_screen and not no_open:
             webbrowser.open(found.url)
 
     if found.listener is None:
-        ready()  # another process serves it
+        ready()  # another process is already serving the dashboard
         return
     server.run(place.name, found.listener, found.token, until_down=until_down, ready=ready, shared=shared)
     if not until_down:
@@ -75,7 +87,7 @@ def dashboard(
 
 
 def _shared(address: str, port: int) -> socket.socket:
-    """A socket for those who only watch; ClusterError if that cannot be."""
+    """Open the listening socket for read-only viewers. Raise ClusterError if the address cannot be bound."""
     try:
         return socket.create_server((address, port))
     except OSError as error:
@@ -84,7 +96,7 @@ def _shared(address: str, port: int) -> socket.socket:
 
 
 def check_installed() -> None:
-    """ClusterError 7 if the libraries of the extra `dashboard` are missing."""
+    """Raise ClusterError if the dependencies of the `dashboard` extra are not installed."""
     if missing := [name for name in LIBRARIES if importlib.util.find_spec(name) is None]:
         why = "they are in the extra `dashboard`, which is not installed"
         do = f"{sys.executable} -m pip install starlette 'hypercorn[trio]'"
@@ -92,7 +104,7 @@ def check_installed() -> None:
 
 
 def _place() -> state_dir.StateDir:
-    """The cluster that runs, or else the one that is going to."""
+    """Return the state directory of the running cluster or, if there is none, of the one that `up` would start."""
     try:
         return state_dir.select()
     except ClusterError:
@@ -102,10 +114,10 @@ def _place() -> state_dir.StateDir:
 
 
 def start(name: str) -> str:
-    """Start the dashboard of a running cluster in a process of its own, which ends with the cluster; its link."""
+    """Start a background process that serves the dashboard until the cluster stops, and return its URL."""
     command = [sys.executable, "-P", "-m", "brokerdemo", "dashboard", "--cluster", name, "--until-down", "--json"]
     with open(state_dir.layout(name).state_dir / "dashboard.log", "wb") as log:
-        # In a session of its own: Ctrl-C is for the cluster, and the page shows how that stops.
+        # Use a new session, so that Ctrl-C stops only the cluster and the page can still show the shutdown.
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, start_new_session=True
         )

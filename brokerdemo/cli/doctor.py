@@ -1,4 +1,4 @@
-"""The commands `doctor`, which checks this machine and the clusters on it, and `version`."""
+"""The commands `doctor`, which checks this machine and its clusters for problems, and `version`."""
 
 import importlib.metadata
 import os
@@ -26,7 +26,7 @@ Level = Literal["ok", "warn", "fail"]
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """The result of a check, with a command or an action that helps."""
+    """The result of one `doctor` check. `do` is the suggested fix, if any."""
 
     name: str
     level: Level
@@ -42,7 +42,11 @@ def add(app: typer.Typer) -> None:
 
 
 def doctor(as_json: opt.Json = False) -> None:
-    """Check this machine and every cluster on it."""
+    """Check this machine and its clusters for problems.
+
+    Checks the operating system, the open file limit, disk space, ports and leftover processes. Exits with code 7 if a
+    check fails.
+    """
     checks = list(examine())
     if as_json:
         passed = not any(check.level == "fail" for check in checks)
@@ -62,7 +66,7 @@ def doctor(as_json: opt.Json = False) -> None:
 
 
 def examine() -> Iterator[Check]:
-    """Run all checks. An exception in one of them is its result."""
+    """Run all checks. A check that raises an exception is reported as a warning."""
     checks: list[Callable[[], Iterator[Check]]] = [_system, _files, _directories, _ports, _clusters]
     for check in checks:
         try:
@@ -100,7 +104,7 @@ def _directories() -> Iterator[Check]:
         return
     free_mib = shutil.disk_usage(parent).free >> 20
     low = free_mib < 500
-    # The txn log is preallocated, so on an almost full disk the first write fails.
+    # The transaction log is preallocated, so on a nearly full disk even the first write fails.
     yield Check(
         "state", "warn" if low else "ok", f"{state_dir.home()}, {free_mib} MiB free", "free some space" if low else ""
     )
@@ -148,7 +152,7 @@ def _clusters() -> Iterator[Check]:
 
 
 def versions() -> dict[str, str]:
-    """The versions of brokerdemo and its dependencies."""
+    """Return the versions of brokerdemo, Python, the operating system and the dependencies."""
     release, _, commit = brokerdemo.__version__.partition("+")
     found = {"brokerdemo": release, "commit": commit or "unknown"}
     found |= {"python": platform.python_version(), "system": platform.platform()}
@@ -156,7 +160,7 @@ def versions() -> dict[str, str]:
 
 
 def version(as_json: opt.Json = False) -> None:
-    """Show the versions of brokerdemo, Python and the dependencies."""
+    """Show version information."""
     found = versions()
     if as_json:
         screen.emit(found, schema="brokerdemo.version/1")

@@ -1,4 +1,4 @@
-"""The command `down`."""
+"""The command `down`, which stops clusters."""
 
 import os
 import signal
@@ -20,21 +20,27 @@ from brokerdemo.errors import ClusterError, Code
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo down           # graceful: brokers close their sessions first",
-            "brokerdemo down --force   # SIGKILL everything",
+            "brokerdemo down           # shut down gracefully",
+            "brokerdemo down --force   # kill all processes with SIGKILL",
             "brokerdemo down --all -y",
         )
     )(down)
 
 
 def down(
-    force: Annotated[bool, typer.Option("--force", help="Kill all processes at once.")] = False,
-    keep_data: Annotated[bool, typer.Option("--keep-data", help="Leave data and logs for the next up.")] = False,
-    every: Annotated[bool, typer.Option("--all", help="Every running cluster; asks first on a terminal.")] = False,
-    yes: Annotated[bool, typer.Option("-y", "--yes", help="Do not ask.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Kill all processes instead of shutting down gracefully.")
+    ] = False,
+    keep_data: Annotated[bool, typer.Option("--keep-data", help="Keep the data and logs for the next `up`.")] = False,
+    every: Annotated[bool, typer.Option("--all", help="Stop all running clusters.")] = False,
+    yes: Annotated[bool, typer.Option("-y", "--yes", help="Skip the confirmation prompt of --all.")] = False,
     as_json: opt.Json = False,
 ) -> None:
-    """Stop the cluster: brokers, coordination server, supervisor."""
+    """Stop the cluster.
+
+    Stops the brokers, the coordination servers and the supervisor. The cluster's data is deleted, unless you pass
+    --keep-data or the cluster was started with --data.
+    """
     names = state_dir.running() if every else [state_dir.select().name]
     if every and names and not yes:
         opt.confirm(f"Stop {len(names)} clusters ({', '.join(names)})?", "brokerdemo down --all -y")
@@ -51,9 +57,9 @@ def down(
 
 
 def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: bool) -> dict[str, Any]:
-    """Stop a cluster, wait until its supervisor has ended, and return the result of `down`.
+    """Stop a cluster, wait until its supervisor has exited, and return the response to `down`.
 
-    With `force`, a supervisor that does not answer is killed. Its processes end with it, and their data stays.
+    With `force`, an unresponsive supervisor is killed. Its child processes exit with it, and their data is kept.
     """
     began, place = time.monotonic(), state_dir.layout(name)
     try:

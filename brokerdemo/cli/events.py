@@ -1,6 +1,6 @@
-"""The commands `events` and `timeline`: what happened in a cluster, and the stages of a fault.
+"""The commands `events` and `timeline`, which show the cluster's event log and the stages of a recovery.
 
-After `down` they read events.ndjson in the cluster's state directory. The next `up` of the same name begins a new file.
+After `down` they read events.ndjson in the cluster's state directory. The next `up` of that cluster starts a new file.
 """
 
 import os
@@ -22,29 +22,39 @@ from brokerdemo.observe import event_line
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo events -f                     # follow until Ctrl-C",
-            "brokerdemo events --since last-fault     # only what the last fault set off",
+            "brokerdemo events -f                     # stream events until Ctrl-C",
+            "brokerdemo events --since last-fault     # events since the last fault",
             "brokerdemo events --json | jq -c 'select(.event == \"leader_started\")'",
         )
     )(events)
     app.command(
         epilog=opt.examples(
-            "brokerdemo timeline                      # the last fault",
-            "brokerdemo timeline f7 --events          # and what it was measured from",
-            "brokerdemo timeline f7 --svg f7.svg      # drawn to scale, light and dark",
-            "brokerdemo timeline --html report.html   # every fault in slow motion",
-            "brokerdemo timeline f7 --html f7.html    # only this one",
+            "brokerdemo timeline                      # the most recent fault",
+            "brokerdemo timeline f7 --events          # fault f7 and its events",
+            "brokerdemo timeline f7 --svg f7.svg      # save the chart as SVG",
+            "brokerdemo timeline --html report.html   # save a replay of all faults",
+            "brokerdemo timeline f7 --html f7.html    # save a replay of one fault",
             "brokerdemo timeline --json | jq .stages_ms",
         )
     )(timeline)
 
 
 def events(
-    follow: Annotated[bool, typer.Option("-f", "--follow", help="Wait for more.")] = False,
-    since: Annotated[str, typer.Option("--since", metavar="SEQ|last-fault", help="Only events after this one.")] = "0",
+    follow: Annotated[bool, typer.Option("-f", "--follow", help="Keep printing new events.")] = False,
+    since: Annotated[
+        str,
+        typer.Option(
+            "--since",
+            metavar="SEQ|last-fault",
+            help="Show only events after this sequence number, or since the last fault.",
+        ),
+    ] = "0",
     as_json: opt.Json = False,
 ) -> None:
-    """Print what happened: signals, exits, elections, new leaders."""
+    """Show the cluster's event log.
+
+    Events include signals, process exits, elections and leader changes. They remain available after `down`.
+    """
     if since != "last-fault" and not re.fullmatch(r"\d{1,30}", since):
         what = f"--since {since!r} is neither a sequence number nor last-fault"
         raise opt.usage(what, "brokerdemo events --since 120")
@@ -67,12 +77,12 @@ _MONOTONIC_BEGAN_NS = time.time_ns() - time.monotonic_ns()
 
 
 def clock_of(event: dict[str, Any]) -> str:
-    """When an event of this host was sent, as the time of day."""
+    """Format the monotonic timestamp of an event from this host as the local time of day."""
     return time_of_day(event["t_ns"] + _MONOTONIC_BEGAN_NS)
 
 
 def time_of_day(time_ns: int) -> str:
-    """`07:31:05.120` in local time, from nanoseconds since 1970."""
+    """Format a Unix time in nanoseconds as the local time of day, such as `07:31:05.120`."""
     return datetime.fromtimestamp(time_ns / 1e9).strftime("%H:%M:%S.%f")[:-3]
 
 
@@ -86,9 +96,15 @@ def show(event: dict[str, Any], *, as_json: bool) -> None:
 
 def timeline(
     fault: Annotated[str, typer.Argument(metavar="[FAULT|last]", show_default=False)] = "last",
-    svg: Annotated[str, typer.Option("--svg", metavar="FILE", help="Write a drawing there (- for stdout).")] = "",
-    html: Annotated[str, typer.Option("--html", metavar="FILE", help="Write a page with its slow motion there.")] = "",
-    events: Annotated[bool, typer.Option("--events", help="Also print the events it was measured from.")] = False,
+    svg: Annotated[
+        str, typer.Option("--svg", metavar="FILE", help="Write the chart to an SVG file (- for stdout).")
+    ] = "",
+    html: Annotated[
+        str, typer.Option("--html", metavar="FILE", help="Write a slow-motion replay to an HTML file (- for stdout).")
+    ] = "",
+    events: Annotated[
+        bool, typer.Option("--events", help="Also print the events that the timings are based on.")
+    ] = False,
     as_json: opt.Json = False,
 ) -> None:
     """Show how long each stage of a recovery took."""
@@ -122,7 +138,7 @@ def timeline(
 
 
 def _write(name: str, text: str, do: str) -> None:
-    """Write a drawing or a page to a file, or to stdout for `-`."""
+    """Write text to the file `name`, or to stdout if `name` is `-`."""
     if name == "-":
         screen.document(text)
         return
@@ -135,7 +151,7 @@ def _write(name: str, text: str, do: str) -> None:
 
 
 def _recorded_fault(name: str, events: list[dict[str, Any]]) -> dict[str, Any]:
-    """The same answer as the supervisor's, from the events of a cluster that was stopped."""
+    """Build the response to `timeline` from the recorded events of a stopped cluster."""
     from brokerdemo.observe.recovery_stages import faults_in
 
     recorded = faults_in(events)
@@ -146,17 +162,17 @@ def _recorded_fault(name: str, events: list[dict[str, Any]]) -> dict[str, Any]:
     return {**found.report(), "events": found.events_of(events)}
 
 
-# --- a cluster that was stopped
+# --- stopped clusters
 
 
 def find_place() -> state_dir.StateDir:
-    """The running cluster that a command means, or else the one that was stopped last and left its files."""
+    """Return the state directory of the selected running cluster, or else of the most recently stopped one."""
     try:
         return state_dir.select()
     except ClusterError:
         named = os.environ.get("BROKERDEMO_CLUSTER")
         if state_dir.running() and not named:
-            raise  # several run, and none was named
+            raise  # several clusters are running, and none was selected
         found = [state_dir.layout(name) for name in ([named] if named else state_dir.known())]
         stopped = [cluster for cluster in found if cluster.events.exists()]
         if not stopped:
@@ -165,7 +181,7 @@ def find_place() -> state_dir.StateDir:
 
 
 def _recorded_events() -> list[dict[str, Any]] | None:
-    """The events of the cluster that was stopped last; None if the cluster that the command means is running."""
+    """Return the recorded events of the selected cluster if it is stopped, or None if it is running."""
     cluster = find_place()
     if state_dir.is_running(cluster):
         return None

@@ -1,4 +1,4 @@
-"""The command `exercise`: learn by predicting, breaking and repairing."""
+"""The command `exercise`: interactive exercises in which a student predicts a failure and then fixes it."""
 
 import os
 import random
@@ -30,7 +30,7 @@ OUTPUT_BYTES_SHOWN = 1000
 
 
 class _Group(TyperGroup):
-    """`exercise 7` is short for `exercise begin 7`."""
+    """A command group with a default subcommand: `exercise 7` is short for `exercise begin 7`."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[0] not in self.commands:
@@ -44,23 +44,25 @@ def add(app: typer.Typer) -> None:
         invoke_without_command=True,
         rich_markup_mode=None,
         epilog=opt.examples(
-            "brokerdemo exercise             # the list, and how far you are",
-            "brokerdemo exercise 7           # ask its question, and set it up",
-            "brokerdemo exercise check       # judge what you have done",
+            "brokerdemo exercise             # list the exercises and your progress",
+            "brokerdemo exercise 7           # start exercise 7",
+            "brokerdemo exercise check       # check your solution",
         ),
     )
     exercise.callback()(list_)
     for command in (begin, check, hint, solution, mark, report, sheet, two_leaders):
         exercise.command()(command)
     exercise.command("test")(prove)
-    app.add_typer(exercise, name="exercise", help="Learn with exercises that check themselves.")
+    app.add_typer(exercise, name="exercise", help="Learn about failures with self-checking exercises.")
 
 
-Word = Annotated[str, typer.Argument(metavar="[N]", help="Its number or name; by default the last one that you began.")]
+Word = Annotated[
+    str, typer.Argument(metavar="[N]", help="Exercise number or name (default: the one you started last).")
+]
 
 
 def list_(ctx: typer.Context) -> None:
-    """Learn with exercises that check themselves. Your progress is kept in ./progress.ndjson."""
+    """List the exercises and the student's progress from ./progress.ndjson, unless a subcommand is given."""
     if ctx.invoked_subcommand is not None:
         return
     progress, every = Progress(), texts.exercises()
@@ -77,7 +79,7 @@ def list_(ctx: typer.Context) -> None:
 
 
 def _title(exercise: Exercise) -> str:
-    """Return the title for the list, which one unreadable exercise must not stop."""
+    """Return an exercise's title, or warn and return its name if its text cannot be read."""
     try:
         return exercise.title
     except ClusterError as error:
@@ -86,10 +88,17 @@ def _title(exercise: Exercise) -> str:
 
 
 def begin(
-    number: Annotated[str, typer.Argument(metavar="N", help="Its number or name.", show_default=False)],
-    seed: Annotated[str, typer.Option("--seed", metavar="S", help="What is broken; a random one by default.")] = "",
+    number: Annotated[str, typer.Argument(metavar="N", help="Exercise number or name.", show_default=False)],
+    seed: Annotated[
+        str,
+        typer.Option("--seed", metavar="S", help="Seed that selects the variant of the exercise (default: random)."),
+    ] = "",
 ) -> None:
-    """Ask the question of an exercise, set it up and give the task."""
+    """Start an exercise.
+
+    Asks for your prediction, sets up the files and the cluster, and shows the task. Your progress is saved in
+    ./progress.ndjson.
+    """
     one, progress, chosen = texts.find(number), Progress(), _seed(seed)
     screen.out(screen.look().paint(f"{one.number}. {one.title}", "strong"))
     _show(one.question)
@@ -104,7 +113,7 @@ def begin(
 
 
 def _predict(one: Exercise, progress: Progress) -> None:
-    """Ask for a prediction before anything breaks. Without anybody who answers there is none."""
+    """Prompt for the student's prediction and record it. Skip the prompt if there already is one, or at EOF."""
     letters = list(texts.LETTERS[: len(one.choices)])
     _show("\n".join(f"{letter}. {choice.text}" for letter, choice in zip(letters, one.choices, strict=True)))
     if (before := progress.of(one.name).prediction) is not None:
@@ -123,7 +132,7 @@ def _predict(one: Exercise, progress: Progress) -> None:
 
 
 def _copy(start: Path, file: Path) -> None:
-    """Put the student's file into the current folder, unless there is one."""
+    """Copy the exercise's starter file to the current directory, without overwriting an existing file."""
     screen.say()
     try:
         with start.open("rb") as source, file.open("xb") as target:
@@ -134,7 +143,7 @@ def _copy(start: Path, file: Path) -> None:
 
 
 def _start_cluster(one: Exercise, seed: int) -> None:
-    """Start the cluster that the student works on, if there is one, in place of that of another exercise."""
+    """Stop the cluster of any previous exercise, and start a cluster for this one if it needs one."""
     from brokerdemo.exercise import judge  # imports trio
 
     for old in state_dir.running():
@@ -156,9 +165,14 @@ def _start_cluster(one: Exercise, seed: int) -> None:
 
 def check(
     number: Word = "",
-    seed: Annotated[str, typer.Option("--seed", metavar="S", help="Repeat a check in the same order.")] = "",
+    seed: Annotated[
+        str, typer.Option("--seed", metavar="S", help="Seed for reproducing an earlier check (default: random).")
+    ] = "",
 ) -> None:
-    """Judge your repair or your program."""
+    """Check your solution.
+
+    Exits with code 10 if the check fails.
+    """
     from brokerdemo.exercise import judge  # imports trio
 
     one, progress = _chosen(number)
@@ -201,7 +215,7 @@ def check(
 
 
 def _show_end_of(output: Path) -> None:
-    """Print the end of what the student's program has printed."""
+    """Print the last lines of the output of the student's program."""
     printed = output.read_bytes()[-OUTPUT_BYTES_SHOWN:].decode(errors="replace") if output.exists() else ""
     if printed:
         screen.say(f"Your program printed this at the end ({output} has all of it):")
@@ -220,7 +234,7 @@ def _explain(one: Exercise, progress: Progress) -> None:
 
 
 def hint(number: Word = "") -> None:
-    """Give the next hint."""
+    """Show the next hint."""
     one, progress = _chosen(number)
     if not one.hints:
         screen.out("This exercise has no hints.")
@@ -232,7 +246,10 @@ def hint(number: Word = "") -> None:
 
 
 def solution(number: Word = "") -> None:
-    """Show a solution: after a pass, or after three tries."""
+    """Show the solution.
+
+    It is available after you pass, or after three attempts.
+    """
     one, progress = _chosen(number)
     if not progress.of(one.name).may_see_solution:
         what = f"the solution is shown after a pass, or after {TRIES_BEFORE_SOLUTION} tries"
@@ -243,11 +260,15 @@ def solution(number: Word = "") -> None:
 
 
 def mark(
-    number: Annotated[str, typer.Argument(metavar="N", help="The exercise.", show_default=False)],
-    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Has a subfolder or a file for each student.")],
-    seeds: Annotated[str, typer.Option("--seeds", metavar="N", help="How many seeds.")] = "3",
+    number: Annotated[str, typer.Argument(metavar="N", help="Exercise number or name.", show_default=False)],
+    folder: Annotated[
+        Path, typer.Argument(metavar="FOLDER", help="Directory with one subdirectory or file per student.")
+    ],
+    seeds: Annotated[
+        str, typer.Option("--seeds", metavar="N", help="Number of seeds to check each submission with.")
+    ] = "3",
 ) -> None:
-    """Check a folder of submissions with several seeds, and print a table."""
+    """Grade a directory of student submissions."""
     from brokerdemo.exercise import judge  # imports trio
 
     one, count = texts.find(number), opt.whole(seeds, "--seeds", 1)
@@ -263,7 +284,7 @@ def mark(
 
 
 def _marks(one: Exercise, student: str, file: Path | None, seeds: int) -> tuple[str, str, str]:
-    """Check one submission with the seeds from 1 on, and return its cells of the table."""
+    """Check one submission with seeds 1 to `seeds`, and return the cells for its row in the results table."""
     from brokerdemo.exercise import judge
 
     if file is None:
@@ -288,9 +309,12 @@ def _marks(one: Exercise, student: str, file: Path | None, seeds: int) -> tuple[
 
 
 def report(
-    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="progress.ndjson of each student.")],
+    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="The students' progress.ndjson files.")],
 ) -> None:
-    """Show where a class is stuck, and its most frequent wrong predictions."""
+    """Summarize the progress of a class.
+
+    Shows where students are stuck, and their most common wrong predictions.
+    """
     students = []
     for file in files:
         try:
@@ -304,16 +328,22 @@ def report(
 
 
 def sheet(
-    names: Annotated[list[str] | None, typer.Argument(metavar="[N...]", help="Only these exercises.")] = None,
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="[N]...", help="Exercise numbers or names (default: all).")
+    ] = None,
 ) -> None:
-    """Print the questions as an HTML page, for paper or the projector."""
+    """Print the questions as an HTML handout."""
     screen.document(texts.page([texts.find(name) for name in names] if names else texts.exercises()))
 
 
 def two_leaders(
-    acks: Annotated[str, typer.Option("--acks", metavar="1|all", help="Who must have a record first.")] = "1",
+    acks: Annotated[str, typer.Option("--acks", metavar="1|all", help="The producer's acks setting.")] = "1",
 ) -> None:
-    """Cut off the leader of demo/0 while a client writes, and count the lost records."""
+    """Demonstrate data loss with an isolated leader.
+
+    Cuts off the leader of demo/0 in the running cluster while a client writes, and counts the acknowledged records
+    that are lost.
+    """
     from brokerdemo.exercise import two_leaders as experiment  # imports trio
 
     if acks not in ("1", "all"):
@@ -324,10 +354,15 @@ def two_leaders(
 
 
 def prove(
-    names: Annotated[list[str], typer.Argument(metavar="N...", help="Their numbers or names.", show_default=False)],
-    seeds: Annotated[str, typer.Option("--seeds", metavar="N", help="How many seeds.")] = "3",
+    names: Annotated[list[str], typer.Argument(metavar="N...", help="Exercise numbers or names.", show_default=False)],
+    seeds: Annotated[
+        str, typer.Option("--seeds", metavar="N", help="Number of seeds to check each answer with.")
+    ] = "3",
 ) -> None:
-    """Prove exercises: the start file and wrong answers must fail, right ones must pass."""
+    """Validate exercises (for exercise authors).
+
+    Verifies that the starter file and the known wrong answers fail, and that the correct answers pass.
+    """
     from brokerdemo.exercise import judge  # imports trio
 
     failed = False
@@ -341,7 +376,7 @@ def prove(
 
 
 def _chosen(word: str) -> tuple[Exercise, Progress]:
-    """The exercise with this number or name, or the last one that was begun."""
+    """Return the exercise with this number or name (default: the last one started), and the student's progress."""
     progress = Progress()
     if not word and not progress.names():
         raise ClusterError(Code.USAGE, "no exercise was begun in this folder", "", "brokerdemo exercise 1")
@@ -354,7 +389,7 @@ def _seed(text: str) -> int:
 
 
 def _show(text: str, *, mark: str = "") -> None:
-    """Print a text of an exercise after an empty line, in lines that fit the terminal. `mark` has 8 columns."""
+    """Print a blank line and then `text`, wrapped to the terminal width. `mark` is an 8-column prefix."""
     indent = " " * 8 * bool(mark)
     lines = texts.wrapped(text, min(screen.look().width, WIDTH_MAX) - len(indent))
     screen.document("\n" + mark + screen.typeable(f"\n{indent}".join(lines)))

@@ -1,4 +1,4 @@
-"""The commands `cut`, `slow`, `disk` and `on`, which cause faults that last, and `heal`, which ends them."""
+"""The commands `cut`, `slow`, `disk` and `on`, which inject lasting faults, and `heal`, which removes them."""
 
 from typing import Annotated, Any
 
@@ -13,16 +13,18 @@ def _target(metavar: str, help_: str) -> Any:
     return typer.Argument(metavar=metavar, help=help_, show_default=False, autocompletion=opt.complete_targets)
 
 
-OneWay = Annotated[bool, typer.Option("--one-way", help="Only what A sends.")]
-For = Annotated[str, typer.Option("--for", metavar="DURATION", help="Heal by itself after this.")]
+OneWay = Annotated[bool, typer.Option("--one-way", help="Affect only the traffic that A sends.")]
+For = Annotated[
+    str, typer.Option("--for", metavar="DURATION", help="Heal the fault automatically after this duration.")
+]
 
 FAULTS_AT_A_REQUEST = """\b
-Faults, before or after the request takes effect:
+WHEN:FAULT (WHEN is before or after the request takes effect):
   before|after:drop          close the connection
-  before|after:ERROR_NAME    respond with an error that Kafka can return there
-  after:delay=3s             send the response late
+  before|after:ERROR_NAME    respond with this Kafka error code
+  after:delay=3s             delay the response
   after:throttle=3s          throttle the client, as a quota does
-  before|after:kill_broker   kill the broker that has the request
+  before|after:kill_broker   kill the broker that received the request
   after:kill_leader_ahead    kill the leader before its followers fetch
   before|after:kill_client   hold the request or response, and kill --pid
   before:expel               remove the member from its group
@@ -34,22 +36,22 @@ Faults, before or after the request takes effect:
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo cut 1 2                          # they do not reach each other",
-            "brokerdemo cut leader:demo/0 coordination   # its session will time out",
-            "brokerdemo cut controller --for 3s          # from brokers and clients",
-            "brokerdemo cut 2 clients --one-way          # it hears them, and is silent",
+            "brokerdemo cut 1 2                          # partition broker 1 from 2",
+            "brokerdemo cut leader:demo/0 coordination   # its session will expire",
+            "brokerdemo cut controller --for 3s          # isolate it for 3 seconds",
+            "brokerdemo cut 2 clients --one-way          # block only its responses",
         )
     )(cut)
     app.command(
         epilog=opt.examples(
-            "brokerdemo slow 1 2 50ms                # in each direction",
+            "brokerdemo slow 1 2 50ms                # add 50 ms in each direction",
             "brokerdemo slow 2 200ms --jitter 50ms   # all links of broker 2",
         )
     )(slow)
     app.command(
         epilog=opt.examples(
-            "brokerdemo disk leader:demo/0 full       # others take over, and it stops",
-            "brokerdemo disk 2 slow 200ms --for 10s   # each write takes longer",
+            "brokerdemo disk leader:demo/0 full       # it exits at its next write",
+            "brokerdemo disk 2 slow 200ms --for 10s   # add 200 ms to each write",
         )
     )(disk)
     app.command(
@@ -64,26 +66,40 @@ def add(app: typer.Typer) -> None:
 
 
 def cut(
-    a: Annotated[str, _target("A", "A target as for `kill`, or `clients`: every Kafka client outside.")],
-    b: Annotated[str, typer.Argument(metavar="[B]", help="The other end of the link; without it, everybody.")] = "",
+    a: Annotated[
+        str, _target("A", "One end of the link: a target (see `kill --help`), or `clients` for all Kafka clients.")
+    ],
+    b: Annotated[
+        str,
+        typer.Argument(metavar="[B]", help="The other end of the link (default: everything that A is connected to)."),
+    ] = "",
     one_way: OneWay = False,
     for_: For = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Cut links. Nothing arrives, connections stay open, and new ones hang."""
+    """Cut network links.
+
+    No traffic gets through: existing connections stay open, and new ones hang. The fault lasts until you run `heal`.
+    """
     _inject("cut", for_, as_json, targets=a, peers=b or None, one_way=one_way)
 
 
 def slow(
     words: Annotated[
-        list[str], _target("A [B] DELAY", "The ends of a link as for `cut`, and how late everything arrives, as 50ms.")
+        list[str],
+        _target("A [B] DELAY", "The ends of the link (see `cut --help`), and the latency to add, such as 50ms."),
     ],
-    jitter: Annotated[str, typer.Option("--jitter", metavar="DURATION", help="Vary the delay by so much.")] = "",
+    jitter: Annotated[
+        str, typer.Option("--jitter", metavar="DURATION", help="Vary the latency randomly by up to this much.")
+    ] = "",
     one_way: OneWay = False,
     for_: For = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Delay everything on links."""
+    """Add latency to network links.
+
+    The fault lasts until you run `heal`.
+    """
     if not 2 <= len(words) <= 3:
         raise opt.usage("slow takes one or two ends of a link, and a delay", "brokerdemo slow 1 2 50ms")
     a, *b, delay = words
@@ -92,29 +108,47 @@ def slow(
 
 
 def disk(
-    target: Annotated[str, _target("TARGET", "A target as for `kill`.")],
-    kind: Annotated[str, typer.Argument(metavar="slow|full|failing", help="What writes meet.", show_default=False)],
-    delay: Annotated[str, typer.Argument(metavar="[DELAY]", help="How long a slow write takes, as 200ms.")] = "",
+    target: Annotated[str, _target("TARGET", "The process whose disk is affected (see `kill --help`).")],
+    kind: Annotated[str, typer.Argument(metavar="slow|full|failing", help="Kind of disk fault.", show_default=False)],
+    delay: Annotated[
+        str, typer.Argument(metavar="[DELAY]", help="For `slow`: the latency to add to each write, such as 200ms.")
+    ] = "",
     for_: For = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Make the disk of a process slow, full or failing."""
+    """Simulate a slow, full or failing disk.
+
+    A process with a full or failing disk exits at its next write. The fault lasts until you run `heal`.
+    """
     _inject("disk", for_, as_json, targets=target, kind=kind, delay_ms=opt.duration_ms(delay, "DELAY"))
 
 
 def on(
     point: Annotated[
         str,
-        typer.Argument(metavar="REQUEST#NTH:WHEN:FAULT", help="Such as 'Produce#3:after:drop'.", show_default=False),
+        typer.Argument(
+            metavar="REQUEST#NTH:WHEN:FAULT",
+            help="The request, its occurrence (default: the first) and the fault, such as 'Produce#3:after:drop'.",
+            show_default=False,
+        ),
     ],
-    topic: Annotated[str, typer.Option("--topic", metavar="NAME", help="Count only requests for this topic.")] = "",
-    group: Annotated[str, typer.Option("--group", metavar="ID", help="Count only requests for this group.")] = "",
-    client: Annotated[str, typer.Option("--client", metavar="ID", help="Count only requests of this client id.")] = "",
-    times: Annotated[str, typer.Option("--times", metavar="N", help="Strike N requests in a row.")] = "1",
-    pid: Annotated[str, typer.Option("--pid", metavar="PID", help="The process that kill_client kills.")] = "",
+    topic: Annotated[str, typer.Option("--topic", metavar="NAME", help="Match only requests for this topic.")] = "",
+    group: Annotated[
+        str, typer.Option("--group", metavar="ID", help="Match only requests for this consumer group.")
+    ] = "",
+    client: Annotated[
+        str, typer.Option("--client", metavar="ID", help="Match only requests with this client id.")
+    ] = "",
+    times: Annotated[
+        str, typer.Option("--times", metavar="N", help="Apply the fault to N consecutive matching requests.")
+    ] = "1",
+    pid: Annotated[str, typer.Option("--pid", metavar="PID", help="Process to kill; required for kill_client.")] = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Arm a fault at an exact Kafka request."""
+    """Inject a fault when a specific Kafka request arrives.
+
+    Matching requests are counted across all brokers. Run `heal` to remove the fault.
+    """
     if (":kill_client" in point) != bool(pid):
         what = "--pid is only for the fault kill_client" if pid else "kill_client needs --pid, the process to kill"
         raise opt.usage(what, "brokerdemo on OffsetCommit:before:kill_client --pid 4711")
@@ -144,11 +178,15 @@ def _inject(verb: str, for_: str, as_json: bool, **args: Any) -> None:
 
 def heal(
     faults: Annotated[
-        list[str] | None, typer.Argument(metavar="[FAULT]", help="A fault, such as f7 or r1; without one, all.")
+        list[str] | None,
+        typer.Argument(metavar="[FAULT]...", help="Fault ids, such as f7 or r1 (default: all faults)."),
     ] = None,
     as_json: opt.Json = False,
 ) -> None:
-    """End faults of the network, of disks and of requests."""
+    """Remove network, disk and request faults.
+
+    Killed and paused brokers are not affected; use `restart` or `resume` for them.
+    """
     found = opt.client().call("heal", faults=faults or None)
     if as_json:
         screen.emit(found, schema="brokerdemo.heal/1")

@@ -27,11 +27,11 @@ def add(app: typer.Typer) -> None:
             "brokerdemo groups reset-offsets billing --to 10m --topic orders",
         )
     )(reset_offsets)
-    app.add_typer(groups, name="groups", help="List and describe consumer groups, and set their offsets.")
+    app.add_typer(groups, name="groups", help="Inspect consumer groups and reset their offsets.")
 
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
-    """List the consumer groups."""
+    """List consumer groups."""
     what = "the groups cannot be listed"
     found = kafka_admin.ask(bootstrap, client_config, what, "brokerdemo status", AdminClient.groups)
     if as_json:
@@ -50,9 +50,10 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
 def describe(
     name: Name, bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False
 ) -> None:
-    """Show how far a group has read each partition, how far it lags behind, and which member reads it.
+    """Show a group's offsets, lag and members.
 
-    With group.protocol=consumer, also the epochs, and which partitions members still have to give up and to get.
+    For groups with group.protocol=consumer, also shows the epochs and the partitions that each member has yet to
+    revoke or receive.
     """
 
     async def work(admin: AdminClient) -> tuple[GroupDescription, dict[TopicPartition, int]]:
@@ -110,7 +111,7 @@ def _print_group(name: str, group: GroupDescription, partitions: list[dict[str, 
 
 
 def _moves(member: Member) -> dict[str, list[str]]:
-    """What is between the partitions that the member has, and those that it shall have."""
+    """Return the partitions that a member has yet to revoke and to receive in order to reach its target assignment."""
     if member.target is None:
         return {}
     has, target = set(member.partitions), set(member.target)
@@ -123,14 +124,28 @@ def _moves(member: Member) -> dict[str, list[str]]:
 def reset_offsets(
     name: Name,
     to: Annotated[
-        str, typer.Option("--to", metavar="PLACE", help="beginning, end, an offset, -N before the end, a time, or 10m.")
+        str,
+        typer.Option(
+            "--to",
+            metavar="POSITION",
+            help="New position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an age such"
+            " as 10m.",
+        ),
     ],
-    topic: Annotated[str, typer.Option("--topic", metavar="TOPIC", help="Only this one; else all that it read.")] = "",
+    topic: Annotated[
+        str,
+        typer.Option(
+            "--topic", metavar="TOPIC", help="Reset only this topic (default: all topics with committed offsets)."
+        ),
+    ] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Set where a group goes on to read. Its consumers have to be stopped."""
+    """Reset a group's committed offsets.
+
+    The group must have no active members.
+    """
     begin = begin_at("--to", to)
     again = opt.command("groups", "reset-offsets", name, "--to", to)
 
@@ -160,7 +175,7 @@ def reset_offsets(
 
 
 async def _places(admin: AdminClient, partitions: list[TopicPartition], begin: Begin) -> dict[TopicPartition, int]:
-    """The offsets that a place stands for, within what the logs hold."""
+    """Resolve a position to an offset in each partition, clamped to the log's start and end offsets."""
     first = await admin.offsets(dict.fromkeys(partitions, EARLIEST))
     end = await admin.offsets(dict.fromkeys(partitions, LATEST))
     match begin.place:

@@ -1,7 +1,7 @@
-"""Commands as administrators' requests to the brokers.
+"""Implements commands with Kafka's admin API instead of the supervisor's control socket.
 
-Groups, moves of replicas and elections always go this way. Topics and settings do with `--bootstrap` and
-`--client-config`; they are answered as the supervisor would answer, so that the commands print both alike.
+`groups`, `reassign` and `elect` always use this module. `topics` and `config` use it with `--bootstrap` or
+`--client-config`. Their results have the same shape as the supervisor's responses, so the same code prints both.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -43,7 +43,7 @@ EXIT_CODES = {
 
 
 def ask(bootstrap: str, client_config: str, what: str, do: str, work: Callable[[AdminClient], Awaitable[T]]) -> T:
-    """Run `work` with an admin client. An error of Kafka becomes one of the command, with `what` failed."""
+    """Run `work` with an admin client. Convert a KafkaError to a ClusterError with the given `what` and `do`."""
     cluster = kafka_client.find(bootstrap, client_config)
 
     async def main() -> T:
@@ -65,7 +65,7 @@ def failure(what: str, error: KafkaError, do: str) -> ClusterError:
 
 
 def answer(verb: str, bootstrap: str, client_config: str, args: Mapping[str, Any]) -> dict[str, Any]:
-    """The answer to a request that the supervisor would get as `verb`."""
+    """Execute the supervisor request `verb` with the admin API, and return a response in the supervisor's format."""
     work = _VERBS[verb]
     subject = f"topic {args['name']}" if "name" in args else args.get("scope", "the topics")
     what = f"{subject}: {verb.replace('_', ' ')} failed"
@@ -73,7 +73,7 @@ def answer(verb: str, bootstrap: str, client_config: str, args: Mapping[str, Any
 
 
 async def _partitions(admin: AdminClient) -> dict[str, list[dict[str, Any]]]:
-    """The partitions of each topic, in order."""
+    """Return the partitions of each non-internal topic, sorted by topic name and partition number."""
     metadata, _ = await admin.cluster()
     return {
         str(topic.name): [
@@ -123,7 +123,7 @@ async def _delete(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]
 
 
 def _resource(scope: str) -> tuple[ConfigResource, str]:
-    """The resource of a scope; ClusterError 2 if it is none."""
+    """Convert a scope such as `topic:demo` to a config resource type and name. Raise a usage error if invalid."""
     kind, _, name = scope.partition(":")
     if (kind, name) != ("cluster", "") and (kind not in ("broker", "topic", "group") or not name):
         raise opt.usage(
@@ -133,13 +133,13 @@ def _resource(scope: str) -> tuple[ConfigResource, str]:
 
 
 def _who_knows(kind: ConfigResource, name: str) -> int | None:
-    """Only a broker itself tells and changes its own settings; None: any of them does."""
+    """Return the broker that must receive a config request, or None if any will do. Brokers own their own configs."""
     return opt.whole(name, "broker", 0, opt.INT32_MAX) if kind is ConfigResource.BROKER and name.isdecimal() else None
 
 
 async def _config_get(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]:
     kind, name = _resource(args["scope"])
-    # Without a name, brokers only tell what was set for all of them. One broker tells the rest as well.
+    # An empty resource name returns only the cluster-wide overrides, so describe one broker to get all settings.
     asked_of = name or str((await admin.cluster())[0].controller_id)
     asked = DescribeConfigsResource(resource_type=kind, resource_name=asked_of, configuration_keys=None)
     request = DescribeConfigsRequest(resources=[asked], include_synonyms=True, include_documentation=True)

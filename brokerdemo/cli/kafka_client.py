@@ -1,4 +1,4 @@
-"""What the commands that speak to brokers have in common: the way to them, their errors, and a clean end at Ctrl-C."""
+"""Shared code for commands that act as Kafka clients: connecting to brokers, error conversion and Ctrl-C handling."""
 
 import re
 import signal
@@ -23,16 +23,16 @@ from brokerdemo.znodes import check_topic_name
 T = TypeVar("T")
 
 CLIENT_ID = "brokerdemo"
-ANSWER_WITHIN_S = 2  # each broker has so long; a firewall may answer nothing at all
-FOUND_WITHIN_S = 5  # a new topic gets its leaders in some milliseconds
+ANSWER_WITHIN_S = 2  # connect timeout per broker; a firewall may drop packets silently
+FOUND_WITHIN_S = 5  # a new topic normally has leaders within milliseconds
 RETRY_S = 0.02
 KAFKA_PORT = 9092
-_PROTOCOL = re.compile(r"\b[A-Za-z_]+://")  # Kafka's clients take addresses as brokers advertise them
+_PROTOCOL = re.compile(r"\b[A-Za-z_]+://")  # like Kafka's clients, accept listener prefixes such as PLAINTEXT://
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Where the brokers are, and how to log in."""
+    """The bootstrap addresses of a cluster, and the TLS and SASL settings for connecting to it."""
 
     addresses: list[Address]
     login: Login
@@ -42,7 +42,7 @@ class Access:
 
 
 def run(main: Callable[[], Awaitable[T]]) -> T:
-    """Run a task of trio; its result. An error that a user can act on is raised by itself."""
+    """Run `main` under trio and return its result. Unwrap user-facing errors from exception groups."""
     try:
         return trio.run(main)
     except BaseExceptionGroup as group:
@@ -58,7 +58,7 @@ def run(main: Callable[[], Awaitable[T]]) -> T:
 
 
 def check_topic(name: str) -> None:
-    """ClusterError 2 for a name that no topic can have."""
+    """Raise a usage error if `name` is not a valid topic name."""
     try:
         check_topic_name(name)
     except ValueError as error:
@@ -66,7 +66,7 @@ def check_topic(name: str) -> None:
 
 
 def find(bootstrap: str, config_path: str = "") -> Access:
-    """Return the cluster that `--bootstrap` or the file of `--client-config` names, or else the local one."""
+    """Return the cluster given by `--bootstrap` or in the `--client-config` file, or else the local cluster."""
     config = ClientConfig.read(config_path)
     login = config.login()
     if bootstrap:
@@ -89,7 +89,7 @@ def find(bootstrap: str, config_path: str = "") -> Access:
 
 def _local_addresses(status: dict[str, Any], *, secure: bool) -> list[Address]:
     if not secure:
-        # Live ones first: the first connection decides how fast the command starts.
+        # Try live brokers first, because a failed first connection delays the command.
         brokers = sorted(status["brokers"], key=lambda broker: broker["state"] != "live")
         return [(broker["host"], broker["port"]) for broker in brokers]
     from brokerdemo.cluster.processes.security_files import read_client_settings
@@ -106,9 +106,9 @@ def _parse(bootstrap: str) -> list[Address]:
 
 @asynccontextmanager
 async def connected(cluster: Access) -> AsyncIterator[tuple[Connections, trio.Nursery]]:
-    """Connections for the time of a command; what still runs in the nursery then is cancelled.
+    """Connect to a cluster, and yield the connections and a nursery that is cancelled on exit.
 
-    ClusterError 3 when no broker answers.
+    Raises ClusterError if no broker responds.
     """
     async with trio.open_nursery() as nursery:
         connections = Connections(cluster.addresses, CLIENT_ID, nursery, cluster.login)
@@ -132,7 +132,7 @@ async def _reach(connections: Connections, cluster: Access) -> None:
 
 
 async def partitions_of(topic: str, connections: Connections, *, create: bool) -> int:
-    """The number of partitions of a topic. ClusterError 3 when the topic does not exist."""
+    """Return a topic's partition count, retrying while it is being created. Raise ClusterError if unavailable."""
     error = ErrorCode.BROKER_NOT_AVAILABLE
     with trio.move_on_after(FOUND_WITHIN_S):
         while True:
@@ -151,7 +151,7 @@ async def partitions_of(topic: str, connections: Connections, *, create: bool) -
 
 
 async def on_interrupt(act: Callable[[], None], *, task_status: trio.TaskStatus[None]) -> None:
-    """Call `act` at every Ctrl-C. The command line's own handler would raise in the middle of any task."""
+    """Call `act` on each Ctrl-C. This replaces the CLI's SIGINT handler, which would raise in an arbitrary task."""
     with trio.open_signal_receiver(signal.SIGINT) as signals:
         task_status.started()
         async for _ in signals:

@@ -1,7 +1,4 @@
-"""The commands `kill`, `pause` and `resume`: signals to brokers, and how long the recovery took.
-
-`kill` and `pause` return when the cluster has recovered, or with `--no-wait` as soon as the signal is sent.
-"""
+"""The commands `kill`, `pause` and `resume`, which send signals to brokers and time the recovery."""
 
 from collections.abc import Mapping
 from typing import Annotated, Any
@@ -21,19 +18,19 @@ JSON = Mapping[str, Any]
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo kill 3                        # SIGKILL, wait, show the stages",
-            "brokerdemo kill controller --within 2s   # exit 5 if not recovered in 2 s",
-            "brokerdemo kill leader:demo/0 -s TERM    # a planned stop instead of a crash",
-            "brokerdemo kill 2 --lose-disk            # it returns with an empty disk",
+            "brokerdemo kill 3                        # kill broker 3, time the recovery",
+            "brokerdemo kill controller --within 2s   # exit 5 unless recovered in 2 s",
+            "brokerdemo kill leader:demo/0 -s TERM    # graceful shutdown",
+            "brokerdemo kill 2 --lose-disk            # also delete its data",
             "brokerdemo kill all --power-cut          # unsynced records are lost",
-            "brokerdemo kill controller,leader        # both at once",
+            "brokerdemo kill controller,leader        # kill two brokers at once",
             "brokerdemo kill random --json | jq .faults[0].stages_ms.serving",
         )
     )(kill)
     app.command(
         epilog=opt.examples(
-            "brokerdemo pause controller --for 3s  # outlives its session: a zombie",
-            "brokerdemo pause 2 --for 300ms        # shorter: nobody notices",
+            "brokerdemo pause controller --for 3s  # long enough for its session to expire",
+            "brokerdemo pause 2 --for 300ms        # too short to cause a failover",
         )
     )(pause)
     app.command(epilog=opt.examples("brokerdemo resume 2", "brokerdemo resume all"))(resume)
@@ -42,15 +39,18 @@ def add(app: typer.Typer) -> None:
 def kill(
     targets: opt.Targets,
     signal: Annotated[str, typer.Option("-s", "--signal", metavar="KILL|TERM|INT|STOP")] = "KILL",
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return once the signal is sent.")] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Do not wait for the recovery.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
-    lose_disk: Annotated[bool, typer.Option("--lose-disk", help="Also delete all of its data.")] = False,
+    lose_disk: Annotated[bool, typer.Option("--lose-disk", help="Also delete the broker's data.")] = False,
     power_cut: Annotated[
-        bool, typer.Option("--power-cut", help="Also discard the records that it has not synced.")
+        bool, typer.Option("--power-cut", help="Also discard records that were not synced to disk.")
     ] = False,
 ) -> None:
-    """Send a signal to brokers and time the recovery, stage by stage."""
+    """Kill brokers and time the recovery.
+
+    Waits until the affected partitions have new leaders, then shows how long each stage took.
+    """
     signal = signal.upper().removeprefix("SIG")
     if signal not in ("KILL", "TERM", "INT", "STOP"):
         raise opt.usage(
@@ -62,21 +62,26 @@ def kill(
 
 def pause(
     targets: opt.Targets,
-    for_: Annotated[str, typer.Option("--for", metavar="DURATION", help="Resume by itself after this.")] = "",
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return once it is stopped.")] = False,
+    for_: Annotated[
+        str, typer.Option("--for", metavar="DURATION", help="Resume automatically after this duration.")
+    ] = "",
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Do not wait for the recovery.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Pause brokers (SIGSTOP). They keep their sockets and do not answer."""
+    """Pause brokers with SIGSTOP to simulate a hang.
+
+    A paused broker keeps its connections open but does not respond. It is replaced when its session expires.
+    """
     _inject_and_report(
         "pause", within, as_json, targets=targets, for_ms=opt.duration_ms(for_, "--for"), wait=not no_wait
     )
 
 
 def _inject_and_report(verb: str, within: str, as_json: bool, **args: Any) -> None:
-    """Cause a fault and print the recovery. If that takes too long, print the stages so far and exit with 5.
+    """Inject a fault and print the recovery. On timeout, print the completed stages and exit with code 5.
 
-    The supervisor's process does the work, in the function of the verb's name in `cluster/operations/faults.py`.
+    The supervisor does the work, in the function named `verb` in `cluster/operations/faults.py`.
     """
     within_ms = opt.duration_ms(within, "--within")
     late: PrintedError | None = None
@@ -88,10 +93,10 @@ def _inject_and_report(verb: str, within: str, as_json: bool, **args: Any) -> No
         late, found = PrintedError(error.code, error.what, error.why, error.do), error.result
     except Interrupted:
         raise Interrupted(still_down_text(verb, args["targets"], args.get("signal"), args.get("for_ms"))) from None
-    # The supervisor of the first release answers with one fault, or with a plain list.
+    # The first release's supervisor responds with a single fault or a plain list.
     faults: list[JSON] = found if isinstance(found, list) else found.get("faults", [found])
     if as_json:
-        # Scripts read the fields of a single fault before there was a list.
+        # For backward compatibility, the fields of a single fault also appear at the top level.
         only = faults[0] if len(faults) == 1 else {}
         answer = {**only, "schema": "brokerdemo.faults/1", "faults": faults}
         screen.emit({**answer, "error": late.to_json()} if late else answer)
@@ -102,7 +107,7 @@ def _inject_and_report(verb: str, within: str, as_json: bool, **args: Any) -> No
 
 
 def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: int | None = None) -> str:
-    """The message after Ctrl-C, which ends the waiting and not the fault."""
+    """Return the message for Ctrl-C, which stops the wait but leaves the fault in place."""
     if for_ms is not None:
         return (
             f"\nStopped waiting; {', '.join(targets)} continues by itself, {format_ms(for_ms)} after the pause began."
@@ -118,8 +123,8 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
 
 
 def show(faults: list[JSON]) -> None:
-    """Print faults as waterfalls."""
-    from brokerdemo.observe import waterfall  # half of the imports of `kill`; the other commands do without it
+    """Print a waterfall chart for each fault."""
+    from brokerdemo.observe import waterfall  # slow to import, and most commands do not need it
 
     look = screen.look()
     for number, fault in enumerate(faults):
@@ -130,7 +135,7 @@ def show(faults: list[JSON]) -> None:
 
 
 def resume(targets: opt.Targets, within: opt.Within = "", as_json: opt.Json = False) -> None:
-    """Continue paused brokers (SIGCONT)."""
+    """Resume paused brokers with SIGCONT."""
     found = opt.client().call("resume", targets=targets, within_ms=opt.duration_ms(within, "--within"))
     if as_json:
         screen.emit(found, schema="brokerdemo.resume/1")

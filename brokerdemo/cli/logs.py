@@ -1,6 +1,6 @@
-"""The command `logs`: the log lines of all processes in the order of time, also after the end of the cluster.
+"""The command `logs`: merges the logs of all processes in time order. It also works on a stopped cluster.
 
-Log files hold one JSON record per line. Other lines, such as a traceback on stderr, are shown as they are.
+Log files hold one JSON record per line. Other lines, such as a traceback on stderr, are shown unchanged.
 """
 
 import json
@@ -38,12 +38,19 @@ def logs(
     targets: Annotated[
         list[str] | None, typer.Argument(metavar="ID|coordination|supervisor", show_default=False)
     ] = None,
-    level: Annotated[str, typer.Option("--level", metavar="LEVEL", help="This and worse (debug).")] = "debug",
-    grep: Annotated[str, typer.Option("--grep", metavar="REGEX", help="Only lines that match.")] = "",
-    tail: Annotated[str, typer.Option("--tail", metavar="N", help="Only the last N lines.")] = "",
+    level: Annotated[
+        str, typer.Option("--level", metavar="LEVEL", help="Minimum level: debug, info, warning or error.")
+    ] = "debug",
+    grep: Annotated[
+        str, typer.Option("--grep", metavar="REGEX", help="Show only lines that match this regular expression.")
+    ] = "",
+    tail: Annotated[str, typer.Option("--tail", metavar="N", help="Show only the last N lines.")] = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Show the logs of brokers, coordination server and supervisor."""
+    """Show the logs of the cluster's processes.
+
+    The logs of brokers, coordination servers and the supervisor are merged in time order.
+    """
     if level not in _LEVELS:
         raise opt.usage(f"--level {level!r}: there are {', '.join(_LEVELS)}", "brokerdemo logs --level warning")
     last = opt.whole_if_given(tail, "--tail")
@@ -64,14 +71,14 @@ def logs(
 
 class _Line(NamedTuple):
     time_ns: int
-    """Since 1970."""
+    """Unix time in nanoseconds."""
     process: str
     record: dict[str, Any]
     raw: str
 
 
 def _files(place: state_dir.StateDir) -> Iterator[tuple[str, Path]]:
-    """Each process with a log file of its own."""
+    """Yield the process name and the path of each log file."""
     yield "supervisor", place.supervisor_log
     for path in sorted(place.state_dir.glob("coordination*.log")):
         yield path.stem.replace("-", ":"), path
@@ -92,7 +99,7 @@ def _lines(place: state_dir.StateDir, targets: list[str]) -> Iterator[_Line]:
         if targets and not any(_is_named(process, target) for target in targets):
             continue
         lines = [(_parse(raw), raw) for raw in path.read_text(encoding="utf-8", errors="replace").splitlines()]
-        # What a process prints before it dies has no time. It is the last thing that was written to its file.
+        # Crash output has no timestamps. It is the last thing written to its file, so use the modification time.
         timed = any("t_ns" in record or "time_ms" in record for record, _ in lines)
         time_ns = 0 if timed else path.stat().st_mtime_ns
         for record, raw in lines:
@@ -100,17 +107,17 @@ def _lines(place: state_dir.StateDir, targets: list[str]) -> Iterator[_Line]:
                 time_ns = int(record["t_ns"]) + offset_ns
             elif "time_ms" in record:
                 time_ns = int(record["time_ms"]) * 1_000_000
-            # A line without a time, as of a traceback, stays after the one before it.
+            # A line without a timestamp, such as part of a traceback, inherits that of the previous line.
             yield _Line(time_ns, process, record, raw)
 
 
 def _is_named(process: str, target: str) -> bool:
-    """Whether a target names this process; `coordination` is every member of an ensemble."""
+    """Return True if `target` matches the process name. `coordination` matches every member of an ensemble."""
     return process in (target, f"broker {target}") or process.startswith(f"{target}:")
 
 
 def _clock_offset_ns(place: state_dir.StateDir) -> int:
-    """Wall clock minus monotonic clock when the cluster was started: the machine may have been restarted since."""
+    """Return the wall clock minus the monotonic clock at cluster start. A reboot may have changed it since."""
     try:
         with place.events.open() as events:
             first = json.loads(events.readline())

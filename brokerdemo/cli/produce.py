@@ -1,4 +1,4 @@
-"""`brokerdemo produce`: writes each line of its input as a record, through any failover, and says what that cost."""
+"""`brokerdemo produce`: writes each line of stdin as a record, retrying through failovers and reporting the delays."""
 
 import os
 import random
@@ -26,9 +26,9 @@ from brokerdemo.kafka.record_batch import Record
 from coordination.text_files import LineSplitter, TextFileError
 
 CHUNK_BYTES = 1 << 16
-WAITING_MAX = 100_000  # records that are read ahead of their acknowledgement
-WAITING_BYTES_MAX = 64 << 20  # fewer of them if they are large
-LINE_BYTES_MAX = FRAME_BYTES_MAX - (1 << 20)  # a request also has headers
+WAITING_MAX = 100_000  # stop reading input at this many unacknowledged records
+WAITING_BYTES_MAX = 64 << 20  # or at this many unacknowledged bytes
+LINE_BYTES_MAX = FRAME_BYTES_MAX - (1 << 20)  # leave room for the request's headers
 STDIN = 0
 _UTF16_WITHOUT_BOM = re.compile(rb"(?:[\n\r -~]\0){4}|(?:\0[\n\r -~]){4}")
 
@@ -38,29 +38,42 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "echo hello | brokerdemo produce demo",
             "brokerdemo produce orders -K: < orders.txt      # lines like 4711:paid",
-            "seq 100000 | brokerdemo produce demo            # kill a broker meanwhile",
-            "echo 4711: | brokerdemo produce orders -K: -Z   # a tombstone",
+            "seq 100000 | brokerdemo produce demo            # try killing a broker now",
+            "echo 4711: | brokerdemo produce orders -K: -Z   # write a tombstone",
         )
     )(produce)
 
 
 def produce(
     topic: Annotated[str, typer.Argument(metavar="TOPIC", show_default=False)],
-    key: Annotated[str | None, typer.Option("-k", "--key", help="The key of every record.")] = None,
+    key: Annotated[str | None, typer.Option("-k", "--key", help="Use this key for all records.")] = None,
     delimiter: Annotated[
-        str, typer.Option("-K", "--key-delimiter", metavar="TEXT", help="Each line is KEY, this text, VALUE.")
+        str,
+        typer.Option(
+            "-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at this delimiter."
+        ),
     ] = "",
     header: Annotated[
-        list[str] | None, typer.Option("-H", "--header", metavar="NAME=VALUE", help="On every record. Repeat.")
+        list[str] | None,
+        typer.Option("-H", "--header", metavar="NAME=VALUE", help="Add a header to all records (repeatable)."),
     ] = None,
-    partition: Annotated[str, typer.Option("-p", "--partition", metavar="N", help="Not by key or in turn.")] = "",
-    null: Annotated[bool, typer.Option("-Z", "--null", help="An empty value or key is null.")] = False,
+    partition: Annotated[
+        str,
+        typer.Option(
+            "-p", "--partition", metavar="N", help="Write to this partition (default: chosen by key, or spread evenly)."
+        ),
+    ] = "",
+    null: Annotated[bool, typer.Option("-Z", "--null", help="Write empty keys and values as null.")] = False,
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Write the lines of stdin as records. Each is written once, whatever happens to the brokers."""
+    """Write lines from stdin to a topic.
+
+    Each line becomes one record. The producer is idempotent and retries through failovers, so each record is written
+    exactly once.
+    """
     kafka_client.check_topic(topic)
     headers = opt.pairs(header or [], "brokerdemo produce demo -H source=shell")
     record_of = partial(
@@ -91,12 +104,12 @@ def _record_of(
 def _read_stdin() -> bytes:
     try:
         return os.read(STDIN, CHUNK_BYTES)
-    except OSError as error:  # it is a directory, for example
+    except OSError as error:  # for example, stdin is a directory
         raise opt.usage(f"stdin cannot be read: {error.strerror}", "brokerdemo produce TOPIC < FILE") from None
 
 
 class _Run:
-    """One run of the command. Lines that lack `expected_delimiter` are counted for a warning."""
+    """The state of one `produce` command. Lines without `expected_delimiter` are counted for a warning."""
 
     def __init__(
         self, topic: str, record_of: Callable[[bytes, int], Record], partition: int | None, expected_delimiter: str
@@ -105,7 +118,7 @@ class _Run:
         self._record_of = record_of
         self._partition = partition
         self._partitions = 0
-        self._turn = random.randrange(1000)  # so that many short runs reach all partitions
+        self._turn = random.randrange(1000)  # start at a random partition, so that many short runs spread evenly
         self._began_ns = time.monotonic_ns()
         self._acknowledged: set[int] = set()
         self._unwritten = 0
@@ -142,7 +155,7 @@ class _Run:
             self._written, self._unwritten = producer.acked, sum(producer.waiting)
 
     async def _read(self, producer: Producer, sending: ProducerLoop) -> None:
-        """Add the lines of stdin to the producer, up to the end of the input or the first line that cannot be used."""
+        """Feed the lines of stdin to the producer, until EOF or the first invalid line."""
         splitter, is_first = LineSplitter("stdin", line_bytes_max=LINE_BYTES_MAX), True
         while True:
             chunk = await trio.to_thread.run_sync(_read_stdin, abandon_on_cancel=True)
@@ -162,8 +175,8 @@ class _Run:
                 return
 
     def _add(self, lines: list[bytes], producer: Producer) -> None:
-        # Records without a key go together to the partition with the fewest waiting ones, so none waits for a leader
-        # that is away while there are others.
+        # Send keyless records to the partition with the fewest pending records. This avoids a partition whose leader
+        # is down while others are available.
         waiting = producer.waiting
         self._turn = min(range(self._turn + 1, self._turn + 1 + len(waiting)), key=lambda n: waiting[n % len(waiting)])
         self._turn %= len(waiting)

@@ -1,6 +1,6 @@
-"""`brokerdemo reassign plan|apply|status|cancel` and `brokerdemo elect`: where replicas are, and which of them lead.
+"""The commands `reassign plan|apply|status|cancel` and `elect`: partition reassignment and leader election.
 
-A plan is the JSON that `kafka-reassign-partitions` reads and writes.
+Plans use the JSON format of `kafka-reassign-partitions`.
 """
 
 import json
@@ -28,7 +28,8 @@ RECHECK_S = 0.1
 WITHIN_MS = 600_000
 
 Partitions = Annotated[
-    list[str] | None, typer.Argument(metavar="[TOPIC[/PARTITION]]...", help="Default: all.", show_default=False)
+    list[str] | None,
+    typer.Argument(metavar="[TOPIC[/PARTITION]]...", help="Topics or partitions (default: all).", show_default=False),
 ]
 
 
@@ -36,14 +37,14 @@ def add(app: typer.Typer) -> None:
     reassign = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
     reassign.command(
         epilog=opt.examples(
-            "brokerdemo reassign plan                      # even out all brokers",
+            "brokerdemo reassign plan                      # balance across all brokers",
             "brokerdemo reassign plan --brokers 1-3 > plan.json",
         )
     )(plan)
     reassign.command(epilog=opt.examples(APPLY, "brokerdemo reassign apply plan.json --within 1m"))(apply)
     reassign.command(epilog=opt.examples(STATUS))(status)
     reassign.command(epilog=opt.examples("brokerdemo reassign cancel", "brokerdemo reassign cancel orders/0"))(cancel)
-    app.add_typer(reassign, name="reassign", help="Move replicas to other brokers, and cancel that.")
+    app.add_typer(reassign, name="reassign", help="Move partition replicas between brokers.")
     app.command(
         epilog=opt.examples(
             "brokerdemo elect",
@@ -54,13 +55,23 @@ def add(app: typer.Typer) -> None:
 
 
 def plan(
-    brokers: Annotated[str, typer.Option("--brokers", metavar="1-3,5", help="Use only these; default: all.")] = "",
-    topic: Annotated[list[str] | None, typer.Option("--topic", metavar="TOPIC", help="Only this one. Repeat.")] = None,
+    brokers: Annotated[
+        str,
+        typer.Option(
+            "--brokers", metavar="IDS", help="Place replicas only on these brokers, such as 1-3,5 (default: all)."
+        ),
+    ] = "",
+    topic: Annotated[
+        list[str] | None, typer.Option("--topic", metavar="TOPIC", help="Include only this topic (repeatable).")
+    ] = None,
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Print new replicas for the partitions that have to move, as JSON, with as few moves as possible."""
+    """Generate a plan that balances replicas across brokers.
+
+    The plan moves as few replicas as possible. It is printed in the JSON format of kafka-reassign-partitions.
+    """
     try:
         wanted = set(parse_broker_ids(brokers)) if brokers else set[int]()
     except ClusterError as error:
@@ -102,7 +113,7 @@ def plan(
 
 
 def read_plan(content: bytes, name: str = "stdin") -> dict[TopicPartition, list[int] | None]:
-    """Return the replicas that a plan names. Raises ClusterError, with the `name` of its file, if it is not a plan."""
+    """Parse a plan into the replica list of each partition. Raise ClusterError, naming the file, if it is invalid."""
     if not content.strip():
         raise ClusterError(Code.USAGE, "the plan is empty", "the command that makes it may have failed", APPLY)
     try:
@@ -137,20 +148,23 @@ def _entry(one: object) -> tuple[TopicPartition, list[int]]:
 
 
 def _int32(value: object) -> int:
-    number = int(str(value))  # by way of text, because int() would make 1 of true and of 1.5
+    number = int(str(value))  # convert via str, because int() would accept true and 1.5
     if abs(number) > opt.INT32_MAX:
         raise ValueError(number)
     return number
 
 
 def apply(
-    file: Annotated[str, typer.Argument(metavar="FILE|-", help="A plan; - reads stdin.", show_default=False)],
+    file: Annotated[str, typer.Argument(metavar="FILE|-", help="Plan file, or - for stdin.", show_default=False)],
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Move replicas as a plan says, and wait until they are in sync. Ctrl-C leaves the move running."""
+    """Execute a reassignment plan.
+
+    Waits until the new replicas are in sync. Ctrl-C stops waiting but does not cancel the reassignment.
+    """
     try:
         wanted = read_plan(read_stream(sys.stdin.buffer).encode()) if file == "-" else read_plan(read_bytes(file), file)
     except TextFileError as error:
@@ -167,7 +181,7 @@ def apply(
 async def _move(
     admin: AdminClient, wanted: Mapping[TopicPartition, list[int] | None], cannot: str, within_ms: int = WITHIN_MS
 ) -> None:
-    """Give partitions these replicas, or with None those that they had, and wait until they are in sync."""
+    """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
     if wanted and (rejected := await admin.move(wanted)):
         raise _rejection(rejected, cannot, STATUS)
     left: int | None = None
@@ -186,7 +200,7 @@ async def _move(
 
 
 def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
-    """List the partitions whose replicas are on their way."""
+    """List the reassignments in progress."""
     found = kafka_admin.ask(
         bootstrap, client_config, "the moves cannot be listed", "brokerdemo status", AdminClient.moving
     )
@@ -219,7 +233,10 @@ def cancel(
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Put the replicas that are on their way back to where they were."""
+    """Cancel reassignments in progress.
+
+    The partitions revert to their original replicas.
+    """
 
     async def work(admin: AdminClient) -> list[TopicPartition]:
         chosen = _chosen(partitions, await admin.moving())
@@ -238,11 +255,15 @@ def elect(
     unclean: Annotated[
         bool,
         typer.Option(
-            "--unclean", help="Instead, elect a live replica where there is no leader. Records that it lacks are lost."
+            "--unclean",
+            help="Instead, elect a live out-of-sync replica for partitions without a leader. May lose records.",
         ),
     ] = False,
 ) -> None:
-    """Make the first replica of each partition its leader again."""
+    """Move leadership back to the preferred replicas.
+
+    The preferred replica is the first one in a partition's replica list.
+    """
 
     async def work(admin: AdminClient) -> list[TopicPartition]:
         _, known = await admin.cluster()
@@ -283,7 +304,7 @@ def _rejection(rejected: Mapping[TopicPartition, KafkaError], what: str, do: str
 
 
 def _chosen(words: list[str] | None, known: Collection[TopicPartition]) -> list[TopicPartition]:
-    """The partitions that `TOPIC` and `TOPIC/PARTITION` name; ClusterError 3 for a word that names none."""
+    """Resolve `TOPIC` and `TOPIC/PARTITION` arguments to partitions (default: all). Raise ClusterError if unknown."""
     chosen: list[TopicPartition] = []
     for word in words or ():
         found = [one for one in known if word in (one[0], partition_name(*one))]

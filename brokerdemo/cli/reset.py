@@ -1,4 +1,4 @@
-"""The command `reset`: what the pytest fixture does between two tests."""
+"""The command `reset`: the cleanup that the pytest fixture does between tests, for tests in other languages."""
 
 import time
 from typing import Annotated
@@ -14,20 +14,25 @@ from brokerdemo.errors import ClusterError, Code
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo reset               # before each test",
-            "brokerdemo reset --heal-only   # if a service outlives each test",
+            "brokerdemo reset               # run this before each test",
+            "brokerdemo reset --heal-only   # if a service keeps running between tests",
         )
     )(reset)
 
 
 def reset(
-    heal_only: Annotated[bool, typer.Option("--heal-only", help="Keep topics, records, groups and settings.")] = False,
-    yes: Annotated[bool, typer.Option("-y", "--yes", help="Also if the cluster keeps its data (--data).")] = False,
+    heal_only: Annotated[
+        bool, typer.Option("--heal-only", help="Only heal; keep topics, records, consumer groups and settings.")
+    ] = False,
+    yes: Annotated[
+        bool, typer.Option("-y", "--yes", help="Reset even if the cluster has persistent data (up --data).")
+    ] = False,
     as_json: opt.Json = False,
 ) -> None:
-    """Heal the cluster, and delete records, groups and settings.
+    """Reset the cluster to its initial state.
 
-    Only the topics that it was started with remain, empty.
+    Heals all faults, restarts dead brokers, and deletes all records, consumer groups and settings. Only the topics
+    that the cluster was started with remain.
     """
     began = time.monotonic()
     place = state_dir.select()

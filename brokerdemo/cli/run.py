@@ -1,4 +1,4 @@
-"""The command `run`: a cluster that lives as long as a test runner."""
+"""The command `run`: runs a test command against a temporary cluster."""
 
 import os
 import shutil
@@ -20,7 +20,7 @@ from brokerdemo.errors import ClusterError, Code
 
 LEFTOVERS_END_WITHIN_S = 2.0
 CANNOT_EXECUTE, NOT_FOUND = 126, 127
-"""The exit codes of shells."""
+"""The exit codes that shells use for a command that is not executable or not found."""
 
 
 def add(app: typer.Typer) -> None:
@@ -36,18 +36,22 @@ def add(app: typer.Typer) -> None:
 
 @with_up_options
 def run(
-    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The test runner.", show_default=False)],
+    command: Annotated[
+        list[str], typer.Argument(metavar="-- COMMAND...", help="Test command and its arguments.", show_default=False)
+    ],
     *,
     report: Annotated[
-        str, typer.Option("--report", metavar="DIR", help="Where a failure leaves its report and logs.")
+        str, typer.Option("--report", metavar="DIR", help="Directory for the report and logs if the command fails.")
     ] = "brokers-report",
     yes: opt.ManyBrokers = False,
     **given: str | bool | list[str] | None,
 ) -> None:
-    """Run a test suite in any language with a cluster of its own.
+    """Run a test command against a temporary cluster.
 
-    The cluster has a name of its own, free ports and no load, unless options say otherwise. The command gets
-    KAFKA_BOOTSTRAP_SERVERS, ZOOKEEPER_CONNECT and BROKERDEMO_CLUSTER. Its exit code is passed on.
+    Starts a cluster, runs the command, removes the cluster, and exits with the command's exit code. The command finds
+    the cluster through the environment variables KAFKA_BOOTSTRAP_SERVERS, ZOOKEEPER_CONNECT and BROKERDEMO_CLUSTER.
+
+    The cluster options are the same as for `up`, but by default the cluster gets a unique name, free ports and no load.
     """
     options = _options(given)
     if not yes:
@@ -66,7 +70,7 @@ def run(
         except OSError as error:
             raise ClusterError(CANNOT_EXECUTE, f"{command[0]} cannot be executed", str(error.strerror)) from None
         if code not in (0, 128 + signal.SIGINT):
-            # Arguments may hold secrets, and two runs of one command must not share a folder.
+            # Omit the arguments, which may hold secrets. The cluster name gives each run its own directory.
             title = f"{Path(command[0]).name} {name}"
             try:
                 text = fixture.explain(title, Path(report))
@@ -79,7 +83,7 @@ def run(
 
 
 def _options(given: Given) -> UpOptions:
-    """Read the options of `up`. Those that two runs must not share are taken from the command line only."""
+    """Read the `up` options. Name, port and data directory must be unique, so only the command line sets them."""
     name = given["name"] or f"run-{os.urandom(4).hex()}"
     options = read_options({**given, "name": name, "base_port": given["base_port"] or "auto"}, {"load": "0"})
     place = state_dir.layout(options.name)

@@ -29,17 +29,17 @@ def add(app: typer.Typer) -> None:
             "brokerdemo scenario run kill_worker --repeat 10 --seed 7",
             "brokerdemo scenario run kill_worker --threshold 'recovery_ms:p(95)<200'",
             "brokerdemo scenario run ./my_story.py --json --junit junit.xml",
-            "brokerdemo scenario run kill_master --self-test   # can the gate fail?",
+            "brokerdemo scenario run kill_master --self-test   # verify that it can fail",
             "brokerdemo scenario run kill_leader_under_load --bootstrap localhost:9092 \\",
             "    --kill 'docker kill kafka-{broker}' \\",
             "    --restart 'docker restart kafka-{broker}'",
         )
     )(run)
-    app.add_typer(scenario, name="scenario", help="List, show and run scenarios.")
+    app.add_typer(scenario, name="scenario", help="Run scripted failure scenarios.")
 
 
 def list_(as_json: opt.Json = False) -> None:
-    """List the scenarios in ./scenarios and the built-in ones."""
+    """List the built-in scenarios and those in ./scenarios."""
     from brokerdemo.scenario import declare
 
     found: list[Scenario] = []
@@ -60,7 +60,7 @@ def list_(as_json: opt.Json = False) -> None:
 def show(
     name: Annotated[str, typer.Argument(metavar="NAME|FILE", show_default=False)], as_json: opt.Json = False
 ) -> None:
-    """Show the description, the cluster and the thresholds of a scenario."""
+    """Show a scenario's description, cluster and thresholds."""
     from brokerdemo.scenario.declare import find
 
     for one in find(name):
@@ -99,33 +99,71 @@ def _needs(one: "Scenario") -> str:
 
 def run(
     names: Annotated[list[str], typer.Argument(metavar="NAME|FILE", show_default=False)],
-    repeat: Annotated[str, typer.Option("--repeat", metavar="N", help="How often, each on a new cluster.")] = "",
-    seed: Annotated[str, typer.Option("--seed", metavar="N", help="Fixes the choices the story makes.")] = "",
-    only_run: Annotated[str, typer.Option("--only-run", metavar="K", help="Only the K-th run of that seed.")] = "",
+    repeat: Annotated[
+        str,
+        typer.Option(
+            "--repeat", metavar="N", help="Number of runs, each on a new cluster (default: set by the scenario)."
+        ),
+    ] = "",
+    seed: Annotated[str, typer.Option("--seed", metavar="N", help="Random seed (default: set by the scenario).")] = "",
+    only_run: Annotated[
+        str, typer.Option("--only-run", metavar="K", help="Execute only run number K, to reproduce a failure.")
+    ] = "",
     threshold: Annotated[
-        list[str] | None, typer.Option("--threshold", metavar="METRIC:EXPR", help="One more to meet. Repeat.")
+        list[str] | None, typer.Option("--threshold", metavar="METRIC:EXPR", help="Add a threshold (repeatable).")
     ] = None,
-    out: Annotated[str, typer.Option("--out", metavar="DIR", help="Where the result files go.")] = "",
-    junit: Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write the JUnit XML there.")] = "",
+    out: Annotated[
+        str,
+        typer.Option(
+            "--out", metavar="DIR", help="Directory for the result files (default: a new one in the state directory)."
+        ),
+    ] = "",
+    junit: Annotated[
+        str, typer.Option("--junit", metavar="FILE", help="Also write a JUnit XML report to this file.")
+    ] = "",
     self_test: Annotated[
-        bool, typer.Option("--self-test", help="Make every threshold impossible; 0 if the gate then fails.")
+        bool, typer.Option("--self-test", help="Make all thresholds impossible, and exit with 0 only if they fail.")
     ] = False,
     on: Annotated[
-        str, typer.Option("--on", metavar="CLUSTER", help="Run on this running cluster, not on a new one.")
+        str, typer.Option("--on", metavar="CLUSTER", help="Use this running cluster instead of starting a new one.")
     ] = "",
     bootstrap: Annotated[
-        str, typer.Option("--bootstrap", metavar="HOST:PORT,...", help="Run on this Kafka cluster.")
+        str,
+        typer.Option(
+            "--bootstrap", metavar="HOST:PORT,...", help="Use this external Kafka cluster instead of starting one."
+        ),
     ] = "",
-    kill: Annotated[str, typer.Option("--kill", metavar="CMD", help="Kills broker {broker} there.")] = "",
-    restart: Annotated[str, typer.Option("--restart", metavar="CMD", help="(Re)starts broker {broker} there.")] = "",
-    pause: Annotated[str, typer.Option("--pause", metavar="CMD", help="Pauses broker {broker} there.")] = "",
-    resume: Annotated[str, typer.Option("--resume", metavar="CMD", help="Resumes broker {broker} there.")] = "",
+    kill: Annotated[
+        str, typer.Option("--kill", metavar="CMD", help="With --bootstrap: shell command that kills broker {broker}.")
+    ] = "",
+    restart: Annotated[
+        str,
+        typer.Option(
+            "--restart", metavar="CMD", help="With --bootstrap: shell command that starts or restarts broker {broker}."
+        ),
+    ] = "",
+    pause: Annotated[
+        str, typer.Option("--pause", metavar="CMD", help="With --bootstrap: shell command that pauses broker {broker}.")
+    ] = "",
+    resume: Annotated[
+        str,
+        typer.Option("--resume", metavar="CMD", help="With --bootstrap: shell command that resumes broker {broker}."),
+    ] = "",
     client_config: Annotated[
-        str, typer.Option("--client-config", metavar="FILE", help="A client.properties, for TLS and SASL there.")
+        str,
+        typer.Option(
+            "--client-config",
+            metavar="FILE",
+            help="With --bootstrap: client.properties file with TLS and SASL settings.",
+        ),
     ] = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Run scenarios on new clusters and check their thresholds."""
+    """Run scenarios and check their thresholds.
+
+    Each run starts a new cluster. Exits with code 10 if an assertion or a threshold fails, and with code 11 if a
+    scenario could not run.
+    """
     from brokerdemo.scenario import declare, runner
     from brokerdemo.scenario.thresholds import ThresholdError
 
@@ -146,7 +184,7 @@ def run(
     codes = []
     results: list[Result] = []
     if junit:
-        _write_junit(Path(junit), results)  # so that a wrong path fails before the runs
+        _write_junit(Path(junit), results)  # fail on an unwritable path before running anything
     try:
         left = "as it was" if bootstrap else "gone"
         with cleaning_up_first(f"\nStopped; the scenario's cluster is {left}."):
@@ -158,13 +196,13 @@ def run(
         raise opt.usage(
             f"--threshold: {error}" if threshold else str(error), "brokerdemo scenario run --help"
         ) from None
-    if junit and len(results) > 1:  # each run has replaced the file by its own result
+    if junit and len(results) > 1:  # each scenario has overwritten the file with its own result
         _write_junit(Path(junit), results)
     raise typer.Exit(max(codes, default=0))
 
 
 def _write_junit(path: Path, results: "list[Result]") -> None:
-    """Write one test suite for each scenario that has run."""
+    """Write a JUnit XML file with one test suite per result."""
     from brokerdemo.scenario import report
 
     try:

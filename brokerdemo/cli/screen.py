@@ -1,14 +1,14 @@
 """Terminal output: colours, tables and JSON. Data goes to stdout, everything else to stderr.
 
-All text passes `_print`, which makes control characters in it visible. Colours are code points until then that Unicode
-reserves for use inside of a program.
+All text passes through `_print`, which escapes control characters. Until then, colours are represented by Unicode
+noncharacters, which are reserved for internal use, so that they survive the escaping.
 
 NO_COLOR, `--no-color`, TERM=dumb and a stdout that is not a terminal turn colours off; FORCE_COLOR turns them on.
 `--ascii` or a locale without UTF-8 keeps the output in ASCII. With `--json` stdout holds one JSON object, or one per
 line for streams.
 
-A command whose output cannot be written still runs to its end, so that its exit code is its verdict. Only a command
-whose output is its whole purpose calls `stop_when_output_ends`.
+A command whose output cannot be written still runs to completion, so that its exit code stays meaningful. Commands that
+only stream output call `stop_when_output_ends` instead.
 """
 
 import errno
@@ -37,7 +37,7 @@ _COLOUR = re.compile(f"([{''.join(_SEQUENCES)}])")
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """The abilities of the terminal and the wishes of the user."""
+    """The output style, derived from the terminal's capabilities and the user's options."""
 
     colour: bool
     unicode: bool
@@ -46,7 +46,7 @@ class Look:
     interactive: bool
 
     def paint(self, text: str, role: str) -> str:
-        """`text` in the colour of its role, if colours are on."""
+        """Return `text` marked with the colour for `role`, or unchanged if colours are off."""
         return f"{_COLOURS[role]}{text}{_PLAIN}" if self.colour and role in _COLOURS and text else text
 
 
@@ -56,7 +56,7 @@ _stops_with_output = False
 
 
 def set_look(*, no_colour: bool = False, ascii_only: bool = False, quiet: bool = False) -> Look:
-    """Choose the look of this process by its options, its environment and its terminal."""
+    """Set this process's output style from the options, the environment and the terminal, and return it."""
     global _look, _output_error, _stops_with_output
     _output_error, _stops_with_output = None, False
     tty = sys.stdout.isatty()
@@ -78,20 +78,20 @@ def look() -> Look:
 
 @functools.cache
 def program() -> str:
-    """This program as the user can type it here: `brokerdemo`, or the path that was typed if it is not on PATH."""
+    """Return the program name for suggested commands: `brokerdemo`, or its path if it is not on PATH."""
     typed = sys.argv[0]
     if os.path.basename(typed) != "brokerdemo" or not os.path.exists(typed):
         return "brokerdemo"
     found = shutil.which("brokerdemo")
     if found is not None and os.path.samefile(found, typed):
         return "brokerdemo"
-    with suppress(OSError):  # the working directory may be gone
+    with suppress(OSError):  # the working directory may have been deleted
         typed = min(typed, os.path.relpath(typed), key=len)
     return shlex.quote(typed)
 
 
 def typeable(text: str) -> str:
-    """`text` with every `brokerdemo COMMAND` in it as the user can type it here."""
+    """Replace `brokerdemo` with `program()` in each suggested command in `text`, so the user can paste it."""
     return _COMMAND.sub(lambda _: program(), text)
 
 
@@ -99,11 +99,11 @@ _COMMAND = re.compile(rf"(?:(?<![\w/])|(?<={_PLAIN}))brokerdemo(?= (?:{'|'.join(
 
 
 class ReaderGone(BaseException):
-    """The output of a command that streams cannot be written: a pipe was closed, as by `| head`, or a disk is full."""
+    """A streaming command can no longer write its output, because the pipe was closed or the disk is full."""
 
 
 def stop_when_output_ends() -> None:
-    """Make the next write that fails raise `ReaderGone`. For commands that would otherwise print for ever."""
+    """Make the next failed write raise `ReaderGone`. For commands that would otherwise print forever."""
     global _stops_with_output
     _stops_with_output = True
     if _output_error is not None:
@@ -111,7 +111,7 @@ def stop_when_output_ends() -> None:
 
 
 def output_failed(stream: TextIO, error: OSError) -> None:
-    """Note that `stream` cannot be written, and discard everything that is still sent to it."""
+    """Record that writing to `stream` failed, and redirect it to /dev/null."""
     global _output_error
     null = os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, stream.fileno())  # the interpreter flushes the stream once more when it exits
@@ -121,7 +121,7 @@ def output_failed(stream: TextIO, error: OSError) -> None:
 
 
 def lost_output() -> ClusterError | None:
-    """Return the error for data that did not reach stdout, unless its reader had left and did not want it."""
+    """Return an error if writing to stdout failed for a reason other than the reader closing it, else None."""
     if _output_error is None or _output_error.errno in _READER_GONE:
         return None
     return ClusterError(Code.ENVIRONMENT, "the output cannot be written", str(_output_error.strerror))
@@ -133,7 +133,7 @@ _READER_GONE = (errno.EPIPE, errno.EIO, errno.ECONNRESET)
 def _write(stream: TextIO, text: str) -> None:
     global _stops_with_output
     try:
-        encoding = stream.encoding or "utf-8"  # users' names need not fit into it
+        encoding = stream.encoding or "utf-8"  # user-supplied names may not be encodable
         stream.write(text if text.isascii() else text.encode(encoding, "backslashreplace").decode(encoding))
         stream.flush()
     except OSError as error:
@@ -153,12 +153,12 @@ def out(text: str = "") -> None:
 
 
 def document(text: str, visible: Callable[[str], str] = visible_lines) -> None:
-    """Print a text of several lines on stdout."""
+    """Print multi-line text on stdout."""
     _print(sys.stdout, text, visible)
 
 
 def redraw(lines: Sequence[str]) -> None:
-    """Print lines over those that the terminal shows."""
+    """Replace the terminal's contents with `lines`."""
     # Overwriting line by line avoids the flicker of a cleared screen.
     control("\x1b[H")
     for line in lines:
@@ -179,7 +179,7 @@ def say(text: str = "") -> None:
 
 
 def say_step(answer: Mapping[str, Any]) -> None:
-    """Print a step in a streamed answer of the supervisor, if it is one."""
+    """Print the progress step in a streamed supervisor response, if it contains one."""
     if step := answer.get("step"):
         say(f"  {step.get('name', '')} {step.get('detail', '')}".rstrip())
 
@@ -190,10 +190,10 @@ def warn(text: str) -> None:
 
 
 def fail(error: ClusterError) -> None:
-    """Print what happened, why, and what to type next on stderr, also with `--quiet`."""
+    """Print an error's message, cause and suggested fix on stderr, even with `--quiet`."""
     global _stops_with_output
     _stops_with_output = False
-    _write(sys.stdout, "")  # what is buffered comes before the error
+    _write(sys.stdout, "")  # flush stdout, so that the error comes last
     what = error.what if error.what.endswith((".", "?", "!")) else f"{error.what}."
     _print(sys.stderr, f"{paint_err('error:', 'bad')} {visible_line(what)}")
     for line in error.why.splitlines():
@@ -203,23 +203,23 @@ def fail(error: ClusterError) -> None:
 
 
 def paint_err(text: str, role: str) -> str:
-    """`text` in the colour of its role, if stderr is a terminal."""
+    """Return `text` coloured for `role` if stderr is a terminal or FORCE_COLOR is set."""
     return look().paint(text, role) if sys.stderr.isatty() or "FORCE_COLOR" in os.environ else text
 
 
 def emit(value: Mapping[str, Any], *, schema: str = "") -> None:
-    """Print a JSON object on one line, with the name of its schema in front."""
+    """Print a JSON object on one line. If `schema` is given, it becomes the first field."""
     found = {"schema": schema, **value} if schema else value
     out(json.dumps(found, separators=(",", ":"), ensure_ascii=not look().unicode))
 
 
 def ids(found: Iterable[int]) -> str:
-    """Broker ids in a cell of a table."""
+    """Format broker ids for a table cell: comma-separated, or `-` if there are none."""
     return ",".join(map(str, found)) or "-"
 
 
 def count(number: int, noun: str) -> str:
-    """`1 record`, `2 records`."""
+    """Format a number with a singular or plural noun: `1 record`, `2 records`."""
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
@@ -230,7 +230,7 @@ def print_table(header: Sequence[str], rows: Iterable[Sequence[object]], *, righ
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[int] = ()) -> list[str]:
-    """The lines of a table. `right` has the indexes of the columns that are aligned to the right."""
+    """Format a table as lines. `right` holds the indexes of the right-aligned columns."""
     cells = [[visible_line(str(cell)) for cell in row] for row in rows]
     widths = [max(len(row[i]) for row in [list(header), *cells]) for i in range(len(header))]
 

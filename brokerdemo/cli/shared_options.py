@@ -1,7 +1,7 @@
-"""Options that several commands share, and the functions that read their values.
+"""Options that several commands share, and helpers that parse and validate option values.
 
-Options arrive as text and are converted here, because typer's own conversions import a validation library that takes
-longer than most commands.
+Options are declared as strings and converted here, because typer's own conversions import a validation library that
+takes longer to load than most commands take to run.
 """
 
 import re
@@ -20,14 +20,14 @@ from brokerdemo.errors import ClusterError, Code
 LAPTOP_BROKERS_MAX = 50
 INT32_MAX = (1 << 31) - 1
 INT64_MAX = (1 << 63) - 1
-_DIGITS_MAX = 1000  # `int` raises for several thousand
+_DIGITS_MAX = 1000  # `int` raises ValueError above a few thousand digits
 
 client = ControlClient.find
-"""The supervisor of the cluster that `state_dir.select` finds."""
+"""Returns a client for the supervisor of the selected cluster (see `state_dir.select`)."""
 
 
 def complete_targets(incomplete: str) -> list[str]:
-    """The valid targets for the shell's completion; none if the cluster does not answer within 50 ms."""
+    """Return the matching targets for shell completion, or none if the cluster does not respond within 50 ms."""
     try:
         found = client(timeout_s=0.05).call("targets")["targets"]
     except ClusterError:
@@ -35,42 +35,54 @@ def complete_targets(incomplete: str) -> list[str]:
     return [target for target in found if target.startswith(incomplete)]
 
 
-Json = Annotated[bool, typer.Option("--json", help="One JSON object (or one per line, for streams).")]
+Json = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
 Targets = Annotated[
     list[str],
     typer.Argument(
-        metavar="TARGET",
-        help="3, 1-3, controller, leader, leader:TOPIC/0, follower:TOPIC/0, random, coordination, all;"
-        " !controller excludes one.",
+        metavar="TARGET...",
+        help="A broker id (3), a range (1-3), controller, leader:TOPIC/N, follower:TOPIC/N, coordinator:GROUP,"
+        " leader (the broker that leads the most partitions), random, all, or coordination (the coordination"
+        " server). Prefix a target with ! to exclude it.",
         show_default=False,
         autocompletion=complete_targets,
     ),
 ]
-Within = Annotated[str, typer.Option("--within", metavar="DURATION", help="Exit 5 if it takes longer.")]
-ManyBrokers = Annotated[bool, typer.Option("-y", "--yes", help=f"Do not ask above {LAPTOP_BROKERS_MAX} brokers.")]
+Within = Annotated[str, typer.Option("--within", metavar="DURATION", help="Timeout (default: 30s).")]
+ManyBrokers = Annotated[
+    bool, typer.Option("-y", "--yes", help=f"Skip the confirmation prompt above {LAPTOP_BROKERS_MAX} brokers.")
+]
 Bootstrap = Annotated[
-    str, typer.Option("-b", "--bootstrap", metavar="HOST:PORT,...", help="Any Kafka cluster, in place of this one.")
+    str,
+    typer.Option(
+        "-b", "--bootstrap", metavar="HOST:PORT,...", help="Connect to this Kafka cluster instead of the local one."
+    ),
 ]
 ClientConfig = Annotated[
-    str, typer.Option("-F", "--client-config", metavar="FILE", help="A client.properties, for TLS and SASL.")
+    str,
+    typer.Option(
+        "-F",
+        "--client-config",
+        metavar="FILE",
+        help="Read TLS and SASL settings from a client.properties or kcat.conf file.",
+    ),
 ]
 
 
 def duration_ms(text: str, option: str) -> int | None:
-    """An option's duration in milliseconds, None when it was not given; ClusterError 2 when it cannot be read."""
+    """Parse a duration option into milliseconds. Return None if it is empty; raise a usage error if it is invalid."""
     if not text:
         return None
     try:
         return parse_ms(text)
     except ValueError as error:
         right = "1500ms"
-        if text.isdecimal():  # somebody who waits for 3 means seconds
+        if text.isdecimal():  # a timeout of 3 most likely means seconds
             right = f"{text}s" if option.startswith("--") and option != "--jitter" else f"{text}ms"
         raise usage(f"{option}: {error}", corrected(option, text, right)) from None
 
 
 def whole(text: str, option: str, least: int = 0, most: int | None = None) -> int:
-    """Return an option's whole number. Raise ClusterError if it is not one, or is out of range."""
+    """Parse an integer option. Raise a usage error if it is not a number or is out of range."""
     if text.isdecimal() and (len(text) > _DIGITS_MAX or (most is not None and int(text) > most)):
         shown, most = text if len(text) <= 40 else f"{text[:20]}...", most or INT64_MAX
         raise usage(f"{option} {shown} is above the limit of {most:,}", corrected(option, text, str(most)))
@@ -81,14 +93,14 @@ def whole(text: str, option: str, least: int = 0, most: int | None = None) -> in
 
 
 def whole_if_given(text: str, option: str, least: int = 0, most: int | None = None) -> int | None:
-    """Return `whole`, or None for an option that was not given."""
+    """Parse an integer option like `whole`, but return None if the option is empty."""
     return whole(text, option, least, most) if text else None
 
 
 def corrected(option: str, wrong: str, right: str) -> str:
-    """The command line of this process with a value corrected, for the last line of an error.
+    """Return the current command line with the value `wrong` replaced by `right`, as a suggestion in an error.
 
-    `option` is its option, or the name of an argument, which stands at the end.
+    `option` is the option that has the value, or the name of a positional argument. The last match is replaced.
     """
     words = sys.argv[1:]
     for place in reversed(range(len(words))):
@@ -104,7 +116,7 @@ def corrected(option: str, wrong: str, right: str) -> str:
 
 
 def pairs(words: Sequence[str], example: str) -> dict[str, str]:
-    """`KEY=VALUE` words as a dict; ClusterError 2 names a word without a key or a value."""
+    """Parse `KEY=VALUE` arguments into a dict. Raise a usage error that suggests `example` if one is malformed."""
     found: dict[str, str] = {}
     for word in words:
         key, equals, value = word.partition("=")
@@ -115,20 +127,23 @@ def pairs(words: Sequence[str], example: str) -> dict[str, str]:
 
 
 def confirm(question: str, do: str) -> None:
-    """Ask on a terminal, and end the command unless the answer is yes. `do` is the command that does not ask."""
+    """Ask for confirmation if running on a terminal, and raise ClusterError unless the user answers yes.
+
+    `do` is the command to suggest for skipping the prompt.
+    """
     if screen.look().interactive and input(f"{question} [y/N] ").strip().lower() not in ("y", "yes"):
         raise ClusterError(Code.INTERRUPTED, "nothing was changed", "", do)
 
 
 def confirm_many_brokers(total: int) -> None:
-    """Ask on a terminal before a cluster gets more brokers than a laptop can run."""
+    """Ask for confirmation if a cluster would have more brokers than a typical laptop can run."""
     if total > LAPTOP_BROKERS_MAX:
         question = f"{total} brokers may be too many for a laptop: each is a process. Start them?"
         confirm(question, command(*sys.argv[1:], "--yes"))
 
 
 def command(*words: object) -> str:
-    """Return a command line to suggest, with users' text quoted for the shell."""
+    """Return a shell-quoted `brokerdemo` command line to suggest to the user."""
     return shlex.join(["brokerdemo", *map(str, words)])
 
 
@@ -137,6 +152,6 @@ def usage(what: str, do: str) -> ClusterError:
 
 
 def examples(*lines: str) -> str:
-    """The examples at the end of a command's help."""
-    # The backspace on a line of its own keeps the formatter from joining the lines.
+    """Format the "Examples" section at the end of a command's help."""
+    # A line with only a backspace tells the help formatter not to rewrap the paragraph.
     return screen.typeable("\n".join(["\b", "Examples:", *(f"  {line}" for line in lines)]))

@@ -16,10 +16,10 @@ from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import lasting_fault
 
 JSON = Mapping[str, Any]
-"""A cluster of the first release has no `members`, `faults`, `unsafe`, `prober` and `replica_moves_due`."""
+"""A status response. The first release omits `members`, `faults`, `unsafe`, `prober` and `replica_moves_due`."""
 
 NAMED_MAX = 6
-"""A suggested command names the topics in place of more partitions than this."""
+"""The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
 _STATE_ROLE = {"live": "good", "suspect": "warn", "paused": "warn", "dead": "bad"}
 _ALTERNATE_SCREEN, _MAIN_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 
@@ -28,21 +28,23 @@ def add(app: typer.Typer) -> None:
     app.command(
         "status",
         epilog=opt.examples(
-            "brokerdemo status --watch         # follows every change until Ctrl-C",
-            "brokerdemo status --check         # exit 6 unless every replica is in sync",
+            "brokerdemo status --watch         # update live until Ctrl-C",
+            "brokerdemo status --check         # exit 6 if the cluster is unhealthy",
             "brokerdemo status --json | jq -r .bootstrap",
         ),
     )(status)
-    app.command("ps", help="The same as `status --wide`.")(ps)
+    app.command("ps", help="Show detailed status (same as `status --wide`).")(ps)
 
 
 def status(
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Redraw at every change.")] = False,
-    check: Annotated[bool, typer.Option("--check", help="Exit 6 unless the cluster is healthy.")] = False,
-    wide: Annotated[bool, typer.Option("--wide", help="Also processes, sessions and every partition.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Update the display after each change.")] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit with code 6 if the cluster is unhealthy.")] = False,
+    wide: Annotated[
+        bool, typer.Option("--wide", help="Also show broker epochs, racks, memory use and all partitions.")
+    ] = False,
     as_json: opt.Json = False,
 ) -> None:
-    """Show the brokers, the controller and the partitions."""
+    """Show the state of the brokers and partitions."""
     if watch:
         _follow(wide=wide, as_json=as_json)
         return
@@ -74,7 +76,7 @@ def _show(found: JSON, *, wide: bool, as_json: bool) -> None:
 
 
 def _follow(*, wide: bool, as_json: bool) -> None:
-    """Print the status now and after each event; on a terminal the new one replaces the old one."""
+    """Print the status now and after each event. On a terminal, redraw it in place."""
     screen.stop_when_output_ends()
     client = opt.client()
     since = client.call("events")["last_seq"]
@@ -103,7 +105,7 @@ def _follow(*, wide: bool, as_json: bool) -> None:
 
 
 def _partitions(topics: list[JSON]) -> dict[str, JSON]:
-    """Every partition by its name, `topic/number`."""
+    """Return the partitions of these topics, keyed by `topic/partition`."""
     return {f"{topic['name']}/{one['partition']}": one for topic in topics for one in topic["partitions"]}
 
 
@@ -139,12 +141,15 @@ def _problems(found: JSON) -> list[str]:
 
 
 def _awaited(partition: JSON, live: set[int]) -> tuple[int, ...]:
-    """Return the absent brokers that a partition waits for. Live ones are awaited only until they have answered."""
+    """Return the ids of the non-live brokers that an offline partition is waiting for.
+
+    Live brokers are left out, because the wait for them ends as soon as they respond.
+    """
     return tuple(sorted(set(partition.get("waiting_for", ())) - live))
 
 
 def waits(found: JSON) -> list[str]:
-    """Return lines that say which offline partitions wait for which brokers, and how to end each wait."""
+    """Describe which offline partitions are waiting for which brokers, and suggest how to stop waiting."""
     live = {broker["id"] for broker in found["brokers"] if broker["state"] == "live"}
     probed = (found.get("prober") or {}).get("topic")
     internal = [topic for topic in found.get("internal_topics", ()) if topic["name"] != probed]
@@ -165,7 +170,7 @@ def waits(found: JSON) -> list[str]:
 
 
 def _lines(found: JSON, *, wide: bool) -> list[str]:
-    """The lines of the status; `wide` adds columns and the partitions."""
+    """Format the status as lines. `wide` adds broker columns and the partition table."""
     paint = screen.look().paint
     controller, service, prober = found["controller"], found["coordination"], found.get("prober")
     states = [broker["state"] for broker in found["brokers"]]
@@ -207,7 +212,7 @@ def _lines(found: JSON, *, wide: bool) -> list[str]:
 
 
 def _role(member: JSON) -> str:
-    """What a member of an ensemble of coordination servers is doing."""
+    """Format the role of a coordination ensemble member, or its state if it is not live."""
     if member["state"] != "live":
         return str(member["state"])
     role = member.get("role", "")
@@ -215,7 +220,7 @@ def _role(member: JSON) -> str:
 
 
 def _moves(found: JSON) -> list[str]:
-    """Replicas that are moving to other brokers, and those that will."""
+    """Describe the replica moves that are scheduled or in progress."""
     paint = screen.look().paint
     lines = []
     for one in found.get("replica_moves_due", ()):
@@ -236,7 +241,7 @@ def _moves(found: JSON) -> list[str]:
 
 
 def _repair(found: JSON, broker: int) -> str:
-    """The commands that bring a lost broker back."""
+    """Return the commands that would bring a lost broker back."""
     is_dead = any(one["id"] == broker and one["state"] == "dead" for one in found["brokers"])
     commands = ["brokerdemo heal"] if any(fault["target"] == broker for fault in found.get("faults", ())) else []
     return ", then ".join(commands + [f"brokerdemo restart {broker}"] * (is_dead or not commands))

@@ -1,4 +1,4 @@
-"""`brokerdemo topics create|list|describe|alter|delete|rebalance`, with the terms of Kafka's `kafka-topics`."""
+"""`brokerdemo topics create|list|describe|alter|delete|rebalance`, modelled on Kafka's `kafka-topics`."""
 
 from collections.abc import Collection, Mapping
 from typing import Annotated, Any
@@ -30,20 +30,25 @@ def add(app: typer.Typer) -> None:
     )(alter)
     topics.command()(delete)
     topics.command(epilog=opt.examples("brokerdemo topics rebalance"))(rebalance)
-    app.add_typer(topics, name="topics", help="Create, list, describe, alter, delete and rebalance topics.")
+    app.add_typer(topics, name="topics", help="Manage topics.")
 
 
 def create(
     name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
     partitions: Annotated[str, typer.Option("-p", "--partitions", metavar="N")] = "6",
     rf: Annotated[str, typer.Option("-r", "--replication-factor", "--rf", metavar="N")] = "3",
-    config: Annotated[list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Repeat.")] = None,
+    config: Annotated[
+        list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Set a topic setting (repeatable).")
+    ] = None,
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Create a topic; returns when every partition has a leader."""
+    """Create a topic.
+
+    Waits until every partition has a leader.
+    """
     found = ask(
         "topics_create",
         bootstrap,
@@ -63,7 +68,7 @@ def create(
 
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
-    """List the topics with their missing replicas."""
+    """List topics and the health of their partitions."""
     found = ask("topics_list", bootstrap, client_config)
     if as_json:
         screen.emit(found, schema="brokerdemo.topics/1")
@@ -84,7 +89,7 @@ def _replication_factor(partitions: Collection[JSON]) -> int:
 
 
 def degraded(partitions: Collection[JSON]) -> tuple[int, int]:
-    """How many partitions lack a replica in sync, and how many a leader."""
+    """Return the number of under-replicated partitions and the number of offline partitions."""
     under = sum(1 for one in partitions if set(one["replicas"]) - set(one["isr"]))
     return under, sum(1 for one in partitions if one["leader"] < 0)
 
@@ -120,13 +125,13 @@ def describe(
 
 
 def cells_of(partition: JSON) -> tuple[object, ...]:
-    """Leader, epoch, replicas and ISR in a row of a table."""
+    """Return a partition's table cells: leader, leader epoch, replicas and ISR."""
     leader = partition["leader"] if partition["leader"] >= 0 else "none"
     return leader, partition["leader_epoch"], screen.ids(partition["replicas"]), screen.ids(partition["isr"])
 
 
 def _print_as_kafka(topic: JSON, config: list[str]) -> None:
-    """As `kafka-topics --describe` does."""
+    """Print a topic in the format of `kafka-topics --describe`."""
     name, partitions = f"Topic: {topic['name']}", topic["partitions"]
     rf = f"ReplicationFactor: {_replication_factor(partitions)}"
     lines = [[name, "TopicId: -", f"PartitionCount: {len(partitions)}", rf, f"Configs: {','.join(config)}"]]
@@ -134,21 +139,25 @@ def _print_as_kafka(topic: JSON, config: list[str]) -> None:
         leader, _epoch, replicas, isr = cells_of(one)
         number = f"Partition: {one['partition']}"
         lines.append(["", name, number, f"Leader: {leader}", f"Replicas: {replicas}", f"Isr: {isr}"])
-    screen.document("\n".join(map("\t".join, lines)))  # which keeps the tabs
+    screen.document("\n".join(map("\t".join, lines)))  # unlike `out`, `document` preserves tabs
 
 
 def alter(
     name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
     partitions: Annotated[
-        str, typer.Option("-p", "--partitions", metavar="N", help="The new count; it can only grow.")
+        str, typer.Option("-p", "--partitions", metavar="N", help="New partition count; must exceed the current one.")
     ] = "",
-    config: Annotated[list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Repeat.")] = None,
-    unset: Annotated[list[str] | None, typer.Option("--unset", metavar="KEY", help="Back to the default.")] = None,
+    config: Annotated[
+        list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Set a topic setting (repeatable).")
+    ] = None,
+    unset: Annotated[
+        list[str] | None, typer.Option("--unset", metavar="KEY", help="Remove a topic setting (repeatable).")
+    ] = None,
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Add partitions to a topic, and change its settings."""
+    """Add partitions to a topic or change its settings."""
     example = opt.command("topics", "alter", name, "-p", "12", "-c", "retention=10m")
     count = opt.whole_if_given(partitions, "--partitions", 1, opt.INT32_MAX)
     settings: dict[str, str | None] = {**opt.pairs(config or [], example), **dict.fromkeys(unset or ())}
@@ -159,7 +168,7 @@ def alter(
         asked = {"scope": f"topic:{name}", "settings": settings, "within_ms": 10_000}
         found["settings"] = ask("config_set", bootstrap, client_config, **asked)["settings"]
     if count:
-        from brokerdemo.cli import kafka_admin  # imports trio, which the other commands do without
+        from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
 
         found["partitions"] = count
         what, do = f"topic {name} keeps its partitions", opt.command("topics", "describe", name)
@@ -175,13 +184,13 @@ def alter(
 
 def delete(
     name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
-    yes: Annotated[bool, typer.Option("-y", "--yes", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("-y", "--yes", help="Skip the confirmation prompt.")] = False,
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Delete a topic; asks first on a terminal."""
+    """Delete a topic and all its records."""
     if not yes:
         opt.confirm(f"Delete topic {name}?", opt.command("topics", "delete", name, "-y"))
     within_ms = opt.duration_ms(within, "--within") or 30_000
@@ -193,7 +202,10 @@ def delete(
 
 
 def rebalance(within: opt.Within = "", as_json: opt.Json = False) -> None:
-    """Spread replicas and leaders evenly over the live brokers, with as few moves as possible."""
+    """Balance replicas and leaders across the live brokers.
+
+    Moves as few replicas as possible, and waits until the moves are complete.
+    """
     within_ms = opt.duration_ms(within, "--within")
     found = opt.client().call(
         "topics_rebalance", lambda answer: screen.say(f"  {answer['step']['detail']}"), within_ms=within_ms

@@ -1,4 +1,4 @@
-"""The command `up`. The cluster does not depend on its process once it is ready."""
+"""The command `up`, which starts a cluster. Once ready, the cluster runs independently of this process."""
 
 import os
 from contextlib import suppress
@@ -21,15 +21,15 @@ from brokerdemo.errors import ClusterError, Code
 def add(app: typer.Typer) -> None:
     app.command(
         epilog=opt.examples(
-            "brokerdemo up                       # five brokers; d detaches, Ctrl-C stops",
-            "brokerdemo up -n 3 -d               # in the background",
-            "brokerdemo up --dashboard           # and a page that shows it",
+            "brokerdemo up                       # start five brokers in the foreground",
+            "brokerdemo up -n 3 -d               # start three in the background",
+            "brokerdemo up --dashboard           # also open the dashboard",
             "brokerdemo up --topic orders:12:3 --session-timeout 6s",
-            "brokerdemo up --load 200/s          # measure outages under more load",
-            "brokerdemo up --no-certificates     # see what the session timeout costs",
-            "brokerdemo up --coordination 3      # three coordination servers",
-            "brokerdemo up --connect zk1:2181    # on a real ZooKeeper",
-            "brokerdemo up --tls --sasl me:pw    # a second port for secure clients",
+            "brokerdemo up --load 200/s          # measure outages under a higher load",
+            "brokerdemo up --no-certificates     # detect crashes by session timeout only",
+            "brokerdemo up --coordination 3      # use three coordination servers",
+            "brokerdemo up --connect zk1:2181    # use an existing ZooKeeper",
+            "brokerdemo up --tls --sasl me:pw    # add a listener with TLS and SASL",
         )
     )(up)
 
@@ -37,18 +37,23 @@ def add(app: typer.Typer) -> None:
 @with_up_options
 def up(
     *,
-    detach: Annotated[bool, typer.Option("-d", "--detach", help="Return once it is ready.")] = False,
-    with_dashboard: Annotated[
-        bool, typer.Option("--dashboard", help="Show it in the browser, as `brokerdemo dashboard` does.")
-    ] = False,
+    detach: Annotated[bool, typer.Option("-d", "--detach", help="Run the cluster in the background.")] = False,
+    with_dashboard: Annotated[bool, typer.Option("--dashboard", help="Open the dashboard in a browser.")] = False,
     yes: opt.ManyBrokers = False,
     print_config: Annotated[
-        bool, typer.Option("--print-config", help="Show each value and its origin; start nothing.")
+        bool, typer.Option("--print-config", help="Print each option's value and source, and exit.")
     ] = False,
     as_json: opt.Json = False,
     **given: str | bool | list[str] | None,
 ) -> None:
-    """Start a cluster; any of its processes can be killed."""
+    """Start a cluster.
+
+    Starts a coordination server and brokers as separate processes, then shows the cluster's events. Press Ctrl-C to
+    stop the cluster, or d to detach and leave it running.
+
+    Cluster options can also be set in environment variables (such as BROKERDEMO_BROKERS), in ./brokerdemo.toml, or in
+    ~/.config/brokerdemo/config.toml.
+    """
     given["name"] = given["name"] or os.environ.get("BROKERDEMO_CLUSTER")
     if print_config:
         _print_config(find_settings(given), as_json)
@@ -64,7 +69,7 @@ def up(
 
 
 def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bool) -> int:
-    """Start the cluster, and show its events until it ends, or leave it in the background; the exit code."""
+    """Start the cluster and, unless detaching, show its events until it stops. Return the exit code."""
     result: dict[str, Any] = {}
 
     def announce() -> None:
@@ -75,7 +80,7 @@ def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bo
 
             try:
                 result["dashboard"] = dashboard.start(wanted.name)
-            except ClusterError as error:  # the cluster is up all the same
+            except ClusterError as error:  # the cluster is running even if the dashboard failed
                 screen.warn(f"{error.what}: {error.why}")
         if as_json:
             screen.emit({**result, "bootstrap": bootstrap(result["brokers"])}, schema="brokerdemo.up/1")
@@ -95,8 +100,8 @@ def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bo
             return Code.OK
         return up_foreground.watch(wanted.name, announce, as_json=as_json)
     except BaseException as end:
-        # A cluster that is not ready stops by itself. Later it belongs to this terminal, and ends with this command,
-        # whatever the reason. The user has not asked for that, so data from before the start stays.
+        # A cluster that is still starting stops by itself. A foreground cluster that is ready must stop with this
+        # command, whatever the error. The user did not ask for that shutdown, so keep any data that predates the start.
         if not result and isinstance(end, Interrupted):
             raise Interrupted("\nStopped while starting: nothing is left running.") from None
         if result and not detach:

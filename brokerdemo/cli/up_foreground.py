@@ -1,8 +1,8 @@
-"""The foreground of `up`: shows events, and reacts to keys and signals.
+"""The foreground mode of `up`: shows events, and handles keys and signals.
 
-`d` detaches and leaves the cluster running. The first Ctrl-C, SIGTERM or SIGHUP stops it gracefully, the second one
-kills it. One `select` waits for the control socket, the keyboard and signals. The keyboard is read only if this process
-is in the foreground of a terminal, whose settings are restored at the end.
+`d` detaches and leaves the cluster running. The first Ctrl-C, SIGTERM or SIGHUP stops the cluster gracefully, and a
+second one kills it. A single `select` waits for the control socket, the keyboard and signals. The keyboard is read only
+if this process is in the foreground of a terminal, whose settings are restored on exit.
 """
 
 import os
@@ -24,16 +24,16 @@ from brokerdemo.cluster.control_socket.client import Answers, ControlClient, dec
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line, waterfall
 
-# With a thousand partitions each of these takes a thousand lines. `brokerdemo events` shows them.
+# These events are too frequent to show: some occur once per partition. `brokerdemo events` lists them.
 _UNINTERESTING = {
     "leader_started", "follower_started", "isr_changed", "process_started", "config_written", "assignment_planned",
 }  # fmt: skip
 
 
 def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
-    """Show events until the cluster ends or the user detaches or stops it; the exit code.
+    """Show events until the cluster stops or the user detaches, and return the exit code.
 
-    `announce` prints that the cluster is up. It is called when the keys that it mentions already work.
+    `announce` prints the "cluster is up" message. It is called only once the keys that it mentions are being handled.
     """
     client = ControlClient.find(name)
     with ExitStack() as stack:
@@ -70,7 +70,7 @@ def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
 
 
 class _Lines:
-    """Reads answers from the control socket without blocking on half a line."""
+    """Reads JSON lines from the control socket without blocking on a partial line."""
 
     def __init__(self, answers: Answers) -> None:
         self._fd = answers.fileno()
@@ -78,7 +78,7 @@ class _Lines:
         self.ended = False
 
     def arrived(self) -> list[dict[str, Any]]:
-        """The complete answers that have arrived. Call it when the socket is readable; `ended` is set at its end."""
+        """Read from the socket, which must be readable, and return the complete responses. Set `ended` at EOF."""
         try:
             chunk = os.read(self._fd, 1 << 16)
         except ConnectionError:
@@ -103,7 +103,7 @@ def _print(event: dict[str, Any], client: ControlClient, as_json: bool) -> None:
 
 
 def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:
-    """Stop the cluster gracefully and show the steps; another signal kills it."""
+    """Stop the cluster gracefully and print the progress. A second signal kills it."""
     screen.say()
     screen.say("Stopping: each broker says goodbye. Ctrl-C again kills them.")
     try:
@@ -123,7 +123,7 @@ def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:
                         raise ClusterError.from_json(answer["error"])
         state_dir.wait_released(state_dir.layout(name))
     except ClusterError as error:
-        # Another `down` was faster.
+        # NOT_FOUND means that another `down` has already stopped the cluster.
         if error.code != Code.NOT_FOUND:
             raise
     return Code.INTERRUPTED
@@ -131,12 +131,12 @@ def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:
 
 @contextmanager
 def _signals() -> Iterator[int]:
-    """A file descriptor that becomes readable on SIGINT, SIGTERM and SIGHUP."""
+    """Yield a file descriptor that becomes readable on SIGINT, SIGTERM and SIGHUP."""
     read_fd, write_fd = os.pipe()
     os.set_blocking(write_fd, False)
 
     def ignore(signum: int, frame: FrameType | None) -> None:
-        """Does nothing: the wake-up descriptor has the signal already, also if it came just before `select`."""
+        """Do nothing. The wakeup fd delivers the signal, even if it arrives just before `select`."""
 
     wanted = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
@@ -155,7 +155,7 @@ def _signals() -> Iterator[int]:
 
 @contextmanager
 def _keyboard() -> Iterator[list[int]]:
-    """stdin, set to deliver single keys, or nothing if it is not a terminal with this process in the foreground."""
+    """Put stdin in cbreak mode and yield `[fd]`, or yield `[]` unless this is a terminal's foreground process."""
     try:
         fd = sys.stdin.fileno()
         in_front = os.isatty(fd) and os.tcgetpgrp(fd) == os.getpgrp()
@@ -169,5 +169,5 @@ def _keyboard() -> Iterator[list[int]]:
     try:
         yield [fd]
     finally:
-        with suppress(termios.error):  # it was closed
+        with suppress(termios.error):  # the terminal was closed
             termios.tcsetattr(fd, termios.TCSADRAIN, before)

@@ -1,4 +1,4 @@
-"""The options of `up`: offered on the command line, and read from there, the environment and TOML files."""
+"""Declares the cluster options of `up` and `run`, and reads them from the command line, environment and TOML files."""
 
 import inspect
 import os
@@ -15,16 +15,16 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 
 OPTIONS = {option.name: option for option in up_options().values()}
-"""What users can set on the command line, in files and in the environment."""
+"""The cluster options by name. Each can be set on the command line, in the environment or in a file."""
 
 Given = Mapping[str, str | bool | list[str] | None]
-"""The keyword arguments with which typer passes the options."""
+"""The option values as typer passes them to a command, keyed by parameter name."""
 _Command = TypeVar("_Command", bound=Callable[..., None])
 
 
 def with_up_options(command: _Command) -> _Command:
     """Add the options of `up` to a command, which receives them in its `**given`."""
-    # typer makes options of the parameters that a function seems to have.
+    # typer derives the options from the function's signature, so replace the signature.
     own = [one for one in inspect.signature(command).parameters.values() if one.kind is not one.VAR_KEYWORD]
     parameters = sorted([*map(_parameter, OPTIONS.values()), *own], key=lambda one: one.kind)
     vars(command)["__signature__"] = inspect.Signature(parameters)
@@ -46,16 +46,16 @@ def _parameter(option: UpOption) -> inspect.Parameter:
 
 
 class Setting(NamedTuple):
-    """The value of an option and its source."""
+    """The value of an option, and where it was set: a flag, an environment variable, a file or the default."""
 
     value: str
     origin: str
 
 
 def read_options(given: Given, defaults: Mapping[str, str] | None = None) -> UpOptions:
-    """Return the options for a new cluster. `defaults` replaces defaults of `up`, by the name of the option.
+    """Return the parsed options for a new cluster. `defaults` overrides the defaults of `up`, by option name.
 
-    Raises ClusterError with the option that cannot be read and where it comes from.
+    Raises ClusterError for an invalid value, naming the option and where it was set.
     """
     settings = find_settings(given, defaults)
     values: dict[str, Any] = {}
@@ -77,7 +77,7 @@ def read_options(given: Given, defaults: Mapping[str, str] | None = None) -> UpO
 
 
 def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> dict[str, Setting]:
-    """Return each option from its first source: command line, environment, ./brokerdemo.toml, the user's file."""
+    """Return each option's value, by precedence: command line, environment, ./brokerdemo.toml, user config, default."""
     config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
     paths = [Path("brokerdemo.toml"), config_home / "brokerdemo/config.toml"]
     files = {path.absolute(): _read_file(path.absolute()) for path in paths if os.path.isfile(path)}
@@ -95,7 +95,10 @@ def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> di
 
 
 def _read_file(path: Path) -> dict[str, str]:
-    """Return the settings at the top of a file and in its table `[up]`, which wins. A misspelt one is an error."""
+    """Read the options from a TOML file. Values in its `[up]` table override top-level ones.
+
+    An unknown key is an error, except at the top level of a file with an `[up]` table, where it causes a warning.
+    """
     import tomllib
 
     from coordination.text_files import TextFileError, read_text
@@ -126,7 +129,7 @@ def _read_file(path: Path) -> dict[str, str]:
 
 
 def _text(value: object) -> str:
-    """Return a value as users write it on the command line."""
+    """Convert a value to its command-line spelling."""
     if isinstance(value, list):
         return ",".join(map(str, value))
     return str(value).lower() if isinstance(value, bool) else str(value)

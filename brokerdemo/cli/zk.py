@@ -1,4 +1,4 @@
-"""The command `zk`: the shell `coordination cli`, connected to the coordination service of the cluster."""
+"""The command `zk`: runs `coordination cli` against the cluster's coordination service."""
 
 import signal
 from typing import Annotated
@@ -15,7 +15,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo zk get /master",
             "brokerdemo zk ls -R /workers",
             "brokerdemo zk --json get /master | jq .data",
-            "brokerdemo zk                  # a shell: `help` lists the verbs",
+            "brokerdemo zk                  # interactive shell; type `help` for commands",
         ),
         context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
     )(zk)
@@ -23,10 +23,13 @@ def add(app: typer.Typer) -> None:
 
 def zk(
     words: Annotated[
-        list[str] | None, typer.Argument(metavar="[VERB ...]", help="A verb of zkCli.sh, and its words.")
+        list[str] | None,
+        typer.Argument(
+            metavar="[COMMAND [ARG]...]", help="A zkCli.sh command, such as ls, get or set (default: open a shell)."
+        ),
     ] = None,
 ) -> None:
-    """Read and write the znodes of the cluster."""
+    """Read and write the cluster's znodes."""
     connect = opt.client().call("status")["coordination"]["connect"]
     signal.signal(signal.SIGINT, signal.default_int_handler)
     raise typer.Exit(coordination(["cli", "-c", connect, *(words or [])]))
