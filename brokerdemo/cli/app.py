@@ -11,9 +11,10 @@ import traceback
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import FrameType
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
+from typer.core import TyperGroup
 
 from brokerdemo.cli import COMMANDS, screen
 from brokerdemo.errors import ClusterError, Code, cause
@@ -46,15 +47,46 @@ EPILOG = "\n".join(
         "Exit codes:",
         *(f"  {code.value:>3}  {meaning}" for code, meaning in MEANING.items()),
         "",
-        "NO_COLOR, FORCE_COLOR, BROKERDEMO_HOME and BROKERDEMO_CLUSTER are honoured.",
+        "\b",
+        "Environment variables:",
+        "  BROKERDEMO_CLUSTER      default for --cluster",
+        "  BROKERDEMO_HOME         directory for the state and data of all clusters",
+        "  NO_COLOR, FORCE_COLOR   disable or force colored output",
     ]
 )
+_SECTIONS = {
+    "up": "Cluster",
+    "kill": "Fault Injection",
+    "events": "Inspection",
+    "produce": "Kafka",
+    "exercise": "Learning and Testing",
+    "doctor": "Other",
+}
+"""The sections of the command list in `--help`, keyed by the command in `COMMANDS` that starts each."""
+
+
+class _SectionedGroup(TyperGroup):
+    """The top-level command group, whose help lists the commands in sections."""
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        width = max(map(len, COMMANDS))
+        sections: dict[str, list[tuple[str, str]]] = {}
+        title = ""
+        for name in COMMANDS:
+            title = _SECTIONS.get(name, title)
+            if command := self.commands.get(name):
+                summary = command.get_short_help_str(formatter.width - width - 6)
+                sections.setdefault(title, []).append((name.ljust(width), summary))
+        for title, rows in sections.items():
+            with formatter.section(f"{title} Commands"):
+                formatter.write_dl(rows)
 
 
 def build(command: str | None) -> typer.Typer:
     """Build the typer app with only the module of `command`, or with all modules if the command is unknown."""
     app = typer.Typer(
         name="brokerdemo",
+        cls=_SectionedGroup,
         help="Run a Kafka-style cluster on a ZooKeeper-compatible service, inject faults, and measure how it recovers.",
         epilog=screen.typeable(EPILOG),
         no_args_is_help=True,

@@ -120,7 +120,7 @@ def add_brokers(
 def remove_brokers(
     targets: opt.Targets,
     drain: Annotated[bool, typer.Option("--drain", help="Move all replicas to other brokers first.")] = False,
-    within: opt.Within = "",
+    within: Annotated[str, opt.timeout("2m")] = "",
     as_json: opt.Json = False,
 ) -> None:
     """Remove brokers permanently and delete their data."""

@@ -49,7 +49,9 @@ def add(app: typer.Typer) -> None:
 
 def get(
     scope: Scope = "cluster",
-    key: Annotated[str, typer.Argument(metavar="[KEY]", show_default=False)] = "",
+    key: Annotated[
+        str, typer.Argument(metavar="[KEY]", help="Print only the value of this setting.", show_default=False)
+    ] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
@@ -91,8 +93,10 @@ def table_of(settings: Sequence[JSON], width: int) -> list[str]:
 
 def set_(
     scope: Scope,
-    settings: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", show_default=False)],
-    within: opt.Within = "",
+    settings: Annotated[
+        list[str], typer.Argument(metavar="KEY=VALUE...", help="Settings to change.", show_default=False)
+    ],
+    within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
@@ -107,8 +111,8 @@ def set_(
 
 def unset(
     scope: Scope,
-    keys: Annotated[list[str], typer.Argument(metavar="KEY...", show_default=False)],
-    within: opt.Within = "",
+    keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Settings to remove.", show_default=False)],
+    within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,

@@ -37,14 +37,14 @@ def add(app: typer.Typer) -> None:
 
 
 def consume(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", show_default=False)],
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Topic to read.", show_default=False)],
     begin: Annotated[
         str,
         typer.Option(
             "--from",
             metavar="POSITION",
-            help="Start position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an age "
-            "such as 10m.",
+            help="Start position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an "
+            "age such as 10m.",
         ),
     ] = "beginning",
     exit_at_end: Annotated[bool, typer.Option("-e", "--exit", help="Exit at the end of the topic.")] = False,
@@ -55,12 +55,16 @@ def consume(
         typer.Option(
             "-f",
             "--format",
+            metavar="FORMAT",
             help="Output format: %s value, %k key, %S value size, %K key size, %h headers, %t topic, %p partition, %o "
             "offset, %T timestamp.",
         ),
     ] = "%s\\n",
     group: Annotated[
-        str, typer.Option("-g", "--group", help="Join this consumer group and resume from its committed offsets.")
+        str,
+        typer.Option(
+            "-g", "--group", metavar="ID", help="Join this consumer group and resume from its committed offsets."
+        ),
     ] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",

@@ -95,7 +95,10 @@ def show(event: dict[str, Any], *, as_json: bool) -> None:
 
 
 def timeline(
-    fault: Annotated[str, typer.Argument(metavar="[FAULT|last]", show_default=False)] = "last",
+    fault: Annotated[
+        str,
+        typer.Argument(metavar="[FAULT]", help="Fault id, such as f7 (default: last).", show_default=False),
+    ] = "last",
     svg: Annotated[
         str, typer.Option("--svg", metavar="FILE", help="Write the chart to an SVG file (- for stdout).")
     ] = "",

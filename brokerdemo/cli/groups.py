@@ -13,7 +13,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
 from brokerdemo.observe.events import partition_name
 
-Name = Annotated[str, typer.Argument(metavar="GROUP", show_default=False)]
+Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]
 LIST = "brokerdemo groups list"
 
 
@@ -128,8 +128,8 @@ def reset_offsets(
         typer.Option(
             "--to",
             metavar="POSITION",
-            help="New position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an age such"
-            " as 10m.",
+            help="New position: beginning, end, an offset, -N (N records before the end), an ISO 8601 time, or an age"
+            " such as 10m.",
         ),
     ],
     topic: Annotated[

@@ -29,7 +29,7 @@ def add(app: typer.Typer) -> None:
     )(kill)
     app.command(
         epilog=opt.examples(
-            "brokerdemo pause controller --for 3s  # long enough for its session to expire",
+            "brokerdemo pause controller --for 3s  # its session expires meanwhile",
             "brokerdemo pause 2 --for 300ms        # too short to cause a failover",
         )
     )(pause)
@@ -38,7 +38,9 @@ def add(app: typer.Typer) -> None:
 
 def kill(
     targets: opt.Targets,
-    signal: Annotated[str, typer.Option("-s", "--signal", metavar="KILL|TERM|INT|STOP")] = "KILL",
+    signal: Annotated[
+        str, typer.Option("-s", "--signal", metavar="KILL|TERM|INT|STOP", help="Signal to send.")
+    ] = "KILL",
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Do not wait for the recovery.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,

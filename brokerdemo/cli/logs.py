@@ -36,7 +36,12 @@ def add(app: typer.Typer) -> None:
 
 def logs(
     targets: Annotated[
-        list[str] | None, typer.Argument(metavar="ID|coordination|supervisor", show_default=False)
+        list[str] | None,
+        typer.Argument(
+            metavar="[PROCESS]...",
+            help="A broker id, coordination or supervisor (default: all processes).",
+            show_default=False,
+        ),
     ] = None,
     level: Annotated[
         str, typer.Option("--level", metavar="LEVEL", help="Minimum level: debug, info, warning or error.")

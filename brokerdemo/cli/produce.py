@@ -45,8 +45,8 @@ def add(app: typer.Typer) -> None:
 
 
 def produce(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", show_default=False)],
-    key: Annotated[str | None, typer.Option("-k", "--key", help="Use this key for all records.")] = None,
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Topic to write to.", show_default=False)],
+    key: Annotated[str | None, typer.Option("-k", "--key", metavar="KEY", help="Use this key for all records.")] = None,
     delimiter: Annotated[
         str,
         typer.Option(
@@ -64,7 +64,7 @@ def produce(
         ),
     ] = "",
     null: Annotated[bool, typer.Option("-Z", "--null", help="Write empty keys and values as null.")] = False,
-    within: opt.Within = "",
+    within: Annotated[str, opt.timeout("no limit")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,

@@ -156,7 +156,7 @@ def _int32(value: object) -> int:
 
 def apply(
     file: Annotated[str, typer.Argument(metavar="FILE|-", help="Plan file, or - for stdin.", show_default=False)],
-    within: opt.Within = "",
+    within: Annotated[str, opt.timeout("10m")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
@@ -256,7 +256,7 @@ def elect(
         bool,
         typer.Option(
             "--unclean",
-            help="Instead, elect a live out-of-sync replica for partitions without a leader. May lose records.",
+            help="Run an unclean election for offline partitions instead. This may lose records.",
         ),
     ] = False,
 ) -> None:

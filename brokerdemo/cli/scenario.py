@@ -28,7 +28,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo scenario run kill_master",
             "brokerdemo scenario run kill_worker --repeat 10 --seed 7",
             "brokerdemo scenario run kill_worker --threshold 'recovery_ms:p(95)<200'",
-            "brokerdemo scenario run ./my_story.py --json --junit junit.xml",
+            "brokerdemo scenario run ./my_scenario.py --json --junit junit.xml",
             "brokerdemo scenario run kill_master --self-test   # verify that it can fail",
             "brokerdemo scenario run kill_leader_under_load --bootstrap localhost:9092 \\",
             "    --kill 'docker kill kafka-{broker}' \\",
@@ -58,7 +58,8 @@ def list_(as_json: opt.Json = False) -> None:
 
 
 def show(
-    name: Annotated[str, typer.Argument(metavar="NAME|FILE", show_default=False)], as_json: opt.Json = False
+    name: Annotated[str, typer.Argument(metavar="NAME|FILE", help="Scenario name or Python file.", show_default=False)],
+    as_json: opt.Json = False,
 ) -> None:
     """Show a scenario's description, cluster and thresholds."""
     from brokerdemo.scenario.declare import find
@@ -98,7 +99,9 @@ def _needs(one: "Scenario") -> str:
 
 
 def run(
-    names: Annotated[list[str], typer.Argument(metavar="NAME|FILE", show_default=False)],
+    names: Annotated[
+        list[str], typer.Argument(metavar="NAME|FILE...", help="Scenario names or Python files.", show_default=False)
+    ],
     repeat: Annotated[
         str,
         typer.Option(

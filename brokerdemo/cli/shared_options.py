@@ -8,7 +8,7 @@ import re
 import shlex
 import sys
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -35,6 +35,11 @@ def complete_targets(incomplete: str) -> list[str]:
     return [target for target in found if target.startswith(incomplete)]
 
 
+def timeout(default: str) -> Any:
+    """Return the `--within` option. `default` is shown in the help; the command or the supervisor applies it."""
+    return typer.Option("--within", metavar="DURATION", help=f"Give up after this time (default: {default}).")
+
+
 Json = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
 Targets = Annotated[
     list[str],
@@ -47,7 +52,7 @@ Targets = Annotated[
         autocompletion=complete_targets,
     ),
 ]
-Within = Annotated[str, typer.Option("--within", metavar="DURATION", help="Timeout (default: 30s).")]
+Within = Annotated[str, timeout("30s")]
 ManyBrokers = Annotated[
     bool, typer.Option("-y", "--yes", help=f"Skip the confirmation prompt above {LAPTOP_BROKERS_MAX} brokers.")
 ]

@@ -28,15 +28,17 @@ def add(app: typer.Typer) -> None:
             "brokerdemo topics alter orders -p 12", "brokerdemo topics alter orders -c retention=10m --unset segment.ms"
         )
     )(alter)
-    topics.command()(delete)
+    topics.command(epilog=opt.examples("brokerdemo topics delete orders --yes"))(delete)
     topics.command(epilog=opt.examples("brokerdemo topics rebalance"))(rebalance)
     app.add_typer(topics, name="topics", help="Manage topics.")
 
 
 def create(
-    name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
-    partitions: Annotated[str, typer.Option("-p", "--partitions", metavar="N")] = "6",
-    rf: Annotated[str, typer.Option("-r", "--replication-factor", "--rf", metavar="N")] = "3",
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
+    partitions: Annotated[str, typer.Option("-p", "--partitions", metavar="N", help="Number of partitions.")] = "6",
+    rf: Annotated[
+        str, typer.Option("-r", "--replication-factor", "--rf", metavar="N", help="Number of replicas per partition.")
+    ] = "3",
     config: Annotated[
         list[str] | None, typer.Option("-c", "--config", metavar="KEY=VALUE", help="Set a topic setting (repeatable).")
     ] = None,
@@ -95,8 +97,13 @@ def degraded(partitions: Collection[JSON]) -> tuple[int, int]:
 
 
 def describe(
-    name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
-    style: Annotated[str, typer.Option("--format", metavar="table|kafka|json")] = "table",
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
+    style: Annotated[
+        str,
+        typer.Option(
+            "--format", metavar="table|kafka|json", help="Output format; kafka matches kafka-topics --describe."
+        ),
+    ] = "table",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
@@ -143,7 +150,7 @@ def _print_as_kafka(topic: JSON, config: list[str]) -> None:
 
 
 def alter(
-    name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
     partitions: Annotated[
         str, typer.Option("-p", "--partitions", metavar="N", help="New partition count; must exceed the current one.")
     ] = "",
@@ -183,7 +190,7 @@ def alter(
 
 
 def delete(
-    name: Annotated[str, typer.Argument(metavar="NAME", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Topic name.", show_default=False)],
     yes: Annotated[bool, typer.Option("-y", "--yes", help="Skip the confirmation prompt.")] = False,
     within: opt.Within = "",
     bootstrap: opt.Bootstrap = "",
@@ -201,7 +208,7 @@ def delete(
         screen.out(f"topic {name} is gone")
 
 
-def rebalance(within: opt.Within = "", as_json: opt.Json = False) -> None:
+def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json = False) -> None:
     """Balance replicas and leaders across the live brokers.
 
     Moves as few replicas as possible, and waits until the moves are complete.

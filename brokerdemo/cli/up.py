@@ -26,7 +26,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo up --dashboard           # also open the dashboard",
             "brokerdemo up --topic orders:12:3 --session-timeout 6s",
             "brokerdemo up --load 200/s          # measure outages under a higher load",
-            "brokerdemo up --no-certificates     # detect crashes by session timeout only",
+            "brokerdemo up --no-certificates     # detect crashes only by timeout",
             "brokerdemo up --coordination 3      # use three coordination servers",
             "brokerdemo up --connect zk1:2181    # use an existing ZooKeeper",
             "brokerdemo up --tls --sasl me:pw    # add a listener with TLS and SASL",

@@ -15,7 +15,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo zk get /master",
             "brokerdemo zk ls -R /workers",
             "brokerdemo zk --json get /master | jq .data",
-            "brokerdemo zk                  # interactive shell; type `help` for commands",
+            "brokerdemo zk                  # open an interactive shell",
         ),
         context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
     )(zk)
