@@ -1,5 +1,4 @@
-"""The coordination server as a process: its main loop, client connections, txn log, settings and administration.
+"""The coordination server process: main loop, network I/O, txn logging, settings and administration.
 
-`main` starts everything, and `server_loop` is the loop that serves clients. All decisions about requests are made in
-`coordination.processors`.
+`main` starts the server, and `server_loop` serves the clients. The request logic is in `coordination.processors`.
 """

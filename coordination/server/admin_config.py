@@ -1,8 +1,8 @@
-"""Settings of the admin server, /metrics, the server's log and the audit log.
+"""Settings of the admin server, /metrics, the server log and the audit log.
 
-ZooKeeper counterpart: the settings of JettyAdminServer and PrometheusMetricsProvider, and logback.xml.
+Settings that enable HTTPS are rejected, because the admin server and /metrics support only plain HTTP.
 
-Settings that ask for HTTPS are rejected, because both servers speak plain HTTP.
+ZooKeeper counterparts: the settings of JettyAdminServer and PrometheusMetricsProvider, and logback.xml.
 """
 
 import os
@@ -27,12 +27,15 @@ class AdminSettings:
     command_url: str = "/commands"
     idle_timeout_ms: int = 30_000
     allowed_hosts: tuple[str, ...] = ()
-    """Host names of this server that requests may use, in addition to localhost and its addresses."""
+    """Host names accepted in the Host header, in addition to localhost and the server's own addresses."""
     token_file: Path | None = None
-    """The file with the token for commands that change something. Without it they are rejected."""
+    """The file that holds the bearer token. Without it, all commands that modify state are rejected."""
     snapshot_enabled: bool = True
     snapshot_every_us: int = 300_000
-    """The shortest time between two snapshots. ZooKeeper's key says ms, but ZooKeeper 3.9 counts microseconds."""
+    """The minimum interval between `snapshot` commands.
+
+    The key's name says ms, but ZooKeeper 3.9 reads microseconds.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,33 +43,33 @@ class MetricsSettings:
     host: str = "127.0.0.1"
     port: int = 7000
     allowed_hosts: tuple[str, ...] | None = ()
-    """None: requests may use any host name."""
+    """Additional host names accepted in the Host header, or None to accept any name."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogSettings:
-    """The server's own log. The keys are those of ZooKeeper's logback.xml."""
+    """Settings of the server log. The keys are named as in ZooKeeper's logback.xml."""
 
     level: str = "info"
-    """The level of the file (log.threshold)."""
+    """The minimum level written to the log file (log.threshold)."""
     console_level: str | None = None
-    """None: the level of --log-level without a file, and errors only with one."""
+    """The minimum level written to stderr. If None, it is --log-level, or "error" when there is a log file."""
     file: Path | None = None
     file_bytes_max: int = 256 << 20
     file_count: int = 20
-    """How many older log files are kept."""
+    """The number of rotated log files to keep."""
 
 
 @dataclass(frozen=True, slots=True)
 class AuditSettings:
     file: Path | None = None
-    """None: audit lines go to the server's own log."""
+    """The audit log file. If None, audit entries are written to the server log."""
     file_bytes_max: int = 10 << 20
     file_count: int = 10
 
 
 def admin_settings(reader: ConfigReader) -> AdminSettings | None:
-    """The settings of the admin server; None if it is off."""
+    """Return the settings of the admin server, or None if it is disabled."""
     enabled = reader.flag("admin.enableServer", False)
     for key in ("admin.forceHttps", "admin.portUnification", "admin.needClientAuth"):
         if reader.flag(key, False) and enabled:
@@ -90,10 +93,10 @@ def admin_settings(reader: ConfigReader) -> AdminSettings | None:
 
 
 def metrics_settings(reader: ConfigReader, default_host: str = "127.0.0.1") -> MetricsSettings | None:
-    """The settings of /metrics; None if it is off.
+    """Return the settings of /metrics, or None if it is disabled.
 
-    The host name in a request protects only a loopback address, which web pages could reach through the operator's
-    browser. On a port that is open to the network it is checked where the settings ask for it.
+    The Host header check protects a loopback address, which a web page could reach through the operator's browser. On
+    any other address the header is checked only if metricsProvider.allowedHosts is set.
     """
     host, allowed_hosts = reader.host("metricsProvider.httpHost", default_host), "metricsProvider.allowedHosts"
     any_name = not is_loopback(host) and not reader.has(allowed_hosts)
@@ -141,9 +144,9 @@ def user_name() -> str:
 
 
 def audit_settings(reader: ConfigReader) -> AuditSettings | None:
-    """The settings of the audit log; None if it is off.
+    """Return the settings of the audit log, or None if it is disabled.
 
-    As in ZooKeeper's logback.xml, the file is zookeeper_audit.log in log.dir.
+    As in ZooKeeper's logback.xml, the default file is zookeeper_audit.log in log.dir.
     """
     enabled = reader.flag("audit.enable", False)
     logger = reader.text("audit.impl.class", AUDIT_LOGGER)

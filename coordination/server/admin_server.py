@@ -1,6 +1,6 @@
-"""The admin server, with /commands, and /metrics for Prometheus, over HTTP. Needs the extra `admin`.
+"""The HTTP endpoints: the admin server (/commands) and Prometheus metrics (/metrics). Requires the `admin` extra.
 
-ZooKeeper counterpart: JettyAdminServer, PrometheusMetricsProvider.
+ZooKeeper counterparts: JettyAdminServer, PrometheusMetricsProvider.
 """
 
 import hmac
@@ -45,14 +45,14 @@ HEADERS = (
 
 
 class Guard:
-    """HTTP guard: protects the admin server and /metrics from web pages that run in an operator's browser.
+    """ASGI middleware that protects the admin server and /metrics from web pages in an operator's browser.
 
     ZooKeeper's admin server has no such protection.
 
-    (1) The Host header must name this server: the address that the request came to, localhost on loopback, or an
-        allowed name. This prevents DNS rebinding, where a page's own host name resolves to 127.0.0.1.
-    (2) Requests with an Origin header are rejected. No response permits CORS.
-    (3) X-Forwarded-For and similar headers are ignored (CVE-2024-51504).
+    * The Host header must be the address that received the request, localhost on a loopback address, or an allowed
+      name. This prevents DNS rebinding, where a page's own host name resolves to 127.0.0.1.
+    * Requests with an Origin header are rejected, and no response permits CORS.
+    * X-Forwarded-For and similar headers are ignored (CVE-2024-51504).
     """
 
     def __init__(
@@ -61,9 +61,9 @@ class Guard:
         allowed_hosts: Iterable[str] | None,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """`allowed_hosts`: more names of this server, with or without a port; None: any name.
+        """Wrap `application`, and call `failed` with every exception that it raises.
 
-        `failed` is called with each exception of the application.
+        `allowed_hosts` lists additional names of this server, with or without a port. None allows any name.
         """
         self._failed = failed
         self._application = application
@@ -75,7 +75,7 @@ class Guard:
             await self._application(scope, receive, send)
             return
         if scope["type"] != "http":
-            return  # a WebSocket, which hypercorn rejects then
+            return  # a WebSocket; hypercorn rejects it when we return
         rejection = self._rejection(scope)
         if rejection:
             status, text = rejection
@@ -144,7 +144,7 @@ def start_admin_ports(
     take_snapshot: "TakeSnapshot | None",
     server_log: ServerLog,
 ) -> None:
-    """Serve the admin server ("admin") and /metrics ("metrics") on their listeners. Errors there end nothing else."""
+    """Start the admin server ("admin") and /metrics ("metrics") on their listeners. Their errors are only logged."""
     for name, listener in listeners.items():
         host, port = listener.getsockname()[:2]
         server_log.write(f"serving_{name}", host=host, port=port)
@@ -170,9 +170,9 @@ async def serve_http(
     name: str,
     idle_timeout_ms: int,
 ) -> None:
-    """Serve an application on a listening socket, which now belongs to this function, until cancelled.
+    """Serve `application` until cancelled, taking ownership of `listener`.
 
-    An error is logged, and does not end the ZooKeeper server.
+    Errors are logged and do not stop the coordination server.
     """
     settings = HttpConfig()
     settings.bind = [f"fd://{listener.detach()}"]
@@ -198,11 +198,11 @@ def admin_application(
     take_snapshot: TakeSnapshot | None,
     failed: Callable[[BaseException], None],
 ) -> ASGIApp:
-    """/commands and /commands/<name> behind their guard.
+    """Return the ASGI application for /commands and /commands/<name>, wrapped in a `Guard`.
 
-    GET runs queries. Commands that change something need a POST with the header `Authorization: Bearer <token>`, where
-    the token is the content of admin.tokenFile. Without that file these commands are rejected. `take_snapshot` is None
-    if the server is in memory. Raises `ConfigError` if the token cannot be used.
+    GET runs queries. Commands that modify state need a POST with the header `Authorization: Bearer <token>`, where the
+    token is the content of admin.tokenFile. Without that file they are rejected. `take_snapshot` is None for an
+    in-memory server. Raises `ConfigError` if the token file is unusable.
     """
     pages = _Pages(settings, stats, take_snapshot)
     routes = [Route(settings.command_url + tail, pages.listing) for tail in ("", "/")]
@@ -266,7 +266,7 @@ class _Pages:
 
 
 def read_token(path: Path) -> Secret:
-    """Read the token. Raises `ConfigError` if others can read the file, or if the token is too short."""
+    """Read the admin token. Raises `ConfigError` if other users can access the file or the token is too short."""
     try:
         if os.stat(path).st_mode & 0o077:
             raise ConfigError(f"admin.tokenFile={path} can be read by others. Run: chmod 600 {path}")
@@ -298,9 +298,9 @@ _QUANTILES = {server_metrics.BASIC: ("0.5",), server_metrics.ADVANCED: ("0.5", "
 def metrics_application(
     settings: MetricsSettings, stats: ServerStats, failed: Callable[[BaseException], None]
 ) -> ASGIApp:
-    """/metrics behind its guard.
+    """Return the ASGI application for /metrics, wrapped in a `Guard`.
 
-    The names are exactly those of ZooKeeper 3.9. So counters have no suffix `_total`, though Prometheus recommends it.
+    Metric names match ZooKeeper 3.9 exactly, so counters lack the `_total` suffix that Prometheus recommends.
     """
     registry = CollectorRegistry()
     registry.register(_Catalogue(stats))
@@ -313,10 +313,10 @@ def metrics_application(
 
 
 def exposition(registry: CollectorRegistry) -> bytes:
-    """The text that Prometheus reads.
+    """Render the metrics in Prometheus's text format.
 
-    The client library adds `_total` to the names of counters in HELP and TYPE lines, but not in samples. The suffix is
-    removed here, because the two must agree.
+    The client library appends `_total` to counter names in HELP and TYPE lines, but not in samples. The two must agree,
+    so the suffix is removed here.
     """
     lines = generate_latest(registry).decode().split("\n")
     for at, line in enumerate(lines):

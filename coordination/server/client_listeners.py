@@ -1,6 +1,6 @@
-"""Client listeners: the plain port and the TLS port, their certificates, and which clients they accept.
+"""Accepting client connections: the plain and TLS listeners, connection limits and TLS handshakes.
 
-ZooKeeper counterpart: the configure methods of NIOServerCnxnFactory and NettyServerCnxnFactory, AcceptThread.
+ZooKeeper counterparts: the configure methods of NIOServerCnxnFactory and NettyServerCnxnFactory, and AcceptThread.
 """
 
 import errno
@@ -28,13 +28,13 @@ BACKLOG = 1024
 
 
 class PortTakenError(Exception):
-    """The server cannot listen on a port; the message says why and what to do."""
+    """The server cannot listen on a port. The message gives the cause and a remedy."""
 
 
 def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket.socket:
-    """Open a listening socket. With port 0 the system chooses the port; `backlog` <= 0 stands for BACKLOG.
+    """Open a listening socket. Port 0 picks a free port, and a `backlog` <= 0 selects BACKLOG.
 
-    Raises `PortTakenError`, whose message ends with `hint` if there is one.
+    Raises `PortTakenError`. If `hint` is given, it replaces the default advice in the error message.
     """
     where = Address(host, port)
     try:
@@ -43,7 +43,7 @@ def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket
         check_free(host, port)
         listener = socket.socket(family, kind, protocol)
         try:
-            # Without this option a server that was killed could not listen on its port again for a minute.
+            # Lets a killed server rebind its port at once, instead of waiting a minute for TIME_WAIT to end.
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if family == socket.AF_INET6:
                 listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
@@ -67,7 +67,7 @@ def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket
 
 
 def load_certificates(config: Config, server_log: ServerLog) -> ReloadedContext | None:
-    """The context for clients that speak TLS, if there are any. Raises `ConfigError`."""
+    """Return the TLS context for client connections, or None if TLS is disabled. Raises `ConfigError`."""
     if config.secure_port is None and not config.port_unification:
         return None
     try:
@@ -81,7 +81,7 @@ def load_certificates(config: Config, server_log: ServerLog) -> ReloadedContext 
 
 
 def open_listeners(config: Config, server_log: ServerLog, ports: ExitStack) -> list[Listener]:
-    """Listen on the ports of the settings, the plain one first. Raises `ConfigError` or `PortTakenError`."""
+    """Open the configured client ports, the plain one first. Raises `ConfigError` or `PortTakenError`."""
     context = load_certificates(config, server_log)
     verifies = context is not None and tls.settings_from(config.ssl).verify_client_host
     listeners: list[Listener] = []
@@ -96,7 +96,7 @@ def open_listeners(config: Config, server_log: ServerLog, ports: ExitStack) -> l
 
 
 def report_reach(listeners: Sequence[Listener], config: Config, server_log: ServerLog) -> None:
-    """Say who can reach the client port, where that may surprise an operator."""
+    """Warn if the client port defaults to loopback only, or is open to the network without TLS or authentication."""
     if config.host_is_default and config.port is not None and is_loopback(config.host):
         server_log.write(
             "loopback_only",
@@ -119,20 +119,21 @@ def report_reach(listeners: Sequence[Listener], config: Config, server_log: Serv
 ACCEPTS_PER_TURN = 64
 RETRY_MS = 200
 DESCRIPTORS_RESERVED = 64
-"""Descriptors that clients cannot take: the txn log, snapshots and the admin ports need some."""
+"""File descriptors that are kept free for the txn log, snapshots and the admin ports."""
 _NO_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 
 
 class Acceptor:
-    """Accepts client connections from every listening socket.
+    """Accepts client connections on all listening sockets.
 
-    (1) When the process has no descriptors or memory left, accepting pauses for RETRY_MS, or until a connection closes.
-        A listener that stays readable would otherwise keep the server busy.
-    (2) At most ACCEPTS_PER_TURN connections are accepted at a time, so that connected clients are served first.
+    * If the process runs out of file descriptors or memory, accepting pauses for RETRY_MS or until a connection closes.
+      Otherwise the listener would stay readable and the server would spin.
+    * At most ACCEPTS_PER_TURN connections are accepted per loop iteration, so that new clients cannot starve the
+      connected ones.
     """
 
     def __init__(self, listeners: Sequence[Listener], poller: Poller, on_failure: Callable[[str], None]) -> None:
-        """`on_failure` is called with the reason when no connection can be accepted."""
+        """Create a paused acceptor. `on_failure` is called with the reason if accept() runs out of resources."""
         self._listeners = {each.sock.fileno(): each for each in listeners}
         self._poller = poller
         self._on_failure = on_failure
@@ -143,7 +144,7 @@ class Acceptor:
         return fd in self._listeners
 
     def resume(self) -> None:
-        """Accept connections from now on: at the start, or because a descriptor was closed."""
+        """Start or resume accepting connections. Called at startup and whenever a file descriptor is released."""
         if not self._accepting:
             for fd in self._listeners:
                 self._poller.add(fd)
@@ -151,7 +152,7 @@ class Acceptor:
             self._retry_at_ms = None
 
     def accept(self, fd: int, now_ms: int) -> Iterator[tuple[socket.socket, Any, Listener]]:
-        """Accept the connections that wait on the listener `fd`; yield socket, address and listener of each."""
+        """Accept the pending connections on the listener `fd`, and yield (socket, address, listener) for each."""
         listener = self._listeners[fd]
         for _ in range(ACCEPTS_PER_TURN):
             try:
@@ -182,15 +183,15 @@ class Acceptor:
 
 
 def descriptors_for_clients() -> int:
-    """How many connections this process can hold and still open its own files; 0: no limit."""
+    """Return how many connections the file descriptor limit allows, after the reserve. 0 means unlimited."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 0 if soft == resource.RLIM_INFINITY else max(1, soft - DESCRIPTORS_RESERVED)
 
 
 class ConnectionLimits:
-    """Connection limits: per host, in total, by descriptors, and for connections without a session.
+    """Enforces the connection limits (per host, total, file descriptors) and the ConnectRequest timeout.
 
-    ZooKeeper counterpart: the settings maxClientCnxns, maxCnxns and nio.sessionlessCnxnTimeout.
+    ZooKeeper counterparts: the settings maxClientCnxns, maxCnxns and nio.sessionlessCnxnTimeout.
     """
 
     def __init__(self, settings: ClientPortSettings) -> None:
@@ -198,13 +199,16 @@ class ConnectionLimits:
         self._descriptors_max = descriptors_for_clients()
         self._per_host: dict[str, int] = {}
         self._sessionless: dict[Connection, int] = {}
-        """Deadlines of connections that have sent no ConnectRequest, the earliest first. Some of them may have sent
-        one by now; those are removed when their deadline is looked at."""
+        """The deadline for each new connection's ConnectRequest, earliest first.
+
+        Entries of connections that have since sent one are removed lazily, by `next_deadline`.
+        """
 
     def rejection(self, host: str, connections: int, lingering: int) -> str:
-        """Why one more connection from `host` is rejected; empty if it is not.
+        """Return the reason to reject a new connection from `host`, or "" to accept it.
 
-        `connections` are open now. `lingering` more are closing, and count only as descriptors.
+        `connections` is the number of open connections. `lingering` is the number of closing ones, which count only
+        towards the file descriptor limit.
         """
         of_host = self._per_host.get(host, 0)
         if 0 < self._settings.connections_per_host_max <= of_host:
@@ -231,7 +235,7 @@ class ConnectionLimits:
             del self._per_host[host]
 
     def next_deadline(self) -> int | None:
-        """When the oldest connection without a ConnectRequest is overdue."""
+        """Return the earliest deadline for a ConnectRequest, or None if no connection still has to send one."""
         while self._sessionless:
             connection = next(iter(self._sessionless))
             if connection.phase == NEW:
@@ -240,7 +244,7 @@ class ConnectionLimits:
         return None
 
     def overdue(self, now_ms: int) -> list[Connection]:
-        """Connections that should have sent a ConnectRequest by now."""
+        """Return the connections that have not sent a ConnectRequest by their deadline."""
         found = []
         for connection, deadline_ms in self._sessionless.items():
             if deadline_ms > now_ms:
@@ -251,40 +255,40 @@ class ConnectionLimits:
 
 
 class TlsHandshakes:
-    """TLS handshakes of the client port: detection, limit, and the client's certificate.
+    """Runs the TLS handshakes of the client port: detects TLS, limits concurrency and reports client certificates.
+
+    A client's certificate is passed to the pipeline once, before any of its requests is handled.
 
     ZooKeeper counterpart: NettyServerCnxnFactory (DualModeSslHandler, outstandingHandshake.limit).
-
-    A client's certificate is reported once, before any byte that the client sent over TLS is handled.
     """
 
     def __init__(self, traffic: Traffic, server_log: ServerLog, pipeline: Pipeline, handshakes_max: int) -> None:
-        """`handshakes_max` -1: no limit."""
+        """Allow `handshakes_max` concurrent handshakes; -1 means unlimited."""
         self._traffic = traffic
         self._server_log = server_log
         self._pipeline = pipeline
         self._handshakes_max = handshakes_max
         self.in_progress: set[Client] = set()
-        """Open clients that have begun a handshake and not finished it."""
+        """The connected clients whose handshake has started but not finished."""
 
     def rejection(self) -> str:
-        """Why one more TLS client is rejected now; empty if it is not."""
+        """Return the reason to reject a new TLS client, or "" to accept it."""
         if not 0 < self._handshakes_max <= len(self.in_progress):
             return ""
         self._traffic.handshakes_exceeded += 1
         return f"{self._handshakes_max} TLS handshakes in progress (netty.server.outstandingHandshake.limit)"
 
     def accepted(self, client: Client, listener: Listener) -> None:
-        """Begin the handshake of a new client, unless its first byte must tell whether it speaks TLS."""
+        """Start the handshake of a new TLS client. With port unification, wait for the client's first byte instead."""
         if listener.port_unification:
             client.tls_or_plain = listener
         elif listener.context is not None:
             self._begin(client, listener)
 
     def detect(self, client: Client, listener: Listener) -> str:
-        """Look at the first byte of a client and begin its handshake if it speaks TLS.
+        """Peek at a client's first byte, and start a handshake if the client uses TLS.
 
-        Returns why the client is rejected; empty if it is not.
+        Returns the reason to reject the client, or "" to accept it.
         """
         if client.sock.recv(1, socket.MSG_PEEK) == HANDSHAKE:
             if rejection := self.rejection():
@@ -294,7 +298,7 @@ class TlsHandshakes:
         return ""
 
     def receive(self, client: Client, tls: TlsSocket) -> bytes | None:
-        """Read decrypted bytes, as `TlsSocket.receive` does. `OSError`: the connection must be closed."""
+        """Return decrypted bytes, like `TlsSocket.receive`. Raises `OSError` if the connection must be closed."""
         established = tls.established
         try:
             data = tls.receive()

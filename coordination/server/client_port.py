@@ -1,17 +1,18 @@
-"""The client port: moves bytes between the clients' sockets and the pipeline.
-
-ZooKeeper counterpart: NIOServerCnxnFactory and NIOServerCnxn.
+"""The client port: moves bytes between the client sockets and the request pipeline.
 
 The server loop (`server_loop`) calls `receive` with the sockets that are ready, and `send` with the connections that
-have output. One task serves all sockets; there is no task per connection (docs/decisions.md says why).
+have output. One task serves all sockets; docs/decisions.md explains why there is no task per connection.
 
-(1) The bytes of a connection's output leave in order. What a full socket does not take waits in `SendBuffers`.
-(2) A client that does not read is not read from either. If too much output piles up for it, it is disconnected.
-(3) No client can hold up the others: `receive` reads at most RECEIVE_BYTES per socket, and a client with expensive
-    requests waits for its next turn (`FairQueue`).
-(4) A client that sends no ConnectRequest is disconnected after a while (`ConnectionLimits`).
-(5) The last reply reaches the client before the connection closes (`LingeringClose`).
-(6) At most WAITING_MAX requests of a client wait behind its own write; beyond that the client is not read from.
+* Each connection's output is sent in order. Bytes that do not fit into the socket wait in `SendBuffers`.
+* The server stops reading from a client that does not read its replies, and disconnects it if too much output
+  accumulates.
+* No client can starve the others: `receive` reads at most RECEIVE_BYTES per socket, and clients with expensive requests
+  take turns (`FairQueue`).
+* A client that sends no ConnectRequest is disconnected after a timeout (`ConnectionLimits`).
+* The last reply reaches the client before the connection closes (`LingeringClose`).
+* The server stops reading from a client that has more than WAITING_MAX requests queued behind its own write.
+
+ZooKeeper counterparts: NIOServerCnxnFactory and NIOServerCnxn.
 """
 
 import os
@@ -46,14 +47,14 @@ EXPENSIVE_NS = 10_000_000
 
 
 class FairQueue:
-    """Fair queue: clients with expensive requests wait until the other ready clients have been served.
+    """Makes clients with expensive requests wait until the other ready clients have been served.
 
-    ZooKeeper counterpart: its worker threads, which serve other clients meanwhile.
+    * A client is queued if serving it took at least EXPENSIVE_NS, or if its output buffer is full. While it is queued,
+      the server does not read or process its requests.
+    * The server loop takes one client from the queue per iteration. However many clients send expensive requests, only
+      one of them delays each iteration.
 
-    (1) A client enters the queue after a turn of at least EXPENSIVE_NS, or when its output is full. While it is in the
-        queue, nothing is read from it and nothing is sent to it.
-    (2) The server loop takes one client per turn from the queue. However many clients send expensive requests, a turn
-        holds up the others for one of them.
+    ZooKeeper achieves the same with worker threads.
     """
 
     def __init__(self) -> None:
@@ -63,7 +64,7 @@ class FairQueue:
         return bool(self._queue)
 
     def add_if_expensive(self, client: Client, took_ns: int) -> bool:
-        """Put a client into the queue if serving it took long; return whether it was added now."""
+        """Queue the client if serving it was slow or its output buffer is full. Return True if this call queued it."""
         if client.in_fair_queue or (took_ns < EXPENSIVE_NS and not client.connection.stalled):
             return False
         client.in_fair_queue = True
@@ -71,7 +72,7 @@ class FairQueue:
         return True
 
     def next(self) -> Client | None:
-        """Take the client that has waited longest; its socket may be closed by now."""
+        """Remove and return the client that has waited longest, or None. The client may have disconnected meanwhile."""
         if not self._queue:
             return None
         client = self._queue.popleft()
@@ -93,7 +94,7 @@ class ClientPort:
         self.traffic = Traffic()
         self.poller = Poller()
         self.writers: set[Connection] = set()
-        """Connections that sent something and wait for a commit, since the server loop last replaced this set."""
+        """Connections that sent requests in this loop iteration and now wait for a commit. Reset by the server loop."""
         self._clients: dict[int, Client] = {}
         self._handshakes = TlsHandshakes(self.traffic, server_log, pipeline, settings.handshakes_max)
         self._acceptor = Acceptor(listeners, self.poller, lambda reason: self._reject("", reason))
@@ -103,8 +104,8 @@ class ClientPort:
         self._broadcast = Broadcast()
         self.fair_queue = FairQueue()
         self.paused = False
-        """No client is read from, because too many txns are in flight."""
-        self._unread: set[Client] = set()  # not read from though they take their output: the server is behind
+        """True while reading from all clients is paused, because too many txns are in flight."""
+        self._unread: set[Client] = set()  # clients that are not read from because the server is behind
 
     @property
     def connection_count(self) -> int:
@@ -112,7 +113,7 @@ class ClientPort:
 
     @property
     def clients(self) -> Iterable[Client]:
-        """Every open connection, the oldest first."""
+        """All connected clients, oldest first."""
         return self._clients.values()
 
     @property
@@ -120,14 +121,14 @@ class ClientPort:
         return len(self._handshakes.in_progress)
 
     def count_ready_clients(self) -> int:
-        """How many clients have sent something that is not read yet."""
+        """Return the number of clients whose sockets are ready for I/O."""
         return sum(1 for fd, _ in self.poller.ready() if fd in self._clients)
 
     def open(self) -> None:
         self._acceptor.resume()
 
     def close(self) -> None:
-        """Disconnect all clients. Their sessions live on."""
+        """Disconnect all clients. Their sessions remain valid."""
         for client in list(self._clients.values()):
             self._close(client)
         self._lingering.close()
@@ -137,7 +138,7 @@ class ClientPort:
     # --- receiving
 
     def receive(self, ready: Iterable[tuple[int, int]]) -> None:
-        """Read from, accept on and write to the sockets that the poller found ready: (descriptor, events)."""
+        """Read, write or accept on each ready socket. `ready` holds the poller's (descriptor, events) pairs."""
         clients = self._clients
         for fd, events in ready:
             client = clients.get(fd)
@@ -169,7 +170,7 @@ class ClientPort:
             self._pipeline.receive(connection, data)
             if self.fair_queue.add_if_expensive(client, time.perf_counter_ns() - begin):
                 self._update_interest(client)
-                self._send(client)  # at once: only `send` bounds how many large replies are held in memory
+                self._send(client)  # send now, so that large replies do not pile up in memory
             elif len(connection.waiting) > WAITING_MAX:
                 self._update_interest(client)
             if connection.waiting:
@@ -186,7 +187,7 @@ class ClientPort:
         return data
 
     def serve_next(self) -> None:
-        """Go on with the client that has waited longest after expensive requests."""
+        """Resume serving the client at the head of the fair queue."""
         client = self.fair_queue.next()
         if client is not None and self._clients.get(client.fd) is client:
             if not client.writing:
@@ -197,7 +198,7 @@ class ClientPort:
     # --- sending
 
     def send(self, connections: Sequence[Connection]) -> None:
-        """Send the output of these connections, as far as their sockets take it."""
+        """Send the output of these connections, and buffer whatever their sockets do not accept."""
         clients = self._clients
         if len(connections) >= CONNECTIONS_MIN:
             self.traffic.bytes_sent += self._broadcast.send(clients, connections)
@@ -219,7 +220,7 @@ class ClientPort:
         else:
             if connection.closing:
                 self._close(client, linger=True)
-            elif not client.reading:  # `broadcast` has sent what the client waited for
+            elif not client.reading:  # `Broadcast` has already sent the output, so reading may resume
                 self._update_interest(client)
             return
         while True:
@@ -264,10 +265,10 @@ class ClientPort:
             client.writing = True
             self._update_interest(client)
 
-    # --- which sockets are read from
+    # --- flow control
 
     def _update_interest(self, client: Client) -> None:
-        """Tell the poller what this client's socket is watched for."""
+        """Update the events (readable, writable) that the poller watches on this client's socket."""
         connection = client.connection
         full = client.in_fair_queue or connection.stalled or len(connection.waiting) > WAITING_MAX
         client.reading = not (client.writing or full or self.paused)
@@ -278,7 +279,7 @@ class ClientPort:
         self.poller.change(client.fd, read=client.reading, write=client.writing)
 
     def pause(self, paused: bool) -> None:
-        """Stop reading from clients while the txn log catches up, or go on."""
+        """Pause reading from all clients while the txn log catches up, or resume reading."""
         self.paused = paused
         self.traffic.pauses += paused
         for client in list(self._clients.values()):
@@ -286,7 +287,7 @@ class ClientPort:
 
     @property
     def unread_connections(self) -> list[Connection]:
-        """Connections whose requests lie in their sockets because the server is behind."""
+        """The connections that are not being read from because the server is overloaded."""
         return [client.connection for client in self._unread]
 
     # --- accepting and closing
@@ -316,13 +317,13 @@ class ClientPort:
                 self._update_interest(client)
 
     def _reject(self, host: str, reason: str) -> None:
-        """Count and log a connection that was rejected. `host` is empty if no client could be accepted at all."""
+        """Count and log a rejected connection. `host` is empty if accept() itself failed."""
         self.traffic.rejected += 1
         fields = {"host": host} if host else {}
         self._server_log.write("connection_refused", **fields, reason=reason)
 
     def _close(self, client: Client, *, linger: bool = False) -> None:
-        """Close the socket. With `linger` everything has been sent, and the client gets the time to read it."""
+        """Close a client's socket. Pass `linger` after all output was sent, to give the client time to read it."""
         if self._clients.pop(client.fd, None) is None:
             return
         self.traffic.dropped += 1
@@ -343,7 +344,7 @@ class ClientPort:
     # --- time
 
     def next_deadline(self) -> int | None:
-        """When `tick` has something to do, in ms of the server's clock."""
+        """Return the time at which `tick` must next be called, in ms on the server's clock, or None."""
         deadlines = (
             self._limits.next_deadline(),
             self._send_buffers.next_deadline(),
@@ -353,7 +354,7 @@ class ClientPort:
         return min((each for each in deadlines if each is not None), default=None)
 
     def tick(self, now_ms: int) -> None:
-        """Close the connections whose time is over, and accept again after a pause."""
+        """Close the connections that have timed out, and resume accepting if its pause has ended."""
         for connection in self._limits.overdue(now_ms):
             self.traffic.sessionless_expired += 1
             self._close(self._clients[connection.key])

@@ -1,7 +1,4 @@
-"""Client sockets: their poller, output that waits, sending to many at once, and a close that loses no reply.
-
-These are the parts of `client_port`, which reads the requests.
-"""
+"""The building blocks of `client_port`: the poller, send buffers, parallel sends and lingering close."""
 
 import os
 import select
@@ -17,26 +14,24 @@ from typing import TypeAlias
 from coordination.processors.connection import Connection
 from coordination.server.tls_socket import ReloadedContext, TlsSocket
 
-# Poller: one epoll object for all client sockets, which a trio task can wait for.
+# The poller is one epoll object for all client sockets. ZooKeeper counterpart: the selectors of NIOServerCnxnFactory.
 #
-# ZooKeeper counterpart: the selectors of NIOServerCnxnFactory.
-#
-# `Poller.fileno()` is itself a descriptor that is readable while any of the sockets is ready. So a single trio task
-# waits for all sockets at once. With a task per connection, every request on a quiet connection costs a task switch
-# (8 to 15 us), and a change for 1,000 watchers wakes 1,000 tasks (37 ms, against 8 ms for sending directly).
+# `Poller.fileno()` is itself a descriptor, which is readable while any of the sockets is ready, so a single trio task
+# can wait for all sockets. With a task per connection, every request on a quiet connection would cost a task switch (8
+# to 15 us), and a change with 1,000 watchers would wake 1,000 tasks (37 ms, against 8 ms for sending directly).
 #
 # Polling is level-triggered: a socket that still has unread input is reported again.
 
 ReadySockets: TypeAlias = list[tuple[int, int]]
-"""Descriptors with the events that they are ready for: READABLE, WRITABLE or both."""
+"""(descriptor, events) pairs, where the events are READABLE, WRITABLE or both."""
 
 READY_MAX = 1000
-"""`ready` returns at most this many sockets. Sockets that were left out come first next time."""
+"""`Poller.ready` returns at most this many sockets. The remaining ones come first in the next call."""
 
 if hasattr(select, "epoll"):
 
     class Poller:
-        """The poller on Linux."""
+        """Polls many sockets with epoll (Linux)."""
 
         def __init__(self) -> None:
             self._epoll = select.epoll()
@@ -66,7 +61,7 @@ if hasattr(select, "epoll"):
 else:  # pragma: no cover - macOS and BSD
 
     class Poller(selectors.DefaultSelector):  # type: ignore[no-redef]
-        """The same with the standard library's selector, which is kqueue there."""
+        """Polls many sockets with the standard library's selector, which uses kqueue on macOS and BSD."""
 
         def add(self, fd: int) -> None:
             self.register(fd, READABLE)
@@ -88,7 +83,7 @@ else:  # pragma: no cover - macOS and BSD
 
 @dataclass(slots=True)
 class Traffic:
-    """Counters of the client port, since the start or the last `srst`."""
+    """Counters of the client port since startup or the last `srst` command."""
 
     bytes_received: int = 0
     bytes_sent: int = 0
@@ -98,20 +93,20 @@ class Traffic:
     handshakes_failed: int = 0
     handshakes_exceeded: int = 0
     word_bytes: int = 0
-    """Bytes sent as answers to four letter words."""
+    """Bytes sent in replies to four letter words."""
     pauses: int = 0
-    """How often reading stopped because too many txns were in flight."""
+    """How often reading was paused because too many txns were in flight."""
 
 
 @dataclass(slots=True, eq=False)
 class Listener:
-    """A listening socket. With a context, its clients speak TLS."""
+    """A listening socket for clients. If `context` is set, it accepts TLS connections."""
 
     sock: socket.socket
     context: ReloadedContext | None = None
     verify_client_host: bool = False
     port_unification: bool = False
-    """Clients may speak TLS or not; their first byte says which (client.portUnification)."""
+    """Accept both TLS and plain clients, distinguished by their first byte (client.portUnification)."""
 
     def tls_socket(self, sock: socket.socket, host: str) -> TlsSocket:
         assert self.context is not None
@@ -119,7 +114,7 @@ class Listener:
 
 
 class Client:
-    """One client socket, with the output that the socket has not taken yet."""
+    """The socket of one connected client, with its unsent output."""
 
     __slots__ = (
         "connection",
@@ -138,33 +133,33 @@ class Client:
     )
 
     def __init__(self, sock: socket.socket, host: str, port: int, connection: Connection) -> None:
-        """`host`: the address as `acl.java_text` writes it."""
+        """Wrap an accepted socket. `host` is the client's IP address as formatted by `acl.java_text`."""
         self.sock = sock
         self.tls: TlsSocket | None = None
         self.tls_or_plain: Listener | None = None
-        """Set until the first byte says whether this client speaks TLS."""
+        """With port unification, the client's listener until the first byte shows whether the client uses TLS."""
         self.fd = sock.fileno()
         self.host = host
         self.port = port
         self.connection = connection
         self.unsent = b""
-        """The bytes that are being sent."""
+        """The remainder of a send that the socket accepted only in part."""
         self.unsent_next = bytearray()
-        """The bytes that follow `unsent`."""
+        """Output that is queued behind `unsent`."""
         self.unsent_bytes = 0
-        """The size of both."""
+        """The total size of `unsent` and `unsent_next`."""
         self.reading = True
         self.writing = False
         self.in_fair_queue = False
 
     @property
     def address(self) -> str:
-        """Host and port as Java prints them."""
+        """The client's host and port, formatted as Java prints them."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def interest(self) -> int:
-        """The interest set of java.nio: 1 to read, 4 to write."""
+        """The socket's interest set in java.nio's encoding: 1 for read, 4 for write."""
         return (1 if self.reading else 0) | (4 if self.writing else 0)
 
 
@@ -174,25 +169,25 @@ LAST_REPLY_MS = 10_000
 
 
 class SendBuffers:
-    """Send buffers: output that a client's socket has not taken yet, and its limits.
+    """Tracks and limits the output that the clients' sockets have not accepted yet.
 
-    ZooKeeper counterpart: NIOServerCnxn.outgoingBuffers, which have no limit.
+    * A client's output is sent in this order: `unsent`, `unsent_next`, then its connection's `out`.
+    * A client is over the limit if more than CLIENT_BYTES_MAX are queued behind the send in progress. A single reply
+      may therefore be larger than the limit.
+    * If all buffers together exceed ALL_BYTES_MAX, the client whose data has waited longest is over the limit.
+    * The client of a closing connection has LAST_REPLY_MS to read its last reply.
+    * Appending to a buffer takes constant time, regardless of the buffer's size.
 
-    (1) A client is sent `unsent`, then `unsent_next`, then its connection's `out`.
-    (2) A client is over the limit when more than CLIENT_BYTES_MAX wait behind the data that is being sent. So a single
-        reply may be larger than the limit.
-    (3) When all buffers together exceed ALL_BYTES_MAX, the client that has kept data waiting longest is over the limit.
-    (4) A connection that is closing has LAST_REPLY_MS to take its last reply.
-    (5) Appending to a buffer takes constant time, however much it holds.
+    ZooKeeper counterpart: NIOServerCnxn.outgoingBuffers, which is unbounded.
     """
 
     def __init__(self) -> None:
         self._bytes = 0
-        self._waiting: dict[Client, None] = {}  # clients with data here, the longest waiting first
-        self._deadlines: dict[Client, int] = {}  # of clients whose connection is closing, the earliest first
+        self._waiting: dict[Client, None] = {}  # clients with buffered output, longest waiting first
+        self._deadlines: dict[Client, int] = {}  # deadlines of closing connections, earliest first
 
     def keep(self, client: Client, rest: bytes, now_ms: int) -> None:
-        """Keep `rest`, which the socket did not take, and the connection's output after it."""
+        """Buffer `rest`, which the socket did not accept, followed by the connection's remaining output."""
         out = client.connection.out
         if out:
             client.unsent_next += b"".join(out)
@@ -202,19 +197,19 @@ class SendBuffers:
             self._deadlines.setdefault(client, now_ms + LAST_REPLY_MS)
 
     def sent(self, client: Client) -> None:
-        """The socket has taken everything."""
+        """Record that all of the client's buffered output has been sent."""
         self._set_unsent(client, b"")
 
     def forget(self, client: Client) -> None:
-        """Drop the data of a client that is disconnected."""
+        """Discard the buffered output of a disconnected client."""
         self._deadlines.pop(client, None)
         client.unsent_next.clear()
         self._set_unsent(client, b"")
 
     def over_limit(self, client: Client) -> Iterator[Client]:
-        """Yield the clients to disconnect after `keep(client, ...)`.
+        """Yield the clients that must be disconnected after a call of `keep` for `client`.
 
-        The caller must `forget` each one before it asks for the next.
+        The caller must `forget` each yielded client before it advances the iterator.
         """
         if client.unsent_bytes - len(client.unsent) > CLIENT_BYTES_MAX:
             yield client
@@ -225,7 +220,7 @@ class SendBuffers:
         return next(iter(self._deadlines.values()), None)
 
     def overdue(self, now_ms: int) -> list[Client]:
-        """Clients that did not take their last reply in time."""
+        """Return the clients that did not read their last reply in time."""
         return [client for client, deadline_ms in self._deadlines.items() if deadline_ms <= now_ms]
 
     def _set_unsent(self, client: Client, rest: bytes) -> None:
@@ -240,21 +235,23 @@ class SendBuffers:
 
 
 CONNECTIONS_MIN = 200
-"""With fewer connections, waking the threads takes longer than they save."""
+"""The minimum number of connections for a parallel send. With fewer, waking the threads costs more than it saves."""
 _CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 HELPERS = min(3, _CORES) if _CORES > 1 else 0
-"""How many threads work beside the caller. Three are the most that make sense, because each one needs the interpreter
-lock for a sixth of its time."""
+"""The number of helper threads for a parallel send.
+
+More than three would not help, because each thread holds the GIL for a sixth of its time.
+"""
 
 
 class _Batch:
-    """The connections of one call of `send`. `deque.popleft` is atomic, so each connection is taken once."""
+    """The work queue of one `Broadcast.send` call. `deque.popleft` is atomic, so no connection is taken twice."""
 
     def __init__(self, clients: Mapping[int, Client], connections: Iterable[Connection]) -> None:
         self._clients = clients
         self._connections = deque(dict.fromkeys(connections))
         self.bytes_sent: list[int] = []
-        """One number for each thread that took part."""
+        """The number of bytes sent by each participating thread."""
         self.error: BaseException | None = None
 
     def work(self) -> None:
@@ -288,21 +285,21 @@ class _Batch:
 
 
 class Broadcast:
-    """Broadcast: several threads send to many clients at once, for example a watch event to a thousand watchers.
+    """Sends to many clients from several threads, for example a watch event to a thousand watchers.
+
+    A send on a socket that has been idle takes 10 to 20 us in the kernel, with the GIL released. On a busy socket it
+    takes 3 us; the difference is cache misses. With two cores and a thousand watchers, the threads cut the time from
+    the change to the last event by a quarter.
+
+    The helper threads and the caller take connections one at a time from a shared queue, so a thread that is not
+    scheduled does not delay the others.
+
+    * While `send` runs, each client is accessed by only one thread. After it returns, only the caller accesses them.
+    * Each client's output is sent in order.
+    * Clients that use TLS or have buffered output are skipped, and bytes that a socket does not accept stay in the
+      connection's output. The caller must send those itself.
 
     ZooKeeper counterpart: the worker threads of NIOServerCnxnFactory.
-
-    A send on a socket that was not used for a while takes 10 to 20 us in the kernel, without the interpreter lock. On a
-    socket in constant use it takes 3 us; the rest is memory that is not in the caches. With two cores and a thousand
-    watchers, threads shorten the time from the change to the last event by a quarter.
-
-    The threads and the caller take connections from one queue, one by one. So a thread that gets no processor delays
-    nobody.
-
-    (1) While `send` runs, each client belongs to one thread. After it returns, all belong to the caller.
-    (2) The bytes of a client leave in the order of its output.
-    (3) Clients with TLS or with unsent data are skipped, and bytes that a socket does not take stay in the output. The
-        caller then sends to those clients itself.
     """
 
     def __init__(self, helpers: int = HELPERS) -> None:
@@ -312,10 +309,10 @@ class Broadcast:
         self._batches: SimpleQueue[_Batch | None] = SimpleQueue()
 
     def send(self, clients: Mapping[int, Client], connections: Iterable[Connection]) -> int:
-        """Send the output of `connections`; return how many bytes the sockets took.
+        """Send the output of `connections`, and return the number of bytes sent.
 
-        `clients` are the open clients by the keys of their connections. An error that is not about a socket is raised,
-        and nothing more is sent.
+        `clients` maps connection keys to the connected clients. Any exception other than a socket error stops the
+        sending and is re-raised.
         """
         if len(self._threads) < self._helpers:
             self._start()
@@ -323,7 +320,7 @@ class Broadcast:
         for _ in self._threads:
             self._batches.put(batch)
         batch.work()
-        for lock in self._at_work:  # wait for the threads; one that starts later finds an empty queue
+        for lock in self._at_work:  # wait for the running threads; one that starts later finds the queue empty
             with lock:
                 pass
         if batch.error is not None:
@@ -331,7 +328,7 @@ class Broadcast:
         return sum(batch.bytes_sent)
 
     def close(self) -> None:
-        """End the threads."""
+        """Stop the helper threads and wait for them to exit."""
         for _ in self._threads:
             self._batches.put(None)
         for thread in self._threads:
@@ -345,7 +342,7 @@ class Broadcast:
             thread = threading.Thread(target=self._run, args=(lock,), name="broadcast", daemon=True)
             try:
                 thread.start()
-            except RuntimeError:  # the system permits no more threads; the others are enough
+            except RuntimeError:  # the system's thread limit is reached: use the threads that we have
                 self._helpers = len(self._threads)
                 return
             self._at_work.append(lock)
@@ -371,19 +368,19 @@ class _Lingering:
 
 
 class LingeringClose:
-    """Lingering close: a socket is half closed, and drained until the client closes it too.
+    """Half-closes sockets and drains their input until the client closes too, so that no reply is lost.
 
-    nginx counterpart: lingering_close. ZooKeeper closes at once, and sometimes loses the last reply.
+    Closing a socket with unread input makes the kernel send a reset. The client's kernel then discards whatever the
+    client has not read yet, such as the reply to closeSession, the notice that the session has expired, or an error.
 
-    When a socket with unread input is closed, the kernel sends a reset. A reset makes the client's kernel discard what
-    the client has not read yet: the reply to its closeSession, the notice that its session has expired, or a rejection.
+    * The client sees the end of the stream immediately after the last byte that was sent.
+    * Draining is limited to DRAIN_BYTES_MAX and DRAIN_MS per socket, and to LINGERING_MAX sockets.
 
-    (1) The client sees the end of the stream at once, after everything that was sent.
-    (2) Draining is limited: DRAIN_BYTES_MAX and DRAIN_MS per socket, and LINGERING_MAX sockets.
+    nginx calls this lingering_close. ZooKeeper closes at once, and sometimes loses the last reply.
     """
 
     def __init__(self, poller: Poller, on_close: Callable[[], None] = lambda: None) -> None:
-        """`on_close` is called each time a descriptor is closed."""
+        """Use `poller` to drain sockets, and call `on_close` each time a socket is closed."""
         self._poller = poller
         self._on_close = on_close
         self._by_fd: dict[int, _Lingering] = {}  # the earliest deadline first
@@ -395,7 +392,7 @@ class LingeringClose:
         return fd in self._by_fd
 
     def add(self, sock: socket.socket, now_ms: int) -> None:
-        """Half close a socket whose output has been sent. The poller must not hold it any more."""
+        """Half-close a socket whose output has been sent. The caller must have removed it from the poller."""
         if len(self._by_fd) >= LINGERING_MAX:
             self._close(next(iter(self._by_fd)))
         try:
@@ -426,7 +423,7 @@ class LingeringClose:
         return None
 
     def tick(self, now_ms: int) -> None:
-        """Close the sockets whose clients took too long."""
+        """Close the sockets whose drain timeout has expired."""
         for fd in [fd for fd, lingering in self._by_fd.items() if lingering.deadline_ms <= now_ms]:
             self._close(fd)
 

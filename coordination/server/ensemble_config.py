@@ -1,13 +1,13 @@
-"""Ensemble members: the lines server.N, group.N and weight.N of zoo.cfg, and what else a member is told.
-
-ZooKeeper counterpart: QuorumPeerConfig.parseDynamicConfig, QuorumServer and QuorumHierarchical.
+"""Parses the ensemble settings of zoo.cfg: the server.N, group.N and weight.N lines, and the other quorum settings.
 
     server.N=host:port:port[:role][|host:port:port[:role] ...][;[host:]clientPort]
 
-(1) A zoo.cfg with which ZooKeeper would not start is rejected. One for a single server is accepted. As in Java's
-    String.split, a separator at the end of a value is ignored.
-(2) Clients are served on the address at the end of the server's own line, whose port must equal clientPort. A
-    standalone server without clientPort uses its single `server.N` line even without a `myid`.
+* Lines that would prevent ZooKeeper from starting are rejected. A zoo.cfg that lists a single server is accepted. As
+  with Java's String.split, a trailing separator is ignored.
+* Clients are served on the address at the end of the server's own line, whose port must equal clientPort. A standalone
+  server without clientPort uses its single `server.N` line even if there is no `myid` file.
+
+ZooKeeper counterparts: QuorumPeerConfig.parseDynamicConfig, QuorumServer and QuorumHierarchical.
 """
 
 import re
@@ -40,13 +40,13 @@ _WHAT_TO_DO = "Correct it, or leave the line out: a server that runs alone needs
 
 @dataclass(frozen=True, slots=True)
 class MemberTlsSettings:
-    """How members encrypt what they say to each other."""
+    """TLS settings for the connections between ensemble members."""
 
     certificates: tls.TlsSettings
     encrypts: bool
-    """This member connects to others with TLS (sslQuorum)."""
+    """Use TLS for outgoing connections to other members (sslQuorum)."""
     accepts_plain: bool
-    """Others may connect to it without, while an ensemble changes to TLS (portUnification)."""
+    """Also accept plain connections from other members, for a rolling migration to TLS (portUnification)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,21 +55,21 @@ class EnsembleSettings:
     configuration: Configuration
     timing: Timing
     listen_on_all_addresses: bool
-    """The quorum and election ports listen on every address, not on that of the line server.N."""
+    """Bind the quorum and election ports to all addresses, instead of the address in the server.N line."""
     read_only_enabled: bool = False
-    """Without a leader, clients may read that ask for no more (readonlymode.enabled)."""
+    """Serve clients that allow read-only mode while there is no leader (readonlymode.enabled)."""
     committed_txns_max: int = TXNS_MAX
-    """A member that is more txns behind gets a snapshot (commitLogCount)."""
+    """A learner that lags by more than this many txns is sent a snapshot instead of a DIFF (commitLogCount)."""
     tls: MemberTlsSettings | None = None
-    """None: the ensemble's ports are plain."""
+    """TLS settings for the quorum and election ports, or None if they are unencrypted."""
     voters_min: int = VOTERS_MIN
-    """A reconfig must leave this many voters: one with standaloneEnabled=false."""
+    """The minimum number of voters that a reconfig must leave. It is 1 with standaloneEnabled=false."""
     votes_when_empty: bool = True
-    """False: with an empty database the member only joins a leader that others have elected (db.autocreate)."""
+    """If False, a member with an empty database does not vote, and only joins an elected leader (db.autocreate)."""
     packet_bytes_max: int = DATA_BYTES_MAX
     """The largest txn or forwarded request that is accepted from another member."""
     connect_timeout_ms: int = 5000
-    """For connections to the election ports of other members (cnxTimeout)."""
+    """The timeout for connecting to another member's election port (cnxTimeout)."""
     keep_alive: bool = False
     """SO_KEEPALIVE on the connections between members (tcpKeepAlive)."""
 
@@ -80,13 +80,13 @@ class EnsembleSettings:
 
 @dataclass(frozen=True, slots=True)
 class EnsembleLines:
-    """What the lines say to this server."""
+    """The result of parsing the server.N lines, from this server's point of view."""
 
     client_address: Address | None
-    """Where clients connect to it, if its line says so. An empty host: the line has only a port."""
+    """The client address in this server's own line, if any. The host is empty if the line gives only a port."""
     my_id: int = 0
     configuration: Configuration | None = None
-    """None: it runs alone."""
+    """The ensemble's configuration, or None for a standalone server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,11 +104,11 @@ def read_ensemble_lines(
     multi_address: bool,
     standalone: bool,
 ) -> EnsembleLines:
-    """Check and read all lines. One participant is a standalone server, unless `standalone` is False.
+    """Validate and parse the membership lines. Raises `ConfigError` if a line is invalid.
 
-    `static` are the settings of zoo.cfg, and `dynamic` those of the file that dynamicConfigFile names. `my_id` is the
-    first line of the file `myid`. `multi_address` is the property multiAddress.enabled, and `standalone` the key
-    standaloneEnabled. Raises `ConfigError` if a line is wrong.
+    `static` holds the settings of zoo.cfg, and `dynamic` those of the dynamicConfigFile. `my_id` is the first line of
+    the `myid` file. `multi_address` is the property multiAddress.enabled. `standalone` is the key standaloneEnabled: if
+    it is True, a server that is the only participant runs standalone.
     """
     if dynamic is not None:
         _check_files(static, dynamic)
@@ -138,7 +138,7 @@ def read_ensemble_lines(
 def _ensemble(
     static: Mapping[str, str], lines: Mapping[str, str], members: Mapping[int, _Member], own_id: int | None
 ) -> EnsembleLines:
-    """The configuration of an ensemble, and this server's place in it."""
+    """Parse the configuration of an ensemble, and check that this server is one of its members."""
     if own_id is None:
         raise ConfigError(
             f"zoo.cfg names an ensemble of {len(members)} members, and dataDir has no file myid. Write the N of this "
@@ -158,7 +158,7 @@ def _ensemble(
 
 
 def _check_files(static: Mapping[str, str], dynamic: Mapping[str, str]) -> None:
-    """Check that each key is in the right file."""
+    """Check that membership keys appear only in the dynamic file, and all other keys only in zoo.cfg."""
     for key in static:
         if key.startswith(_MEMBERSHIP):
             raise ConfigError(f"{key} is in zoo.cfg, and there is a dynamicConfigFile. Move the line into that file.")
@@ -245,7 +245,7 @@ def _check_client_port(static: Mapping[str, str], client: Address, key: str) -> 
 
 
 def _are_different(one: str, other: str) -> bool:
-    """Whether these are two different IP addresses. Host names are not resolved."""
+    """Return True if both arguments are IP addresses that differ, and the first is not a wildcard address."""
     try:
         first, second = ip_address(one.strip("[]")), ip_address(other)
     except ValueError:
@@ -259,9 +259,9 @@ def _are_different(one: str, other: str) -> bool:
 def ensemble_settings(
     my_id: int, configuration: Configuration, tick_ms: int, reader: ConfigReader, merged: Mapping[str, str]
 ) -> EnsembleSettings:
-    """The settings of member `my_id`. Raises `ConfigError`."""
+    """Return the ensemble settings of member `my_id`. Raises `ConfigError` if a setting is invalid."""
     _reject_sasl_between_members(reader)
-    reader.integer("electionAlg", 3, at_least=3, at_most=3)  # ZooKeeper has removed the others, and rejects them
+    reader.integer("electionAlg", 3, at_least=3, at_most=3)  # ZooKeeper has removed the other algorithms
     limits = {key: reader.integer(key, 0, at_least=0) for key in ("initLimit", "syncLimit")}
     for key, value in limits.items():
         if not value:
@@ -297,7 +297,7 @@ def _member_tls(reader: ConfigReader, merged: Mapping[str, str]) -> MemberTlsSet
 
 
 def tls_error_of_members(error: tls.TlsError) -> str:
-    """The message with the settings of members, whose names are those of the client port behind another prefix."""
+    """Return the message of `error`, with the client port's setting names replaced by their quorum equivalents."""
     return str(error).replace("secureClientPort", "sslQuorum").replace("ssl.", QUORUM)
 
 
@@ -311,11 +311,11 @@ def _reject_sasl_between_members(reader: ConfigReader) -> None:
             )
 
 
-# --- parsing as Java does
+# --- Java-compatible parsing
 
 
 def _split(text: str, separator: str) -> list[str]:
-    """Java's String.split: empty parts at the end are dropped, but a text without separator is always one part."""
+    """Split like Java's String.split, which drops trailing empty parts but returns [""] for an empty string."""
     parts = text.split(separator)
     while len(parts) > 1 and not parts[-1]:
         parts.pop()
@@ -323,7 +323,7 @@ def _split(text: str, separator: str) -> list[str]:
 
 
 def _host_and_ports(key: str, value: str, text: str) -> list[str]:
-    """The parts between colons; a host in brackets is one of them, and the character after it is not looked at."""
+    """Split `text` at colons, keeping a bracketed IPv6 host in one piece. The character after "]" is not checked."""
     if not text.startswith("["):
         return _split(text, ":")
     host, bracket, rest = text[1:].partition("]")
@@ -356,7 +356,7 @@ def _rejection(key: str, value: str, why: str) -> ConfigError:
     return ConfigError(f"{key}={value} {why}. {_WHAT_TO_DO}")
 
 
-# The dynamic configuration file, which a member writes when the ensemble was reconfigured.
+# The dynamic configuration file, which a member writes after a reconfig.
 #
 #     zoo.cfg                      dynamicConfigFile=/etc/zookeeper/zoo.cfg.dynamic.100000005
 #     zoo.cfg.dynamic.100000005    server.1=..., one line for each member; the version is in the name
@@ -369,16 +369,18 @@ _MEMBERSHIP_KEYS = ("server.", "group.", "weight.", "peerType", "dynamicConfigFi
 
 
 def version_of(dynamic_file: str) -> str | None:
-    """The version in the name of a dynamic configuration file, in hexadecimal; None: it has none."""
+    """Return the hexadecimal version in the name of a dynamic configuration file, or None if there is none."""
     found = _VERSION_IN_NAME.search(dynamic_file)
     return found[1] if found else None
 
 
 def write_dynamic_configuration(config_file: Path, my_id: int, configuration: Configuration) -> Path:
-    """Write the configuration into a new file, then make zoo.cfg name that file; return its path.
+    """Write `configuration` to a new dynamic configuration file, point zoo.cfg at it, and return its path.
 
-    zoo.cfg keeps its comments, encoding and mode, and so does its backup. Raises `OSError` and `TextFileError`.
-    A crash in between leaves zoo.cfg with the old file, and the member learns the new configuration from the others.
+    zoo.cfg and its backup keep their comments, encoding and file mode. After a crash between the two writes, zoo.cfg
+    still refers to the old file, and the member learns the new configuration from the others.
+
+    Raises `OSError` or `TextFileError`.
     """
     config_file = config_file.absolute()
     dynamic_file = config_file.with_name(f"{config_file.name}.dynamic.{configuration.version:x}")
@@ -392,7 +394,7 @@ def write_dynamic_configuration(config_file: Path, my_id: int, configuration: Co
     replaced = ("clientPort", "clientPortAddress") if own is not None and own.client_address is not None else ()
     kept = without_keys(text, lambda key: key.startswith(_MEMBERSHIP_KEYS) or key in replaced)
     if kept.endswith("\\\n"):
-        kept += "\n"  # or the new line would continue the last one
+        kept += "\n"  # otherwise the backslash would join the new line to the last one
     escaped = str(dynamic_file).replace("\\", "\\\\")
     rewrite(config_file, f"{kept}dynamicConfigFile={escaped}\n", legacy=JAVA)
     return dynamic_file

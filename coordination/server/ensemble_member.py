@@ -1,11 +1,11 @@
-"""An ensemble member: carries out what `QuorumPeer` says, between the other members, the disk and the pipeline.
+"""The I/O shell around `QuorumPeer`: connects it to the other members, the disk and the request pipeline.
 
-The server loop calls `receive` with the sockets that are ready, and `replicate` with the txns of its turn. A server
-that runs alone has `Standalone` in this place.
+In each iteration, the server loop calls `receive` with the ready sockets and `replicate` with the new txns. A
+standalone server uses `Standalone` instead of `EnsembleMember`.
 
-(1) Everything that a `PeerOutput` says is done in its order, and each write is reported only when it is on disk.
-(2) Txns are appended by the log writer, which may still sync them while the loop goes on. All other writes are rare;
-    they wait for it and are done in place.
+* The actions of a `PeerOutput` are executed in order, and a write is reported only once it is on disk.
+* Txns are appended by the log writer, which may sync them in the background. All other writes are rare; they wait for
+  the log writer and then run synchronously.
 """
 
 import socket
@@ -73,7 +73,10 @@ from coordination.zab.quorum_peer import QuorumPeer
 
 READ_ONLY_AFTER_MS = 2000
 INITIALIZE = "initialize"
-"""With db.autocreate=false, this file lets a member vote although its database is empty: the ensemble is new."""
+"""The name of the marker file for a new ensemble.
+
+It lets a member with db.autocreate=false vote despite an empty database.
+"""
 
 
 class EnsembleMember:
@@ -89,7 +92,7 @@ class EnsembleMember:
         server_log: ServerLog,
         storage_stats: StorageStats,
     ) -> None:
-        """`committed_log`: ends with the last txn on disk. Raises `StorageError`."""
+        """Create the member. `committed_log` must end with the last txn on disk. Raises `StorageError`."""
         self._ensemble = ensemble
         self._pipeline = pipeline
         self._store = store
@@ -99,7 +102,7 @@ class EnsembleMember:
         self._storage_stats = storage_stats
         reconfig_enabled = config.pipeline.reconfig_enabled
         self._config_file = config.file if reconfig_enabled else None
-        """The zoo.cfg to be changed by a reconfig."""
+        """The zoo.cfg that a reconfig rewrites, or None if reconfig is disabled."""
         self._client_port = config.port
         directories = () if ensemble.votes_when_empty else (store.directory, store.log.directory)
         self._initialize_files = {directory.parent / INITIALIZE for directory in directories}
@@ -121,24 +124,24 @@ class EnsembleMember:
         )
         self._read_only_at_ms: int | None = None
         self.first_served = trio.Event()
-        """Clients are served, or were before."""
+        """Set when this member first starts serving clients."""
         self._sockets: MemberSockets
         self._election_port: ElectionPort
         self._quorum_port: QuorumPort
         self._member_pipeline = MemberPipeline(self.peer, pipeline)
         self.elections = ElectionStats()
         self._unavailable_since_ms: int | None = pipeline.now_ms
-        """None: clients are served."""
+        """The time at which this member stopped serving clients, or None while it serves them."""
         self._last_vote: tuple[int, int, int] | None = None
         self._appends: deque[tuple[int, int]] = deque()
-        """Appends that are not known to be on disk: zxid of the last txn, index of the write."""
+        """Log appends that are not yet known to be durable, as (last zxid, write index) pairs."""
 
     def start(
         self, listeners: list[socket.socket], poller: Poller, nursery: trio.Nursery, on_event: Callable[[], None]
     ) -> None:
-        """Listen for the other members, and look for a leader. Raises `ConfigError`.
+        """Start accepting connections from other members, and begin the first election. Raises `ConfigError`.
 
-        `listeners`: of the quorum port and the election port. `on_event`: see `MemberSockets`.
+        `listeners` holds the sockets of the quorum port and the election port. See `MemberSockets` for `on_event`.
         """
         quorum_listener, election_listener = listeners
         settings = self._ensemble.tls
@@ -146,7 +149,7 @@ class EnsembleMember:
         for listener in listeners:
             host, port = listener.getsockname()[:2]
             if (settings is None or settings.accepts_plain) and not is_loopback(host):
-                # Everyone who reaches a plain quorum port has all rights: its packets say who their client is.
+                # Anyone who can reach a plain quorum port has full access, because forwarded identities are trusted.
                 self._server_log.write("quorum_port_open", host=host, port=port)
         self._sockets = MemberSockets(
             poller, nursery, on_event, tls, self._server_log, keep_alive=self._ensemble.keep_alive
@@ -173,16 +176,16 @@ class EnsembleMember:
     def decides_writes(self) -> bool:
         return isinstance(self._member_pipeline.role, Leader)
 
-    # --- the server loop's turn
+    # --- called by the server loop
 
     def receive(self, ready: Iterable[tuple[int, int]]) -> None:
-        """Read what other members have sent. What learners ask is decided at once: the loop takes the txns next."""
+        """Read from the other members, and turn forwarded requests into txns for the next `replicate` call."""
         self.peer.now_ms = self._pipeline.now_ms
         self._sockets.receive(ready)
         self._member_pipeline.decide_requests()
 
     def replicate(self, txns: list[bytes]) -> None:
-        """Propose the txns of a turn, or forward requests, and do everything that the protocol wants done."""
+        """Propose `txns` (leader) or forward client requests (learner), then execute all pending protocol actions."""
         output = self.peer.output
         self._member_pipeline.replicate(txns)
         self._report_durable()
@@ -192,7 +195,7 @@ class EnsembleMember:
 
     @property
     def is_ready(self) -> bool:
-        """Whether there is something to do though no socket is ready."""
+        """True if there is work to do even though no socket is ready."""
         return self.peer.output.is_ready or self._sockets.has_results
 
     def tick(self) -> None:
@@ -210,12 +213,12 @@ class EnsembleMember:
         return min((each for each in deadlines if each is not None), default=None)
 
     def _await_read_only(self) -> None:
-        """Begin the read-only mode if no leader is found for a while, where the settings allow it."""
+        """Leave read-only mode and, if it is enabled, schedule it to start again unless a leader is found first."""
         self.peer.serves_read_only = False
         if self._ensemble.read_only_enabled:
             self._read_only_at_ms = self._pipeline.now_ms + max(READ_ONLY_AFTER_MS, self.peer.timing.tick_ms)
 
-    # --- the outputs of the protocol
+    # --- executing the protocol's output
 
     def _process_outputs(self, output: PeerOutput) -> None:
         for member, notification in output.notify:
@@ -282,15 +285,15 @@ class EnsembleMember:
         if index:
             self.peer.output.persisted(index)
 
-    # --- what operators and statistics are told
+    # --- logging and statistics
 
     def _report_change(self, delivery: Delivery) -> None:
-        """Log a change of the role or of the members. Snapshots are taken while clients are served."""
+        """Handle a role or configuration change: log it, and pause snapshots while no clients are served."""
         server_log = self._server_log
         match delivery:
             case Looking(tail, reason):
                 server_log.write("looking", reason=reason)
-                self._snapshotter.pause()  # the tail may never be committed, and a snapshot must not hold it
+                self._snapshotter.pause()  # the tail may never be committed, so no snapshot may contain it
                 if self._unavailable_since_ms is None or tail:
                     self._await_read_only()
                 if self._unavailable_since_ms is None:
@@ -313,7 +316,7 @@ class EnsembleMember:
                 server_log.write("member_violation" if violation else "member_refused", reason=reason)
 
     def _log_vote(self, sent: Notification) -> None:
-        """Log a vote once, not for each member that hears of it. The first one of an election is for this member."""
+        """Log a vote once, although it is sent to every member. An election's first vote is for this member itself."""
         vote = (sent.round, sent.leader, sent.zxid)
         if sent.state is ServerState.LOOKING and vote != self._last_vote and not self.peer.observes and sent.zxid != -1:
             self._last_vote = vote
@@ -335,7 +338,7 @@ class EnsembleMember:
             self._server_log.write("restart_needed", what=f"restart this member so that it listens as in {new}")
 
     def _save_configuration(self, configuration: Configuration) -> None:
-        """Write the files from which this member starts next time. Without them it asks the other members."""
+        """Persist a new configuration. If that fails, the member learns it from the others after a restart."""
         if self._config_file is None:
             return
         try:
@@ -362,26 +365,26 @@ class EnsembleMember:
 
 
 class MemberPipeline:
-    """What the quorum protocol and the pipeline of a member tell each other.
+    """Passes requests and txns between the quorum protocol and a member's request pipeline.
 
-    A leader's pipeline decides txns, and `Leader` replicates them. A learner's pipeline forwards what its clients
-    write, and applies what the leader has committed. This class does no I/O, so whole ensembles with clients can be
-    simulated.
+    On a leader, the pipeline creates txns and `Leader` replicates them. On a learner, the pipeline forwards its
+    clients' writes and applies the txns that the leader commits. This class does no I/O, so tests can simulate complete
+    ensembles with clients.
 
-    (1) Everything goes on in the order in which it came: a `sync` is answered between the txns before and after it.
-    (2) What belongs to a role ends with it.
+    * Order is preserved: the reply to a `sync` keeps its place among the txns.
+    * When the member stops leading or following, the pending work of that role is discarded.
     """
 
     def __init__(self, peer: QuorumPeer, pipeline: Pipeline) -> None:
         self._peer = peer
         self._pipeline = pipeline
         self.role: Leader | Learner | None = None
-        """The role in which clients are served."""
+        """The `Leader` or `Learner` under which clients are being served, or None."""
         self._syncs: list[tuple[int, int]] = []
-        """Connections of learners whose clients wait for a `sync`, with the newest zxid when it came."""
+        """Forwarded `sync` requests, as pairs of the learner's connection and the latest zxid at their arrival."""
 
     def decide_requests(self) -> None:
-        """As a leader, decide what learners have asked since the last call. The txns are those of this turn."""
+        """On a leader, process the requests received from learners. The resulting txns join the current batch."""
         pipeline, ensemble = self._pipeline, self._pipeline.ensemble
         for each in self._peer.output.take_requests():
             match each:
@@ -398,7 +401,7 @@ class MemberPipeline:
                         self._peer.leader.revalidated(connection, session_id, valid=valid)
 
     def replicate(self, txns: list[bytes]) -> None:
-        """As a leader, propose the txns of a turn. As a learner, forward to the leader what clients want."""
+        """On a leader, propose `txns`. On a learner, forward pending client requests to the leader."""
         leader, learner = self._peer.leader, self._peer.learner
         if self.role is leader is not None:
             if txns:
@@ -418,7 +421,7 @@ class MemberPipeline:
             self._pipeline.ensemble.sessions.keep_learners(self._peer.leader.learners)
 
     def deliver(self, delivery: Delivery) -> None:
-        """Tell the pipeline what the protocol has delivered."""
+        """Apply one delivery from the quorum protocol to the pipeline."""
         pipeline, ensemble = self._pipeline, self._pipeline.ensemble
         match delivery:
             case Committed(txns):
@@ -437,7 +440,7 @@ class MemberPipeline:
                 if self.role is not None or tail:
                     self.role = None
                     ensemble.stop_serving()
-                for _, payload in tail:  # logged and not committed: history, unless the next leader removes them
+                for _, payload in tail:  # logged but uncommitted: kept unless the next leader truncates them
                     pipeline.replay(payload)
             case Leading(epoch):
                 ensemble.lead(epoch << 32)

@@ -1,8 +1,8 @@
-"""Four letter words: the texts that answer `srvr`, `mntr`, `ruok` and the others, and what the admin server answers.
+"""The replies to four letter words (`srvr`, `mntr`, `ruok`, ...) and to the admin server's commands.
 
-ZooKeeper counterpart: FourLetterCommands and the package server.command; Commands and CommandResponse.
+Keys and formats match ZooKeeper 3.9 line for line, because monitoring tools parse them.
 
-The texts have the keys and the format of ZooKeeper 3.9, line for line, because programs parse them.
+ZooKeeper counterparts: FourLetterCommands and the package server.command; Commands and CommandResponse.
 """
 
 import re
@@ -46,7 +46,7 @@ class FourLetterWords:
         }
 
     def answer(self, word: FourLetterWord, connection: Connection) -> str:
-        """The reply to a four letter word; a rejection if it is not in the whitelist."""
+        """Return the reply to a four letter word, or a rejection if the word is not in the whitelist."""
         name = word.word
         if name not in self._stats.config.words:
             return REJECTED.format(word=name)
@@ -147,10 +147,10 @@ class FourLetterWords:
 
 
 def _ensemble_lines(peer: QuorumPeer | None) -> str:
-    """What `conf` says in addition about a member of an ensemble."""
+    """Return the additional lines that `conf` prints on an ensemble member."""
     if peer is None:
         return ""
-    own = peer.configuration.members.get(peer.my_id)  # None: it was removed, and serves on until it is restarted
+    own = peer.configuration.members.get(peer.my_id)  # None after removal by a reconfig; it serves until restarted
     lines = {
         "initLimit": peer.timing.init_limit,
         "syncLimit": peer.timing.sync_limit,
@@ -175,7 +175,7 @@ def _line(fields: dict[str, Any], *, brief: bool) -> str:
 
 
 def _hex(number: int) -> str:
-    """Hexadecimal as Java's Long.toHexString: a negative number is shown as its 64 bits."""
+    """Format a number in hexadecimal like Java's Long.toHexString, which shows negative numbers as unsigned."""
     return f"0x{number & ((1 << 64) - 1):x}"
 
 
@@ -183,7 +183,7 @@ def _date(wall_ms: int) -> str:
     return time.strftime("%a %b %d %H:%M:%S %Z %Y", time.localtime(wall_ms / 1000))
 
 
-# --- admin commands: much the same over HTTP, as dicts with ZooKeeper's fields. The command `restore` does not exist.
+# --- admin server commands: dicts with ZooKeeper's field names. The `restore` command is not implemented.
 
 Fields: TypeAlias = dict[str, Any]
 
@@ -194,27 +194,29 @@ ACTIONS: Final = (
     ("snapshot", "snap"),
     ("stat_reset", "srst"),
 )
-"""Commands that change something: the caller must have checked a token (CVE-2025-58457). The first name is the primary
-one, which appears in lists and replies."""
+"""The commands that modify state. Callers must check the admin token first (CVE-2025-58457).
+
+Each entry lists the names of one command. The first is the primary name, which appears in listings and replies.
+"""
 SNAPSHOT: Final = "snapshot"
 _NUMBER = re.compile(r"[+-]?[0-9]{1,40}")
 _BRIEF = ("remote_socket_address", "interest_ops", "outstanding_requests", "packets_received", "packets_sent")
-"""What `stats` says of a connection."""
+"""The connection fields that the `stats` command includes."""
 _NOT_MEASURED = {"last_buffer_size": -1, "min_buffer_size": -1, "max_buffer_size": -1}
 
 
 def answer(name: str, fields: Fields) -> Fields:
-    """Add the fields that every reply has."""
+    """Return `fields` plus the `command` and `error` fields that every reply has."""
     return {**fields, "command": name, "error": fields.get("error")}
 
 
 def query(stats: ServerStats, name: str) -> Fields:
-    """Run a command of QUERIES by its primary name."""
+    """Run the read-only command with this primary name, and return its reply."""
     return answer(name, next(fields for names, fields in QUERIES.items() if names[0] == name)(stats))
 
 
 def act(stats: ServerStats, name: str, arguments: Mapping[str, str]) -> Fields:
-    """Run a command of ACTIONS by its primary name. The caller runs `snapshot`, which takes longer."""
+    """Run the state-changing command with this primary name. `snapshot` is slow, so the caller handles it."""
     if name == "stat_reset":
         stats.reset_statistics()
     elif name == "connection_stat_reset":
@@ -222,7 +224,7 @@ def act(stats: ServerStats, name: str, arguments: Mapping[str, str]) -> Fields:
     elif name == "set_trace_mask":
         return answer(name, _set_trace_mask(stats, arguments.get("traceMask")))
     else:
-        assert name == "observer_connection_stat_reset"  # those of observers are not counted
+        assert name == "observer_connection_stat_reset"  # nothing to reset: observer statistics are not collected
     return answer(name, {})
 
 
@@ -272,7 +274,7 @@ def _hash(stats: ServerStats) -> Fields:
 def _last_snapshot(stats: ServerStats) -> Fields:
     newest = stats.newest_snapshot()
     if newest is None:
-        return {"zxid": "f" * 16, "timestamp": -1}  # -1 as Java writes it
+        return {"zxid": "f" * 16, "timestamp": -1}  # -1 in Java's hexadecimal format
     return {"zxid": f"{newest[0]:x}", "timestamp": newest[1]}
 
 
@@ -375,5 +377,5 @@ QUERIES: Final[dict[tuple[str, ...], Callable[[ServerStats], Fields]]] = {
     ("watches_by_path", "wchp"): lambda stats: {"path_to_session_ids": stats.watching_sessions()},
     ("zabstate",): lambda stats: _zab_state(stats.peer),
 }
-"""By its names, the primary one first: what each command answers."""
+"""Maps the names of each read-only command (primary name first) to the function that builds its reply."""
 PRIMARY_NAMES: Final = {name: names[0] for names in (*QUERIES, *ACTIONS) for name in names}

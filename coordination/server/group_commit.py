@@ -1,20 +1,21 @@
-"""Group commit: all writes that arrive together share one write to the txn log and one sync.
+"""Group commit: txns that arrive together share one write to the txn log and one sync.
+
+* `durable_zxid` advances only after the sync that covers it has returned.
+* Txns that arrive during a sync are queued, and share the next write and sync.
+* Only one thread accesses the log at a time: the writer thread while `busy` is True, otherwise the caller.
+* A log error stops the server, and no later txn is acknowledged.
+
+By default the sync runs inline, in the calling thread. Handing a batch to another thread and back costs 0.15 ms each
+way, and a thread that returns from fdatasync must wait for the GIL while the server loop is busy (up to the switch
+interval, which this module lowers from Python's 5 ms to 0.2 ms).
+
+The writer thread takes over if syncs are slow (TO_THREAD_ABOVE_US). It also takes over if a sync takes long enough to
+justify the handover (WORTH_A_THREAD_US), batches are large, and other clients send requests during the sync
+(`overlap`). Measured with syncs of 1 to 1.5 ms, the thread gives up to twice the throughput for 50 clients with 20
+writes in flight each, but only half for 10 clients with one write each. Sync times measured in the thread include waits
+for the GIL and the CPU, so they say little about the disk. Inline syncs are therefore retried periodically.
 
 ZooKeeper counterpart: SyncRequestProcessor.
-
-(1) `durable_zxid` rises only after the sync of that zxid has returned.
-(2) Txns that arrive while a sync runs are queued, and share the next write and the next sync.
-(3) Only one thread at a time touches the log: the caller's, or the writer thread while `busy`.
-(4) An error of the log ends the server; no later txn is acknowledged.
-
-**Where the sync runs.**  Normally the sync runs in the calling thread ("inline"). Handing a batch to another thread
-and back costs twice 0.15 ms, and a thread that returns from fdatasync waits for the interpreter lock while the server
-loop is busy (up to the switch interval: Python's default is 5 ms, this module sets 0.2 ms). The writer thread takes
-over when syncs are slow (TO_THREAD_ABOVE_US). It also takes over when a sync is worth the hand-over
-(WORTH_A_THREAD_US), many writes share it, and other clients send requests while it runs (`overlap`). Measured with
-syncs of 1 to 1.5 ms: with 50 clients and 20 writes in flight each, the thread gives up to twice the throughput; with
-10 clients and one write each, it gives half. The times that the thread measures include its waits for the interpreter
-lock and for a processor. They say little about the disk, so after a number of batches the sync is tried inline again.
 """
 
 import os
@@ -31,24 +32,30 @@ from coordination.server.client_port import ClientPort
 from coordination.storage import TransactionLog
 
 TO_THREAD_ABOVE_US = 3000.0
-"""Average sync time above which the writer thread takes over in any case."""
+"""The average sync time above which syncs always move to the writer thread."""
 WORTH_A_THREAD_US = 1000.0
-"""Average sync time above which the thread takes over if other clients would use the time."""
+"""The average sync time above which syncs move to the writer thread if other clients could be served meanwhile."""
 OVERLAP_MIN = 0.5
 BATCH_SIZE_MIN = 50.0
-"""With smaller batches the clients split into two groups that take turns: twice the syncs, and no work is saved."""
+"""The average batch size above which the writer thread pays off.
+
+With smaller batches the clients split into two alternating groups, which doubles the syncs and saves no work.
+"""
 TO_INLINE_BELOW_US = 2000.0
-"""Average sync time, measured by the thread, below which the sync is tried inline again."""
+"""The average sync time in the writer thread below which inline syncs are tried again."""
 THREAD_SWITCH_INTERVAL_S = 0.0002
 INLINE_BATCHES_MIN = 8
 THREAD_BATCHES_MIN, THREAD_BATCHES_MAX = 100, 800
-"""The thread keeps the sync for this many batches. The number doubles when an inline trial fails at once."""
+"""The number of batches that the writer thread handles before inline syncs are tried again.
+
+The number doubles, up to the maximum, whenever such a trial fails immediately.
+"""
 SLOW_SYNC_MS = 1000  # fsync.warningthresholdms
-_WEIGHT = 0.1  # of the newest value in a moving average
+_WEIGHT = 0.1  # weight of the latest sample in the moving averages
 
 
 class LogWriter:
-    """Writes txns to `log` and says which of them are durable."""
+    """Appends txns to the txn log, syncs them in batches, and tracks the highest durable zxid."""
 
     def __init__(
         self,
@@ -58,18 +65,18 @@ class LogWriter:
         slow_sync_ms: int = SLOW_SYNC_MS,
         on_slow_sync: Callable[[int], None] = lambda took_ms: None,
     ) -> None:
-        """`on_slow_sync` is called for each sync that took over `slow_sync_ms`, in the thread that ran the sync."""
+        """Write to `log`. `on_slow_sync` is called, in the syncing thread, for each sync longer than `slow_sync_ms`."""
         self._log = log
         self._sync_wanted = sync
         self.durable_zxid = 0
-        """Every txn up to this one is on disk (where `sync` is off: handed to the operating system)."""
+        """All txns up to this zxid are on disk or, if `sync` is False, have been passed to the operating system."""
         self.sync_us = 0.0
-        """Moving average of one sync."""
+        """The moving average of the sync duration, in microseconds."""
         self.overlap: Callable[[], float] = lambda: 0.0
-        """Returns how many clients wait to be served, divided by the number of clients in the last batch."""
+        """A callback that returns the number of waiting clients divided by the number of clients in the last batch."""
         self._average_overlap = self._average_batch_size = 0.0
-        self._batches = 0  # since the sync last moved to or from the thread
-        self._measured = 0  # syncs since then
+        self._batches = 0  # batches since the last switch between inline and threaded syncs
+        self._measured = 0  # syncs since that switch
         self._thread_batches = THREAD_BATCHES_MIN
         self.syncs = 0
         self.slow_syncs = 0
@@ -80,7 +87,7 @@ class LogWriter:
         self._queue: list[bytes] = []
         self._queue_zxid = 0
         self.queued_bytes = 0
-        """The size of the txns that wait for the running sync; those that are being synced are not counted."""
+        """The total size of the txns that are queued behind the running sync."""
         self._threaded = False
         self._thread: threading.Thread | None = None
         self._work = threading.Event()
@@ -97,14 +104,16 @@ class LogWriter:
         self.batch_sizes = Histogram()
 
     def fileno(self) -> int:
-        """A descriptor that is readable when the writer thread has finished a batch: call `check_thread` then."""
+        """Return a descriptor that becomes readable when the writer thread finishes a batch; then call
+        `check_thread`.
+        """
         return self._done_read
 
     def append(self, payloads: list[bytes], last_zxid: int) -> int:
-        """Make these txns durable; return the highest durable zxid.
+        """Write and sync `payloads`, and return the highest durable zxid.
 
-        The result is `last_zxid` if the sync ran inline. Otherwise it is an older zxid, and `durable_zxid` rises in a
-        later call of `check_thread`. `LogWriteError`: the log cannot be written.
+        The result is `last_zxid` if the sync ran inline. Otherwise it is an older zxid, and a later `check_thread` call
+        advances `durable_zxid`. Raises `LogWriteError` if the log cannot be written.
         """
         if not payloads:
             return self.durable_zxid
@@ -121,9 +130,9 @@ class LogWriter:
         return self.durable_zxid
 
     def check_thread(self) -> None:
-        """Raise `durable_zxid` to the end of the thread's batch, and start on the txns that queued up meanwhile.
+        """If the writer thread has finished its batch, advance `durable_zxid` and start writing the queued txns.
 
-        Raises the error that the thread met, if any. Does nothing while the thread is idle or at work.
+        Re-raises any exception from the thread. Does nothing if the thread is idle or still working.
         """
         if not self.busy:
             return
@@ -144,26 +153,26 @@ class LogWriter:
             else:
                 self._write(payloads)
                 self.durable_zxid = self._queue_zxid
-        if self._tasks and not self.busy:  # a task that came after the thread's last look at the queue
+        if self._tasks and not self.busy:  # a task was added after the thread last checked the queue
             self._hand_over([], self.durable_zxid)
 
     def flush(self) -> None:
-        """Return when everything that was appended is durable. Until the next `append` the log is the caller's."""
+        """Block until all appended txns are durable. The caller may then access the log until the next `append`."""
         while self.busy:
             select.select([self._done_read], [], [])
             self.check_thread()
 
     def run_in_thread(self, task: Callable[[], object]) -> None:
-        """Run a slow task on the log's files in the writer thread, between two batches.
+        """Run a slow operation on the log's files in the writer thread, between two batches.
 
-        Txns that arrive meanwhile are queued. An error of the task ends the server, as an error of a batch does.
+        Txns that arrive meanwhile are queued. If the task raises, the server stops, as it does after a failed write.
         """
         self._tasks.append(task)
         if not self.busy:
             self._hand_over([], self.durable_zxid)
 
     def close(self) -> None:
-        """Write everything that was appended, and end the thread. The log itself stays open."""
+        """Write all queued txns and stop the writer thread. The log itself stays open."""
         if self._thread is not None:
             self._closing = True
             self._work.set()
@@ -193,10 +202,10 @@ class LogWriter:
         self._measured += 1
         self.sync_us += (took_ns / 1000 - self.sync_us) * max(_WEIGHT, 1 / self._measured)
 
-    # --- where the sync runs
+    # --- choosing between inline and threaded syncs
 
     def _consider_thread(self, batch_size: int) -> None:
-        """A batch was synced inline: move the sync to the thread if that would have been better."""
+        """After an inline sync, switch to the writer thread if the recent averages favour it."""
         self._batches += 1
         overlap = self.overlap() if self.sync_us > WORTH_A_THREAD_US else 0.0
         weight = max(_WEIGHT, 1 / self._batches)
@@ -211,7 +220,7 @@ class LogWriter:
             self._move_sync(to_thread=True)
 
     def _consider_inline(self) -> None:
-        """The thread has synced a batch: after enough of them, try the sync inline again."""
+        """After a threaded sync, switch back to inline syncs if enough batches have passed and syncs are fast."""
         self._batches += 1
         if self._batches >= self._thread_batches and self.sync_us < TO_INLINE_BELOW_US:
             self._move_sync(to_thread=False)
@@ -254,15 +263,15 @@ QUIET_NS = 60_000
 
 
 class CommitDelay:
-    """Commit delay: a batch of writes waits a moment for the clients that are about to write.
+    """Briefly delays a batch of writes, so that clients that are about to write can share its sync.
 
-    PostgreSQL counterpart: the setting commit_delay. ZooKeeper counterpart: the setting flushDelay.
+    A sync costs as much as about ten requests. Clients that have just received a reply usually send their next write
+    immediately, so the server waits for the clients of the last two batches.
 
-    A sync costs as much as about ten requests. Clients that were just answered usually send their next write at once,
-    so the clients of the last two batches are waited for, and share the sync.
+    * A single writer is never delayed.
+    * The delay is at most DELAY_SHARE of the sync time, and ends early if no client sends anything for QUIET_NS.
 
-    (1) A single writer never waits.
-    (2) The delay is at most DELAY_SHARE of a sync, and ends when no client has sent anything for QUIET_NS.
+    Counterparts: PostgreSQL's commit_delay and ZooKeeper's flushDelay.
     """
 
     def __init__(self, port: ClientPort, log_writer: LogWriter) -> None:
@@ -273,11 +282,11 @@ class CommitDelay:
         log_writer.overlap = self._overlap
 
     def _overlap(self) -> float:
-        """How many clients sent requests while the last batch was synced, divided by the clients in that batch."""
+        """Return the number of clients with unread requests, divided by the number of clients in the last batch."""
         return self._port.count_ready_clients() / max(1, len(self._last_batch))
 
     def wait(self) -> None:
-        """Receive until all clients of the last two batches have written, or the delay is over."""
+        """Keep reading requests until as many clients have written as in the last two batches, or the delay expires."""
         if self._log_writer.busy:
             return
         port, writers = self._port, self._port.writers

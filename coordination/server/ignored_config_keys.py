@@ -1,10 +1,10 @@
-"""Keys of zoo.cfg and properties that Apache ZooKeeper knows and this server ignores.
+"""The zoo.cfg keys and system properties that Apache ZooKeeper supports and this server ignores.
 
-ZooKeeper counterpart: QuorumPeerConfig.parseProperties, and the settings in the administrator's guide.
+* A zoo.cfg that works with Apache ZooKeeper also works here. The ignored keys are logged in a single line. Keys in
+  EXPLAINED also get a warning, because users would expect them to have an effect.
+* Keys that ZooKeeper parses as a number or a boolean must have a valid value here too (`check_ignored`).
 
-(1) A zoo.cfg that worked with Apache ZooKeeper works here. The ignored keys are logged in a single line. Keys in
-    EXPLAINED get a warning, because a user would miss their effect.
-(2) A key that ZooKeeper parses as a number or a flag must have such a value here, too (`check_ignored`).
+ZooKeeper counterparts: QuorumPeerConfig.parseProperties, and the settings in the administrator's guide.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -74,7 +74,7 @@ OF_MEMBERS = frozenset(
         "tcpKeepAlive",
     )
 )
-"""Keys that are ignored only where a server runs alone."""
+"""Keys that an ensemble member uses but a standalone server ignores."""
 
 EXPLAINED = {
     "connection_throttle_freeze_time": "no client is rejected by chance, only without connection_throttle_tokens",
@@ -100,7 +100,7 @@ EXPLAINED = {
     "oraclePath": "a quorum is always a majority, so an ensemble of two stops when one member fails",
     "quorumCnxnTimeoutMs": "cnxTimeout and syncLimit limit the wait for another member",
 }
-"""Ignored keys whose effect a user would miss, with what this server does instead. They are logged if they are on."""
+"""Ignored keys that cause a warning if they are enabled, each with a description of what this server does instead."""
 
 EXPLAINED_IF_OFF = {
     "closeSessionTxn.enabled": "the txn that closes a session lists its ephemeral znodes, as from ZooKeeper 3.6 on",
@@ -108,7 +108,7 @@ EXPLAINED_IF_OFF = {
     "snapshot.trust.empty": "a log that begins with the first txn is replayed even if there is no snapshot",
     "syncEnabled": "an observer writes its txn log like every member",
 }
-"""The same for keys that are logged if they are off."""
+"""Ignored keys that cause a warning if they are disabled, each with a description of what this server does instead."""
 
 _INTEGERS = """
 initLimit syncLimit connectToLearnerMasterLimit electionAlg observerMasterPort quorum.cnxn.threads.size
@@ -120,7 +120,7 @@ portUnification sslQuorumReloadCertFiles quorum.auth.enableSasl quorum.auth.serv
 quorum.auth.learnerRequireSasl multiAddress.enabled multiAddress.reachabilityCheckEnabled readonlymode.enabled
 """
 
-# The administrator's guide has headings that differ from the names of the properties.
+# Headings in the administrator's guide that differ from the real property names.
 _GUIDE_NAMES = {
     "connectionMaxTokens": "connection_throttle_tokens",
     "connectionTokenFillTime": "connection_throttle_fill_time",
@@ -147,7 +147,7 @@ _JVM = ("java.", "javax.", "jdk.", "sun.", "com.sun.", "logback.", "log4j", "org
 
 
 def check_ignored(reader: ConfigReader, settings: Mapping[str, str]) -> None:
-    """Raise `ConfigError` if an ignored key has a value with which ZooKeeper would not start."""
+    """Raise `ConfigError` if an ignored key has a value that would prevent ZooKeeper from starting."""
     for key in filter(settings.__contains__, _INTEGERS.split()):
         reader.integer(key, 0)
     for key in filter(settings.__contains__, _FLAGS.split()):
@@ -155,7 +155,7 @@ def check_ignored(reader: ConfigReader, settings: Mapping[str, str]) -> None:
 
 
 def explanations(settings: Mapping[str, str]) -> Iterator[str]:
-    """Yield a warning for each ignored setting whose effect a user would miss."""
+    """Yield a warning for each ignored setting that the user probably expects to have an effect."""
     for key, value in settings.items():
         is_off = value.lower() in ("false", "no", "0", "-1", "")
         if instead := (EXPLAINED_IF_OFF if is_off else EXPLAINED).get(key):
@@ -163,25 +163,25 @@ def explanations(settings: Mapping[str, str]) -> Iterator[str]:
 
 
 def of_members(settings: Iterable[str]) -> frozenset[str]:
-    """Those of the keys that have an effect on a member of an ensemble."""
+    """Return the keys that take effect only on an ensemble member, including such keys found in `settings`."""
     return OF_MEMBERS | {key for key in settings if key.startswith((QUORUM, "group.", "weight."))}
 
 
 def is_known(key: str) -> bool:
-    """Whether ZooKeeper knows `key`, beside those that this server reads one by one."""
+    """Return True if `key` is an ignored, authentication or TLS key. Keys read by `ConfigReader` are not covered."""
     return has_no_effect(key) or authentication.knows(key) or key in tls.KEYS
 
 
 def has_no_effect(key: str) -> bool:
-    """Whether ZooKeeper knows `key` (without "zookeeper.") and this server ignores it."""
+    """Return True if ZooKeeper supports `key` (given without the "zookeeper." prefix) and this server ignores it."""
     if key.startswith(QUORUM):  # a mistyped key must be reported as unknown
         return is_known(key.replace(QUORUM, "ssl.", 1))
     return key in IGNORED or key in EXPLAINED or key in EXPLAINED_IF_OFF or key.startswith((*_PREFIXES, *_JVM))
 
 
 def nearest(key: str, read: Iterable[str]) -> str | None:
-    """The known key with the most similar name; None if there is none. `read`: the keys that this server reads."""
-    import difflib  # imported here because it slows down the start, and is rarely needed
+    """Return the known key that is most similar to `key`, or None. `read` lists the keys that this server reads."""
+    import difflib  # imported lazily: it slows down startup and is rarely needed
 
     if key in _GUIDE_NAMES:
         return _GUIDE_NAMES[key]

@@ -1,10 +1,10 @@
-"""The server process: opens the ports, recovers the data, and serves until SIGTERM.
+"""The server's entry point: opens the ports, recovers the data, and serves until SIGTERM or SIGINT.
+
+* The ports are bound before the txn log is replayed, but clients are accepted only afterwards.
+* As soon as clients are served, the server notifies systemd and writes `ready <port>` to `ready_fd`.
+* SIGTERM and SIGINT stop the server with exit code 0. The txn log is synced, and sessions survive the restart.
 
 ZooKeeper counterpart: ZooKeeperServerMain.
-
-(1) The ports are bound before the txn log is read. Clients are accepted after it has been read to its end.
-(2) `ready <port>` is written to the given descriptor as soon as clients are served, and systemd is told.
-(3) SIGTERM and SIGINT end the process with exit code 0. The txn log is synced, and the sessions live on in it.
 """
 
 import os
@@ -48,7 +48,7 @@ EXIT_OK, EXIT_SETTINGS, EXIT_STORAGE, EXIT_PORT = 0, 2, 5, 6
 
 
 def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -> int:
-    """Serve until a signal comes; return an exit code. Must be called in the main thread, because of the signals."""
+    """Serve until SIGTERM or SIGINT, and return an exit code. Must run in the main thread, to receive signals."""
     assert __debug__, "invariants are asserts: do not run the server with -O"
     try:
         with ExitStack() as ports:
@@ -68,7 +68,7 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
             return EXIT_SETTINGS
         if not isinstance(reason, StorageError):
             raise
-        # A write that cannot be made durable ends the server. No client has been told that it succeeded.
+        # A write that cannot be made durable stops the server. It has not been acknowledged to any client.
         server_log.write(
             "log_write_failed" if isinstance(reason, LogWriteError) else "storage_failed", what=str(reason)
         )
@@ -77,15 +77,15 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
 
 
 def open_admin_ports(config: Config, ports: ExitStack) -> dict[str, socket.socket]:
-    """Listen for the admin server ("admin") and /metrics ("metrics"), where they are switched on.
+    """Open the listening sockets of the admin server ("admin") and /metrics ("metrics"), if they are enabled.
 
-    Raises `ConfigError` if the HTTP libraries are not installed, and `PortTakenError`.
+    Raises `ConfigError` if the HTTP libraries are not installed, and `PortTakenError` if a port cannot be bound.
     """
     wanted = {name: each for name, each in (("admin", config.admin), ("metrics", config.metrics)) if each is not None}
     if not wanted:
         return {}
     try:
-        import coordination.server.admin_server  # noqa: F401 - only here, because it slows down the start
+        import coordination.server.admin_server  # noqa: F401 - imported lazily, because it slows down startup
     except ImportError as error:
         raise ConfigError(
             f"the admin server and /metrics need the extra `admin`, and {error.name} is not installed. "
@@ -106,7 +106,7 @@ async def _serve(
     server = _Server(config, listeners, server_log)
     try:
         async with trio.open_nursery() as nursery:
-            # This comes before `ready`, because a program that reads `ready` may send SIGTERM at once.
+            # Install the handler before reporting `ready`, because the parent may send SIGTERM right away.
             await nursery.start(_end_at_signal, nursery.cancel_scope)
             await server.start(nursery, member_listeners, admin_listeners)
             notify_systemd("READY=1")
@@ -121,7 +121,7 @@ async def _serve(
 
 
 class _Server:
-    """The parts of one server and their connections. Its data is recovered when it is made."""
+    """Creates and connects the components of one server. The constructor recovers the data from disk."""
 
     def __init__(self, config: Config, listeners: list[Listener], server_log: ServerLog) -> None:
         self._config, self._listeners, self._server_log = config, listeners, server_log
@@ -191,7 +191,7 @@ class _Server:
     async def start(
         self, nursery: trio.Nursery, member_listeners: list[socket.socket], admin_listeners: dict[str, socket.socket]
     ) -> None:
-        """Returns when clients are served."""
+        """Start the server's tasks in `nursery`, and return once clients are being served."""
         config, server_log, member, snapshotter = self._config, self._server_log, self._member, self._snapshotter
         if snapshotter is not None:
             nursery.start_soon(snapshotter.run)
@@ -219,7 +219,7 @@ class _Server:
 
 
 def notify_systemd(state: str) -> None:
-    """Send a state to the service manager, if there is one that waits for it (sd_notify)."""
+    """Send `state` to systemd (sd_notify), if NOTIFY_SOCKET is set."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if address:
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
@@ -245,10 +245,10 @@ async def _end_at_signal(scope: trio.CancelScope, task_status: trio.TaskStatus[N
 
 
 def check(config: Config) -> Iterator[str]:
-    """What a server would do with these settings: the lines of `coordination serve --check zoo.cfg`.
+    """Yield the report of `coordination serve --check zoo.cfg`: the addresses, the settings and any warnings.
 
-    The certificates are loaded and nothing else is touched: no port is opened and no file is written. Raises
-    `ConfigError` if a server would not start.
+    This loads the certificates, but opens no port and writes no file. Raises `ConfigError` if the server would not
+    start.
     """
     load_certificates(config, ServerLog("off"))
     if config.ensemble is not None and config.ensemble.tls is not None:

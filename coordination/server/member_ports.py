@@ -1,4 +1,4 @@
-"""The ports for other members: the election port carries notifications, the quorum port everything else."""
+"""Network I/O between ensemble members: the election port for notifications, and the quorum port for Zab."""
 
 import socket
 import ssl
@@ -24,17 +24,15 @@ from coordination.zab.leader_election import Notification, NotificationReader, O
 from coordination.zab.membership import Address
 from coordination.zab.quorum_peer import QuorumPeer
 
-# Non-blocking sockets between members, in the server loop's poller.
-#
-# Connections are made in a thread, because a host name may take seconds to resolve; everything after that happens in
-# the server loop, as with clients.
+# The sockets between members are non-blocking and share the server loop's poller with the client sockets. Only
+# connecting happens in a thread, because resolving a host name may take seconds.
 
 RECEIVE_BYTES = 1 << 18
 SEND_BYTES = 1 << 20
 
 
 class MemberSocket:
-    """One connection to another member, with the bytes that its socket has not taken yet."""
+    """A non-blocking connection to another member, with its send buffer."""
 
     def __init__(
         self,
@@ -45,8 +43,10 @@ class MemberSocket:
         *,
         host: str | None = None,
     ) -> None:
-        """`on_close` is called when the other side ends the connection, not after `close`. `host`: the one that this
-        member has connected to; None: the other side has.
+        """Register `sock` with `sockets`.
+
+        `on_close` is called if the peer closes the connection or it fails, but not after `close`. `host` is the remote
+        host of an outgoing connection, and None for an accepted one.
         """
         self.sock = sock
         self._tls: TlsSocket | None = None
@@ -64,18 +64,18 @@ class MemberSocket:
         sockets.add(self)
 
     def send(self, data: bytes) -> None:
-        """Send these bytes after those before them."""
+        """Queue `data` behind any unsent bytes, and send as much as the socket accepts."""
         self._unsent.append(data)
         if len(self._unsent) == 1 and self._source is None:
             self._send()
 
     def send_all_of(self, source: Iterator[bytes], on_end: Callable[[], None]) -> None:
-        """Send what this iterator gives; it is asked for more whenever the socket has taken everything."""
+        """Stream the chunks of `source`, fetching the next whenever the send buffer is empty. Then call `on_end`."""
         self._source, self._on_source_end = source, on_end
         self._sockets.watch(self.sock.fileno(), writing=True)
 
     def close(self, *, after_sending: bool = False) -> None:
-        """End the connection, at once or when everything is sent."""
+        """Close the connection immediately or, with `after_sending`, once the send buffer is empty."""
         if after_sending and self._source is None and (self._unsent or (self._tls is not None and self._tls.pending)):
             self._closing = True
         elif self.sock.fileno() >= 0:
@@ -85,7 +85,7 @@ class MemberSocket:
             self.sock.close()
 
     def serve(self, events: int) -> None:
-        """The socket is ready for these events."""
+        """Read or write, according to the poller's `events`."""
         if events & READABLE:
             self._receive()
         if events & WRITABLE and self.sock.fileno() >= 0:
@@ -105,7 +105,7 @@ class MemberSocket:
                 self._sockets.server_log.write("member_tls_refused", reason=failure_reason(error))
             data = b""
         if self._tls is not None and self._unsent and data != b"":
-            self._send()  # the handshake may be over
+            self._send()  # the TLS handshake may have just completed
         if data:
             self.on_data(data)  # on the quorum port: QuorumPeer.receive
         elif data is not None:
@@ -116,7 +116,10 @@ class MemberSocket:
         self.on_close()
 
     def _send(self) -> None:
-        """Send what waits, as far as the socket takes it; of a snapshot one piece, so that clients are served, too."""
+        """Send as much buffered data as the socket accepts.
+
+        At most one snapshot chunk is fetched per call, so that a transfer does not starve the clients.
+        """
         unsent, tls, piece_read = self._unsent, self._tls, False
         try:
             if tls is not None:
@@ -138,7 +141,7 @@ class MemberSocket:
         except OSError:
             self._lost()
             return
-        # TLS may have to receive before it sends.
+        # With TLS, wait for writability only if encrypted bytes are pending: the handshake may need input first.
         waits = self._source is not None or (bool(unsent) if tls is None else tls.pending)
         if self._closing and not unsent and not waits:
             self.close()
@@ -146,7 +149,10 @@ class MemberSocket:
             self._sockets.watch(self.sock.fileno(), writing=waits)
 
     def _next_bytes(self) -> bytes:
-        """The next bytes to send, not too many: what the socket does not take is copied."""
+        """Remove and return about SEND_BYTES from the send buffer.
+
+        The limit bounds the copying after a partial send.
+        """
         unsent, taken, size = self._unsent, [], 0
         while unsent and size < SEND_BYTES:
             taken.append(unsent.popleft())
@@ -154,7 +160,7 @@ class MemberSocket:
         return taken[0] if len(taken) == 1 else b"".join(taken)
 
     def _read_source(self) -> bool:
-        """Take the next piece of the snapshot that is being sent; whether there is one."""
+        """Move the next snapshot chunk into the send buffer. Return False if there is none."""
         if self._source is None:
             return False
         piece = next(self._source, None)
@@ -167,7 +173,7 @@ class MemberSocket:
 
 
 class MemberSockets:
-    """All sockets of this member's ensemble ports, and a place for the threads that connect."""
+    """Manages all sockets of the quorum and election ports, and opens outgoing connections in threads."""
 
     def __init__(
         self,
@@ -179,13 +185,15 @@ class MemberSockets:
         *,
         keep_alive: bool = False,
     ) -> None:
-        """`on_event`: called when the server loop must take a turn though no socket is ready. `tls` None: the
-        connections are plain.
+        """Use the server loop's `poller` for all sockets.
+
+        `on_event` is called to wake the server loop when a connection attempt finishes. If `tls` is None, the
+        connections are unencrypted.
         """
         self.tls = tls
         self.server_log = server_log
         self._keep_alive = keep_alive
-        self._unresolved: set[str] = set()  # host names that were reported
+        self._unresolved: set[str] = set()  # unresolvable host names that were already logged
         self._poller = poller
         self._nursery = nursery
         self._on_event = on_event
@@ -196,11 +204,11 @@ class MemberSockets:
 
     @property
     def has_results(self) -> bool:
-        """Whether a connection was made, or was not, since the last turn."""
+        """True if a connection attempt has finished and its callback has not run yet."""
         return bool(self._results)
 
     def receive(self, ready: Iterable[tuple[int, int]]) -> None:
-        """Serve those of the ready sockets that are between members, and the new connections."""
+        """Run the callbacks of finished connection attempts, then serve the member sockets that are in `ready`."""
         while self._results:
             connected, sock = self._results.popleft()
             connected(sock)
@@ -213,7 +221,7 @@ class MemberSockets:
 
     def add(self, connection: MemberSocket) -> None:
         if self._keep_alive:
-            with suppress(OSError):  # macOS, if the other side has closed already
+            with suppress(OSError):  # fails on macOS if the peer has already closed
                 connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         fd = connection.sock.fileno()
         self._connections[fd] = connection
@@ -225,25 +233,25 @@ class MemberSockets:
         self._poller.remove(fd)
 
     def watch(self, fd: int, *, writing: bool) -> None:
-        """Whether it matters that the socket takes more bytes."""
+        """Enable or disable polling `fd` for writability."""
         if writing != (fd in self._writing):
             (self._writing.add if writing else self._writing.discard)(fd)
             self._poller.change(fd, read=True, write=writing)
 
     def listen(self, listener: socket.socket, accepted: Callable[[socket.socket], None]) -> None:
-        """Hand each connection that comes in to `accepted`."""
+        """Call `accepted` with each incoming connection on `listener`."""
         self._listeners[listener.fileno()] = listener, accepted
         self._poller.add(listener.fileno())
 
     def _accept(self, listener: socket.socket, accepted: Callable[[socket.socket], None]) -> None:
         try:
             sock, (host, port, *_) = accept_connection(listener)
-        except OSError:  # it is gone again, or there are too many open files: the other side tries again
+        except OSError:  # the connection was aborted, or file descriptors ran out; the peer will retry
             return
         accepted(network.accepted(sock, host, port))
 
     def connect(self, address: Address, timeout_ms: int, connected: Callable[[socket.socket | None], None]) -> None:
-        """Connect without holding up the server loop; None: it did not work."""
+        """Connect in the background, then call `connected` with the socket, or with None if the attempt failed."""
 
         async def run() -> None:
             dial = partial(network.dial, address.host, address.port, timeout_ms / 1000)
@@ -265,7 +273,7 @@ class MemberSockets:
 
 
 def open_member_listeners(config: Config, ports: ExitStack) -> list[socket.socket]:
-    """Listen on the quorum port and on the election port, if there is an ensemble. Raises `PortTakenError`."""
+    """Open the listening sockets of the quorum and election ports; none if standalone. Raises `PortTakenError`."""
     ensemble = config.ensemble
     if ensemble is None:
         return []
@@ -278,7 +286,7 @@ def open_member_listeners(config: Config, ports: ExitStack) -> list[socket.socke
 
 
 def listen_host(ensemble: EnsembleSettings, own: Address) -> str:
-    """Return the host for one of this member's ports. "All addresses" includes IPv6 unless every member has IPv4."""
+    """Return the host to bind a member port to. The wildcard is dual-stack unless all members have IPv4 addresses."""
     if not ensemble.listen_on_all_addresses and own.host not in ("", ALL_ADDRESSES):
         return own.host
     only_ipv4 = all(set(host) <= set("0123456789.") for host in ensemble.hosts)
@@ -286,10 +294,12 @@ def listen_host(ensemble: EnsembleSettings, own: Address) -> str:
 
 
 class ElectionPort:
-    """One connection to each other member, for notifications.
+    """Maintains one connection to each other member, for election notifications.
 
-    Between two members the one with the larger id keeps the connection that it opened; the other one asks for it by
-    opening one of its own. ZooKeeper counterpart: QuorumCnxManager.
+    Of two members, the one with the larger id opens the connection that is kept. The other one requests it by opening a
+    short-lived connection of its own.
+
+    ZooKeeper counterpart: QuorumCnxManager.
     """
 
     def __init__(
@@ -303,9 +313,9 @@ class ElectionPort:
         self._connections: dict[int, MemberSocket] = {}
         self._connecting: set[int] = set()
         self._unsent: dict[int, Notification] = {}
-        """The newest notification for each member that there is no connection to."""
+        """The latest notification for each member that is not connected yet."""
         self._addresses: dict[int, Address] = {}
-        """Of members that no configuration names: where they say that they listen."""
+        """The election addresses that members announced on connecting. Used for members that are not configured."""
         sockets.listen(listener, self._accept)
 
     def notify(self, member: int, notification: Notification) -> None:
@@ -330,7 +340,7 @@ class ElectionPort:
         if sock is None:
             return
         opening = Opening(self._peer.my_id, str(self._my_address)).encode()
-        if member > self._peer.my_id:  # it will call back
+        if member > self._peer.my_id:  # the member with the larger id will connect back
             connection = MemberSocket(sock, self._sockets, host=host)
             connection.send(opening)
             connection.close(after_sending=True)
@@ -357,7 +367,7 @@ class ElectionPort:
         connection = MemberSocket(sock, self._sockets, receive)
 
     def _identified(self, opening: Opening, connection: MemberSocket, rest: bytes) -> None:
-        """The member that opened this connection has said who it is."""
+        """Handle the `Opening` of an accepted connection: keep it if the sender's id is larger, else connect back."""
         member = opening.server_id
         host, _, port = opening.address.rpartition(":")
         if port.isdecimal():
@@ -410,7 +420,7 @@ class ElectionPort:
 
 
 class QuorumPort:
-    """The quorum port: learners connect to their leader here, and this member to its own.
+    """The quorum connections: incoming ones from learners, and the outgoing one to the leader.
 
     ZooKeeper counterparts: Leader.LearnerCnxAcceptor, Learner.connectToLeader.
     """
@@ -423,7 +433,7 @@ class QuorumPort:
         sockets.listen(listener, self._accept)
 
     def connect(self, leader: int) -> None:
-        """Connect to the leader; the peer is told how it went."""
+        """Connect to the leader in the background, and report the result to the `QuorumPeer`."""
         member = self._peer.membership.find(leader)
         assert member is not None, "only a member of the configuration can be elected"
         address = member.quorum_address
@@ -450,7 +460,7 @@ class QuorumPort:
             self._peer.disconnected(number)
 
     def send(self, messages: Iterable[tuple[int, bytes]]) -> None:
-        """Send to each connection what is for it, with one write."""
+        """Send (connection, bytes) pairs, combining the messages for each connection into one write."""
         by_connection: dict[int, list[bytes]] = {}
         for number, data in messages:
             by_connection.setdefault(number, []).append(data)
@@ -459,7 +469,7 @@ class QuorumPort:
                 connection.send(b"".join(parts))
 
     def send_snapshot(self, number: int, snapshot: Iterator[bytes]) -> None:
-        """Send a snapshot in slices, whenever the learner's socket has room."""
+        """Stream a snapshot to a learner, one chunk whenever its socket is writable."""
         if (connection := self._connections.get(number)) is not None:
             connection.send_all_of(snapshot, partial(self._peer.snapshot_sent, number))
 

@@ -1,12 +1,13 @@
-"""Server settings: combines zoo.cfg, properties and command line options into one `Config`.
+"""Combines zoo.cfg, system properties and command line options into one `Config`.
 
-ZooKeeper counterpart: QuorumPeerConfig and ServerConfig.
+* Command line options override zoo.cfg, which overrides the properties, as in ZooKeeper. The zoo.cfg key `x.y` is
+  equivalent to the property `zookeeper.x.y`, whose prefix is optional here.
+* Settings that would be unsafe to ignore are rejected, such as SASL between members or HTTPS for the admin server.
+  Unknown keys are only logged.
+* The admin server and /metrics are disabled by default. The admin server listens on loopback unless an address is
+  given.
 
-(1) A command line option wins over zoo.cfg, and zoo.cfg over the properties, as in ZooKeeper. The key `x.y` of zoo.cfg
-    is the same as the property `zookeeper.x.y`. Here the prefix may be left out.
-(2) Settings that would silently do something else than asked are rejected, such as several ensemble members or an admin
-    server over TLS. Other unknown keys are only logged.
-(3) The admin server and /metrics are off by default, and listen on loopback unless an address is given.
+ZooKeeper counterparts: QuorumPeerConfig and ServerConfig.
 """
 
 import re
@@ -58,22 +59,25 @@ _SECRETS = ("password", "digest", "secret", "token")
 _NO_SECRETS = ("connection_throttle_tokens", "digest.enabled", "admin.tokenFile")
 _COMMENT = re.compile(r"\s#")
 _PROPERTY_WINS = ("jute.", "znode.")
-"""For these keys the properties win, because ZooKeeper does not read them from zoo.cfg: it looks for the property
-`jute.maxbuffer`, and the key of zoo.cfg becomes `zookeeper.jute.maxbuffer`."""
+"""Prefixes of the keys for which a property overrides zoo.cfg.
+
+ZooKeeper does not read these keys from zoo.cfg: it looks up the property `jute.maxbuffer`, for example, whereas the
+zoo.cfg key becomes `zookeeper.jute.maxbuffer`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientPortSettings:
-    """Limits and options of the sockets that clients connect to."""
+    """Limits and socket options for client connections."""
 
     connections_per_host_max: int = 60
-    """maxClientCnxns; 0 is no limit."""
+    """The maximum number of connections from one host (maxClientCnxns); 0 means unlimited."""
     connections_max: int = 0
-    """maxCnxns; 0 is no limit."""
+    """The maximum number of connections in total (maxCnxns); 0 means unlimited."""
     sessionless_ms: int = 10_000
     """A connection that has sent no ConnectRequest after this time is closed (nio.sessionlessCnxnTimeout)."""
     handshakes_max: int = -1
-    """TLS handshakes in progress, above which new TLS clients are rejected; -1 is no limit."""
+    """The maximum number of concurrent TLS handshakes. Further TLS clients are rejected; -1 means unlimited."""
     keep_alive: bool = False
     """SO_KEEPALIVE on every client socket (clientTcpKeepAlive)."""
 
@@ -82,47 +86,47 @@ class ClientPortSettings:
 class Config:
     host: str = "127.0.0.1"
     host_is_default: bool = False
-    """Neither the settings nor the options say on which address clients are served."""
+    """True if neither the settings nor the command line specify the client address."""
     port: int | None = 2181
-    """None: there is only the secure port."""
+    """The plain client port, or None if only the secure port is open."""
     secure_host: str = "127.0.0.1"
     secure_port: int | None = None
     ssl: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """The keys `ssl.*`. They may contain passwords."""
+    """The `ssl.*` settings. They may contain passwords."""
     data_dir: Path | None = None
-    """None: the server keeps everything in memory."""
+    """The data directory, or None for an in-memory server."""
     data_log_dir: Path | None = None
     pipeline: Settings = field(default_factory=Settings)
     client_port: ClientPortSettings = field(default_factory=ClientPortSettings)
     outstanding_max: int = 10_000
-    """Txns in flight, above which no client is read from until the log has caught up."""
+    """Reading from clients pauses while more than this many txns are in flight."""
     words: frozenset[str] = frozenset(("srvr",))
-    """The four letter words that are answered."""
+    """The whitelist of four letter words."""
     file: Path | None = None
-    """The zoo.cfg that the settings came from."""
+    """The path of the zoo.cfg that the settings were read from."""
     ensemble: EnsembleSettings | None = None
-    """None: the server runs alone."""
+    """The ensemble settings, or None for a standalone server."""
     force_sync: bool = True
     listen_backlog: int = -1
-    """How many connections may wait to be accepted; -1: the server's default."""
+    """The length of the accept queue; -1 selects the default."""
 
     port_unification: bool = False
     """The plain client port also accepts TLS clients."""
     certificates_reloaded: bool = False
-    """Key store and trust store are loaded again when their files change."""
+    """Reload the key store and the trust store when their files change."""
     directory_autocreate: bool = True
-    """A missing data directory is created."""
+    """Create the data directory if it does not exist."""
     prealloc_bytes: int = 64 << 20
     log_bytes_max: int = 0
-    """A larger log file is followed by a new one (txnLogSizeLimitInKb); 0: a new one begins with each snapshot only."""
+    """Roll the txn log when its file exceeds this size (txnLogSizeLimitInKb). If 0, roll it only at snapshots."""
     snapshot_compression: str = ""
-    """"" or "gz"."""
+    """The compression of new snapshots: "gz", or "" for none."""
     snap_count: int = SNAP_COUNT_DEFAULT
     snap_log_bytes: int = 4 << 30
-    """At most this many bytes of log are written between two snapshots (snapSizeLimitInKb); 0: no limit."""
+    """Take a snapshot after at most this many bytes of txn log (snapSizeLimitInKb); 0 means unlimited."""
     snap_retain_count: int = 3
     purge_interval_h: int = 0
-    """How often old files are deleted, beginning at the start; 0, ZooKeeper's default: never."""
+    """Hours between purges of old snapshots and logs, the first at startup. 0 (the default) disables purging."""
     log: LogSettings = field(default_factory=LogSettings)
     audit: AuditSettings | None = None
     admin: AdminSettings | None = None
@@ -134,15 +138,15 @@ class Config:
     """The properties, with secrets masked."""
     unknown_keys: tuple[str, ...] = ()
     effective: Mapping[str, str] = field(default_factory=dict)
-    """Every setting that counts, with its value or default; secrets are masked."""
+    """Every setting in effect, with its value or default. Secrets are masked."""
     did_you_mean: Mapping[str, str] = field(default_factory=dict)
-    """For unknown keys, the known key with a similar name."""
+    """Maps unknown keys to the most similar known key."""
     keys_without_effect: tuple[str, ...] = ()
     """Keys that Apache ZooKeeper knows and this server ignores."""
     warnings: tuple[str, ...] = ()
-    """Settings that do not have the effect that a user would expect."""
+    """Warnings about settings that do not have the effect that the user probably expects."""
     places: Mapping[str, str] = field(default_factory=dict)
-    """For each key, the file and line of its value."""
+    """The file and line where each key is set, for error messages."""
 
 
 def build(
@@ -155,11 +159,11 @@ def build(
     my_id: str | None = None,
     places: Mapping[str, str] | None = None,
 ) -> Config:
-    """Combine the settings. Options that are None were not given. Raises `ConfigError`.
+    """Merge the settings into a `Config`. Options that are None count as unset. Raises `ConfigError`.
 
-    `jaas_text` is the content of the file that the property `java.security.auth.login.config` names, `dynamic` that of
-    the file that `dynamicConfigFile` names, and `my_id` the first line of the file `myid` in dataDir. `places` has the
-    file and line of each key, for error messages.
+    `jaas_text` is the content of the file in the property `java.security.auth.login.config`. `dynamic` holds the
+    settings of the `dynamicConfigFile`, and `my_id` is the first line of the `myid` file in dataDir. `places` maps each
+    key to its file and line, for error messages.
     """
     properties = {key.removeprefix("-D"): value for key, value in properties.items()}
     named = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
@@ -177,7 +181,7 @@ def build(
     _remove_member_line(merged, members.client_address)
     others = members.configuration.members.values() if members.configuration is not None else ()
     remote_hosts = [each.quorum_address.host for each in others if not is_loopback(each.quorum_address.host)]
-    # As in Apache ZooKeeper, clients come from where the members are. Java's 0.0.0.0 includes IPv6.
+    # If members are on other hosts, listen on all addresses, as ZooKeeper does. Java's 0.0.0.0 includes IPv6.
     everywhere = ALL_ADDRESSES_IPV6 if any(":" in host for host in remote_hosts) else ALL_ADDRESSES
     default_host = everywhere if remote_hosts else "127.0.0.1"
     config = Config(
@@ -212,7 +216,7 @@ def build(
 
 
 def _with_clients(config: Config, reader: ConfigReader, options: Mapping[str, Any], default_host: str) -> Config:
-    """The ports for clients, who may connect, and how much of their work may be under way."""
+    """Return `config` with the settings for client ports, connection limits and request throttling."""
     secure = reader.has("secureClientPort")
     only_secure = secure and not reader.has("clientPort")
     whitelist, given_words = reader.text("4lw.commands.whitelist", ""), options.get("words")
@@ -235,14 +239,14 @@ def _with_clients(config: Config, reader: ConfigReader, options: Mapping[str, An
             handshakes_max=reader.integer("netty.server.outstandingHandshake.limit", -1, at_least=-1),
             keep_alive=reader.flag("clientTcpKeepAlive", False),
         ),
-        # In ZooKeeper these limit two queues, one after the other. Here both pause the reading from clients.
+        # In ZooKeeper these two keys limit consecutive queues. Here both pause reading from clients.
         outstanding_max=min(reader.integer("globalOutstandingLimit", 10_000, at_least=1), requests_max),
         words=_words(whitelist if given_words is None else given_words, read_only_mode=read_only_mode),
     )
 
 
 def _with_files(config: Config, reader: ConfigReader) -> Config:
-    """The txn log and the snapshots."""
+    """Return `config` with the settings for the txn log and snapshots."""
     data, data_log = reader.text("dataDir", ""), reader.text("dataLogDir", "")
     compression = reader.text("snapshot.compression.method", "").lower()
     if compression not in ("", "gz", "snappy"):
@@ -261,7 +265,7 @@ def _with_files(config: Config, reader: ConfigReader) -> Config:
         snapshot_compression="gz" if compression else "",
         snap_count=reader.integer("snapCount", SNAP_COUNT_DEFAULT, at_least=2),
         snap_log_bytes=max(0, reader.integer("snapSizeLimitInKb", 4 << 20)) << 10,
-        # ZooKeeper raises smaller numbers to three, too.
+        # ZooKeeper also enforces a minimum of three.
         snap_retain_count=max(3, reader.integer("autopurge.snapRetainCount", 3)),
         purge_interval_h=max(0, reader.integer("autopurge.purgeInterval", 0)),
     )
@@ -318,7 +322,7 @@ def _with_remarks(
     properties: Mapping[str, str],
     options: Mapping[str, Any],
 ) -> Config:
-    """What users are told about their settings: which ones count, and which ones do not have the effect they expect."""
+    """Return `config` with its diagnostics: the effective settings, unknown and ignored keys, and warnings."""
     used = reader.effective | {
         "tickTime": str(config.pipeline.tick_time_ms),
         "minSessionTimeout": str(config.pipeline.min_session_timeout_ms),
@@ -352,7 +356,7 @@ def _with_remarks(
 def _warnings(
     merged: Mapping[str, str], ensemble_keys: Container[str], zoo_cfg: Mapping[str, str], properties: Mapping[str, str]
 ) -> Iterator[str]:
-    """Settings that do not have the effect that a user would expect."""
+    """Yield a warning for each setting that does not have the effect that the user probably expects."""
     yield from ignored_config_keys.explanations({key: merged[key] for key in merged if key not in ensemble_keys})
     if "secureClientPortAddress" in merged and "secureClientPort" not in merged:
         yield "secureClientPortAddress has no effect without secureClientPort"
@@ -378,7 +382,7 @@ def _warnings(
 
 
 def _remove_member_line(merged: dict[str, str], address: Address | None) -> None:
-    """Remove the `server.N` line. Its client address is used if there is no clientPort."""
+    """Remove the `server.N` lines from `merged`. If clientPort is not set, take it from `address`."""
     for key in [key for key in merged if key.startswith("server.")]:
         del merged[key]
     if address is not None and "clientPort" not in merged:
@@ -413,8 +417,10 @@ def _masked(key: str, value: str) -> str:
 
 
 def _words(text: str, *, read_only_mode: bool) -> frozenset[str]:
-    """The whitelist; srvr is always in it, because zkServer.sh asks it, and isro where clients look for a server that
-    can write (source: FourLetterCommands.isEnabled).
+    """Parse the whitelist of four letter words.
+
+    As in FourLetterCommands.isEnabled, `srvr` is always allowed, because zkServer.sh uses it. `isro` is allowed if
+    read-only mode is enabled, because clients use it to find a writable server.
     """
     names = ["srvr", *(["isro"] if read_only_mode else []), *(each.strip() for each in text.split(",") if each.strip())]
     if any(name in ("*", "all") for name in names):

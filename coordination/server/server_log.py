@@ -1,15 +1,16 @@
-"""The server's own log: one line with fields per event.
+"""The server's structured log: one line per event.
 
-ZooKeeper counterpart: its use of slf4j and logback.
+By default, lines are written to stderr as JSON. `open_server_log` adds log files and a readable format for terminals.
+All values are escaped fields, so a name that contains a newline or an escape character cannot forge a log line
+(CVE-2026-84439).
 
-Lines are JSON on stderr by default; `open_server_log` adds files and a format for terminals. All values are fields,
-so a name with a newline or an escape character in it cannot forge a line (CVE-2026-84439).
+* Secrets are never logged. Session passwords and credentials have types that mask themselves, and fields with names
+  such as `password` are always masked.
+* A failing sink does not stop the server.
+* Each event that clients can trigger is limited to LINES_PER_S_MAX lines per second, so that a flood of bad requests
+  cannot fill the disk. The next line reports the number of dropped lines in its `suppressed` field.
 
-(1) No secret is logged. Session passwords and credentials have types that mask themselves, and fields with certain
-    names are masked whatever they hold.
-(2) A sink that cannot write does not stop the server.
-(3) Events that any client can cause are limited to LINES_PER_S_MAX lines per second each, so that a flood of bad
-    requests does not fill the disk. The next line that is written counts the missing ones in the field `suppressed`.
+ZooKeeper uses slf4j and logback instead.
 """
 
 import json
@@ -43,7 +44,7 @@ _EVENTS = {
     """,
 }
 _LEVEL_OF = {event: LEVELS.index(level) for level, events in _EVENTS.items() for event in events.split()}
-"""All other events have the level info."""
+"""The level of each event, as an index into LEVELS. Events that are not listed have the level "info"."""
 _RATE_LIMITED = [
     "answers_too_large",
     "auth_failed",
@@ -60,7 +61,7 @@ _RATE_LIMITED = [
 ]
 LINES_PER_S_MAX = 10
 _IN_HEX = frozenset(("session_id", "zxid", "client_zxid", "log_zxid"))
-_LONG = (1 << 64) - 1  # a negative id is shown as its 64 bits, as Java does
+_LONG = (1 << 64) - 1  # negative ids are shown as unsigned, as in Java
 _MASKED = frozenset(("password", "credential", "digest", "token", "secret"))
 
 
@@ -68,14 +69,14 @@ class Sink(NamedTuple):
     """A destination for log lines."""
 
     least: int
-    """The lowest level that is written here, as an index of LEVELS."""
+    """The minimum level that this sink writes, as an index into LEVELS."""
     render: Callable[[dict[str, Any]], str]
     write: Callable[[str], object]
-    """Writes one line. `OSError` and `ValueError` are ignored."""
+    """Writes one line. `ServerLog` ignores any `OSError` or `ValueError` that it raises."""
 
 
 class _RateLimit:
-    """Allows LINES_PER_S_MAX lines per second, and counts the others."""
+    """Allows LINES_PER_S_MAX lines per second, and counts the suppressed ones."""
 
     __slots__ = ("_lines", "_second", "suppressed")
 
@@ -101,7 +102,7 @@ class ServerLog:
         sinks: Sequence[Sink] = (),
         audit_log: Sink | None = None,
     ) -> None:
-        """Without `sinks`, write JSON lines of at least `level` to `stream`, by default stderr."""
+        """Log to `sinks` or, if none are given, write JSON lines of at least `level` to `stream` (default: stderr)."""
         self._sinks = sinks or [stream_sink(level, stream, as_json)]
         self._audit_log = audit_log
         self._rate_limits = {event: _RateLimit() for event in _RATE_LIMITED}
@@ -126,22 +127,22 @@ class ServerLog:
             try:
                 sink.write(sink.render(line) + "\n")
             except (OSError, ValueError):
-                pass  # the reader of stderr is gone, or the disk is full
+                pass  # stderr was closed, or the disk is full
 
 
 def as_json(line: dict[str, Any]) -> str:
-    """One JSON object in ASCII, so that no control character reaches a terminal."""
+    """Render a log line as ASCII-only JSON, so that no control character reaches a terminal."""
     return json.dumps(line, default=str)
 
 
 def as_pairs(line: dict[str, Any]) -> str:
-    """Readable pairs for a terminal. Values are Python literals, so that no escape sequence gets through."""
+    """Render a log line as key=value pairs for a terminal. Values are Python literals, which escapes control codes."""
     at = datetime.fromtimestamp(line["time_ms"] / 1000).isoformat(timespec="milliseconds")
     return " ".join(f"{key}={value!r}" for key, value in {"time": at, **line}.items() if key != "time_ms")
 
 
 def stream_sink(level: str, stream: TextIO | None, render: Callable[[dict[str, Any]], str]) -> Sink:
-    """A sink that writes lines to `stream`, or to stderr if it is None, and flushes each of them."""
+    """Return a sink that writes and flushes each line to `stream`, or to stderr if `stream` is None."""
 
     def write(text: str) -> None:
         # sys.stderr is looked up for each line, because tests and programs replace it.
@@ -153,10 +154,10 @@ def stream_sink(level: str, stream: TextIO | None, render: Callable[[dict[str, A
 
 
 def pipe_sink(fd: int) -> Sink:
-    """A sink for the program that has started this server. Its lines have `t_ns`, the monotonic clock.
+    """Return a sink that writes to a pipe of the parent process, adding a monotonic timestamp `t_ns` to each line.
 
-    A program that reads too slowly misses lines, and never holds the server up. Lines that a pipe might cut are left
-    out.
+    The sink never blocks the server: lines are dropped if the parent reads too slowly, or if they are too long for an
+    atomic pipe write.
     """
     os.set_blocking(fd, False)
 
@@ -174,10 +175,9 @@ def pipe_sink(fd: int) -> Sink:
 def open_server_log(
     settings: LogSettings, level: str = "info", audit: AuditSettings | None = None, *, fd: int | None = None
 ) -> ServerLog:
-    """Open the log as the settings say. `level` is that of the console, unless the settings name one. `fd`: see
-    `pipe_sink`.
+    """Create the server log from its settings. Raises `ConfigError` if a log file cannot be opened.
 
-    Raises `ConfigError` if a file cannot be opened.
+    `level` is the default console level. `fd` is an optional pipe that also receives the log (see `pipe_sink`).
     """
     console = settings.console_level or (level if settings.file is None else "error")
     sinks = [stream_sink(console, None, as_pairs if sys.stderr.isatty() else as_json)]
@@ -201,14 +201,14 @@ def _file_sink(level: str, path: Path, bytes_max: int, count: int, keys: str) ->
 
 
 class RotatingFile:
-    """A log file that is renamed to `name.1` when it is full.
+    """A log file that is rotated to `name.1`, `name.2`, ... when it reaches its size limit.
 
-    At most `count` older files are kept; `name.1` is the newest of them. Lines that cannot be written, as on a full
-    disk, are counted, and the next line that can be written is preceded by their number.
+    At most `count` rotated files are kept, and `name.1` is the newest. Lines that cannot be written, for example on a
+    full disk, are counted. The next successful write reports that count first.
     """
 
     def __init__(self, path: Path, bytes_max: int, count: int) -> None:
-        """Open the file, or a new one, for appending. Raises `OSError`."""
+        """Open the file for appending, creating it if necessary. Raises `OSError`."""
         self._path = path
         self._bytes_max = bytes_max
         self._count = count
@@ -217,7 +217,7 @@ class RotatingFile:
         self._open()
 
     def write(self, text: str) -> None:
-        """Write a line as a whole or not at all. Raises `OSError`."""
+        """Write one line, either completely or not at all. Raises `OSError`."""
         data = text.encode()
         try:
             if self._fd < 0:

@@ -1,19 +1,19 @@
-"""The server loop: one task that serves all clients and keeps time.
+"""The server loop: one task that serves all clients and handles all timeouts.
 
-Each turn takes the same steps, in the order that etcd's raft library asks of its caller:
+Each turn of the loop takes the same steps, in the order that etcd's raft library asks of its caller:
 
-    receive    read every socket that is ready; the pipeline answers reads and decides writes
-    replicate  one write and one sync of the txn log for all writes of the turn; what is committed is applied
+    receive    read every ready socket; the pipeline answers reads and turns writes into txns
+    replicate  write and sync all txns of the turn as one batch, and apply those that are committed
     send       one send per connection
 
-ZooKeeper counterpart: the threads and queues between its request processors.
+* The reply to a write, and every visible effect of it, comes only from `Pipeline.committed`.
+* The loop yields to other trio tasks at least every TURNS_MS.
+* All sockets with unread requests are read before a session expires, so suspending the server does not expire the
+  sessions of live clients.
+* Reading from clients pauses while more than `outstanding_max` txns are in flight, or more than QUEUED_BYTES_MAX are
+  queued behind a sync.
 
-(1) The reply to a write, and every visible effect of it, can only come out of `Pipeline.committed`.
-(2) The loop yields to other trio tasks at least every TURNS_MS.
-(3) Before a session expires, every socket with unread requests has been read. A server that was suspended does not
-    blame its clients.
-(4) What is in flight is bounded: `outstanding_max` txns, and QUEUED_BYTES_MAX of them behind a sync. Beyond that no
-    client is read from.
+ZooKeeper counterpart: the threads and queues between its request processors.
 """
 
 import time
@@ -35,37 +35,35 @@ from coordination.wire.server_connection import FourLetterWord
 QUEUED_BYTES_MAX = 64 << 20
 TURNS_MS = 20
 FOUR_LETTER_WORDS_MS = 5
-"""Four letter words take at most this much of a turn, but for the last one."""
+"""The time budget for four letter words in one turn of the loop. The last reply may overrun it."""
 
 
 class Replication(Protocol):
-    """Makes txns durable and commits them: on this server's disk alone (`Standalone`), or on those of a quorum
-    (`EnsembleMember`).
-    """
+    """Makes txns durable and commits them, either locally (`Standalone`) or on a quorum (`EnsembleMember`)."""
 
     @property
     def decides_writes(self) -> bool:
-        """Whether a client's write begins with a sync here; a follower sends it on at once."""
+        """True if this server creates the txns for writes. A learner forwards writes to the leader instead."""
 
     @property
     def is_ready(self) -> bool:
-        """Whether there is something to do though no socket is ready."""
+        """True if there is work to do even though no socket is ready."""
 
     def receive(self, ready: ReadySockets) -> None:
         """Read the ready sockets of other members."""
 
     def replicate(self, txns: list[bytes]) -> None:
-        """Make the txns of a turn durable, and have the pipeline apply what is committed by now."""
+        """Make `txns` durable, and have the pipeline apply all txns that are committed by now."""
 
     def tick(self) -> None:
-        """Time has passed."""
+        """Handle the timeouts that are due."""
 
     def next_deadline(self) -> int | None:
-        """When `tick` has something to do, in ms of the server's clock."""
+        """Return the time at which `tick` must next be called, in ms on the server's clock, or None."""
 
 
 class Standalone:
-    """A server that runs alone: a durable txn is a committed one."""
+    """Replication for a standalone server: a txn is committed as soon as it is on the local disk."""
 
     is_ready = False
     decides_writes = True
@@ -76,7 +74,7 @@ class Standalone:
         self._committed_zxid = 0
 
     def receive(self, ready: ReadySockets) -> None:
-        """There are no other members."""
+        """Do nothing: a standalone server has no peers to read from."""
 
     def replicate(self, txns: list[bytes]) -> None:
         durable_zxid = self._log_writer.append(txns, self._pipeline.last_proposed_zxid)
@@ -85,7 +83,7 @@ class Standalone:
             self._pipeline.committed(durable_zxid)
 
     def tick(self) -> None:
-        """There are no other members to wait for."""
+        """Do nothing: a standalone server has no replication timeouts."""
 
     def next_deadline(self) -> int | None:
         return None
@@ -116,7 +114,7 @@ class ServerLoop:
         self._timer = trio.CancelScope()
 
     async def run(self) -> None:
-        """Serve until cancelled. `LogWriteError`: a write cannot be made durable, and the server must end."""
+        """Serve until cancelled. Raises `LogWriteError` if the txn log cannot be written; the server must then exit."""
         poller = self._port.poller
         poller.add(self._log_writer.fileno())
         self._port.open()
@@ -134,15 +132,15 @@ class ServerLoop:
 
     @property
     def _has_work(self) -> bool:
-        """Whether there is something to do though no socket is ready."""
+        """True if there is work to do even though no socket is ready."""
         return bool(self._port.fair_queue or self._words or self._pipeline.is_ready or self._replication.is_ready)
 
     def wake(self) -> None:
-        """Take a turn now, because something happened that no socket tells of."""
+        """Run the loop now, for an event that the poller cannot see."""
         self._take_turns()
 
     def _take_turns(self) -> bool:
-        """Take turns until nothing is left to do (True), or until other tasks should run (False)."""
+        """Run turns until no work is left (return True), or until it is time to yield to other tasks (return False)."""
         poll, counters = self._port.poller.ready, self._pipeline.counters
         first_began = began = time.monotonic()
         while (ready := poll()) or self._has_work:
@@ -160,7 +158,7 @@ class ServerLoop:
         return True
 
     def _turn(self, ready: ReadySockets) -> list[Connection]:
-        """Serve what the ready sockets hold; return the connections that had output."""
+        """Run one turn of the loop for the `ready` sockets, and return the connections that had output."""
         self._set_clock()
         self._port.receive(ready)
         self._replication.receive(ready)
@@ -201,7 +199,7 @@ class ServerLoop:
                 break
 
     def _limit_in_flight(self) -> None:
-        """Pause reading when too much is in flight, and go on when half of it is done."""
+        """Pause reading from clients when the in-flight limit is exceeded, and resume at half of the limit."""
         load = max(self._pipeline.outstanding / self._outstanding_max, self._log_writer.queued_bytes / QUEUED_BYTES_MAX)
         if load > 1 and not self._port.paused:
             self._port.pause(True)
@@ -227,7 +225,7 @@ class ServerLoop:
         self._timer.deadline = float("inf") if deadline is None else deadline / 1000
 
     async def _keep_time(self) -> None:
-        """Expire sessions and connections when their time is over."""
+        """Wait for each deadline, then expire sessions and handle connection and replication timeouts."""
         while True:
             with trio.CancelScope() as self._timer:
                 self._set_timer()
@@ -239,14 +237,14 @@ class ServerLoop:
             self._replication.tick()
             self._port.tick(self._pipeline.now_ms)
             self._replicate_and_send()
-            while self._has_work and not self._is_due():  # clients may always have more for us
+            while self._has_work and not self._is_due():  # busy clients must not delay the next deadline
                 await trio.lowlevel.checkpoint()
                 self._take_turns()
 
     async def _read_all_sockets(self) -> None:
-        """Read requests that wait in sockets, so that their sessions do not expire.
+        """Read all pending requests, so that the sessions that sent them do not expire.
 
-        The poller reports at most READY_MAX sockets at a time, the longest waiting first.
+        This may take several rounds, because the poller reports at most READY_MAX sockets at a time.
         """
         for _ in range(2 + self._port.connection_count // READY_MAX):
             await trio.lowlevel.checkpoint()

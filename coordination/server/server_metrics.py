@@ -1,9 +1,9 @@
-"""Metrics: all values of `mntr` and /metrics, under ZooKeeper's names.
+"""The metrics reported by `mntr` and /metrics, under ZooKeeper's names.
 
-ZooKeeper counterpart: ServerMetrics, MonitorCommand and DefaultMetricsProvider.
+Each metric has the same meaning as in ZooKeeper. Metrics that do not apply to this server, such as the sizes of
+ZooKeeper's internal queues, are omitted.
 
-A name has the same meaning as in ZooKeeper, and its value is measured. Metrics that this server cannot measure, such
-as those of Java's queues, are left out.
+ZooKeeper counterparts: ServerMetrics, MonitorCommand and DefaultMetricsProvider.
 """
 
 import os
@@ -27,18 +27,18 @@ COUNTER_SET: Final = "counters by namespace"
 PERCENTILES = (("p50", 0.5), ("p95", 0.95), ("p99", 0.99), ("p999", 0.999))
 Number: TypeAlias = int | float
 LOOPBACK_V6 = "0:0:0:0:0:0:0:1"
-CONNECT_RESPONSE_BYTES = 41  # with its frame
+CONNECT_RESPONSE_BYTES = 41  # including the length prefix
 
 
 class Metric(NamedTuple):
     name: str
     kind: str
     value: Number | Histogram | dict[str, int]
-    """A dict has one value per namespace."""
+    """A number, a histogram, or a dict with one number per namespace."""
 
 
 def collect(stats: ServerStats) -> Iterator[Metric]:
-    """Yield all metrics with their present values."""
+    """Yield all metrics with their current values."""
     for name, value in _gauges(stats):
         yield Metric(name, GAUGE, value)
     for name, value in _counters(stats):
@@ -51,7 +51,7 @@ def collect(stats: ServerStats) -> Iterator[Metric]:
 
 
 def monitor(stats: ServerStats) -> Iterator[tuple[str, Number | str]]:
-    """Yield the lines of `mntr`, without the prefix `zk_`."""
+    """Yield the (key, value) pairs that `mntr` prints, without the `zk_` prefix."""
     yield "version", VERSION_LINE
     yield "server_state", stats.mode
     if stats.peer is not None:
@@ -97,18 +97,18 @@ def _gauges(stats: ServerStats) -> Iterator[tuple[str, Number]]:
     local, remote = _tls_connections(stats)
     yield "non_mtls_local_conn_count", local
     yield "non_mtls_remote_conn_count", remote
-    yield "connection_drop_probability", 0.0  # none is rejected by chance
+    yield "connection_drop_probability", 0.0  # this server never drops connections at random
     yield "outstanding_tls_handshake", stats.port.handshake_count
 
 
 def _ensemble_gauges(peer: QuorumPeer | None) -> Iterator[tuple[str, int]]:
-    """The numbers that only a member of an ensemble has."""
+    """Yield the gauges that only an ensemble member has."""
     if peer is None:
         return
     yield "quorum_size", len(peer.configuration.voters)
     if peer.observes and peer.learner is not None:
         yield "observer_master_id", peer.learner.leader
-    if peer.learner is not None:  # since it follows this leader
+    if peer.learner is not None:  # these counters restart with each new leader
         yield "learner_proposal_received_count", peer.learner.proposals_received
         yield "learner_commit_received_count", peer.learner.commits_received
     leader = peer.leader
@@ -150,12 +150,12 @@ def _counters(stats: ServerStats) -> Iterator[tuple[str, int]]:
     yield "digest_mismatches_count", 0 if stats.pipeline.digest is None else stats.pipeline.digest.mismatches
     if stats.peer is not None:
         yield "looking_count", stats.peer.looking_count
-    # Such an error ends this server, so a running one has had none.
+    # An unrecoverable error stops this server, so the count is always 0.
     yield "unrecoverable_error_count", 0
 
 
 def _response_bytes(stats: ServerStats) -> int:
-    """The size of all replies, without frame lengths, ConnectResponses, watch events and four letter words."""
+    """Return the bytes sent in replies, excluding framing, ConnectResponses, watch events and four letter words."""
     counters, traffic = stats.pipeline.counters, stats.port.traffic
     replies = max(0, stats.packets_sent - counters.events_sent - counters.connect_requests)
     others = counters.watch_bytes + traffic.word_bytes + counters.connect_requests * CONNECT_RESPONSE_BYTES
@@ -163,9 +163,9 @@ def _response_bytes(stats: ServerStats) -> int:
 
 
 def _quotas(stats: ServerStats) -> Iterator[tuple[str, dict[str, int]]]:
-    """Limits and usage, added up by the first part of the path (source: QuotaMetricsUtils).
+    """Yield the quota limits and usage, summed by top-level znode as in ZooKeeper's QuotaMetricsUtils.
 
-    A hard limit replaces the soft one; -1 is no limit.
+    A hard limit takes precedence over a soft limit. -1 means unlimited.
     """
     nodes = stats.pipeline.tree.nodes
     found: dict[str, dict[str, int]] = {}
@@ -204,7 +204,7 @@ def _histograms(stats: ServerStats) -> Iterator[tuple[str, str, Histogram]]:
         yield "leader_unavailable_time", BASIC, stats.elections.leader_unavailable_ms
     yield "readlatency", ADVANCED, counters.read_latency_ms()
     yield "updatelatency", ADVANCED, counters.update_latency_ms
-    # A standalone server has only the log between a proposal and its commit.
+    # On a standalone server, only the log write separates a proposal from its commit.
     yield "propagation_latency", ADVANCED, counters.update_latency_ms
     yield "sync_processor_queue_and_flush_time_ms", ADVANCED, counters.update_latency_ms
 
@@ -212,14 +212,14 @@ def _histograms(stats: ServerStats) -> Iterator[tuple[str, str, Histogram]]:
 def _open_files() -> int:
     for directory in ("/proc/self/fd", "/dev/fd"):
         try:
-            return len(os.listdir(directory)) - 1  # without the one that lists them
+            return len(os.listdir(directory)) - 1  # exclude the descriptor that listdir itself opens
         except OSError:
             continue
     return -1
 
 
 def _tls_connections(stats: ServerStats) -> tuple[int, int]:
-    """The number of TLS clients without a certificate: from this host, and from others."""
+    """Return the numbers of local and of remote TLS clients that presented no certificate."""
     local = remote = 0
     for client in stats.port.clients:
         if client.tls is not None and client.tls.established and client.tls.certificate is None:

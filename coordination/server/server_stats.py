@@ -1,9 +1,9 @@
-"""Server statistics: counters, latencies, connections, sessions and watches of the running server.
+"""Statistics of the running server: counters, latencies, connections, sessions and watches.
 
-ZooKeeper counterpart: ServerStats, ZooKeeperServerConf, Environment and ServerCnxn.getConnectionInfo.
+The four letter words, the admin commands and /metrics all report these values. They are computed on demand, and contain
+no secrets.
 
-The four letter words, the admin commands and /metrics all format these values. They are computed when they are asked
-for. None of them is secret.
+ZooKeeper counterparts: ServerStats, ZooKeeperServerConf, Environment and ServerCnxn.getConnectionInfo.
 """
 
 import os
@@ -32,12 +32,12 @@ from coordination.zab.leader_election import ServerState
 from coordination.zab.quorum_peer import QuorumPeer
 
 VERSION_LINE = "3.9.5-brokerdemo, built on 2026-11-22 00:00 UTC"
-"""Clients and probes expect a version of ZooKeeper first: the release whose protocol this server speaks."""
+"""The reported version. It starts with the compatible ZooKeeper release, because clients and probes parse it."""
 TRACE_MASK = 0b1_0011_0010
-"""ZooKeeper's default: CLIENT_REQUEST, SERVER_PACKET, SESSION and WARNING of ZooTrace. It has no effect here."""
+"""ZooKeeper's default trace mask (CLIENT_REQUEST, SERVER_PACKET, SESSION, WARNING). It has no effect here."""
 
 _MODES = {ServerState.LEADING: "leader", ServerState.FOLLOWING: "follower", ServerState.OBSERVING: "observer"}
-# The names of operations in FinalRequestProcessor.
+# The abbreviations that ZooKeeper's FinalRequestProcessor uses for the last operation of a connection.
 _OPERATIONS = {
     opcodes.PING: "PING",
     opcodes.MULTI: "MULT",
@@ -74,7 +74,7 @@ class StorageStats:
     init_ms: Histogram = field(default_factory=Histogram)
     snapshot_load_ms: Histogram = field(default_factory=Histogram)
     txns_loaded: Histogram = field(default_factory=Histogram)
-    """How many txns were replayed."""
+    """The number of txns replayed during recovery."""
     txns_load_ms: Histogram = field(default_factory=Histogram)
     snapshot_ms: Histogram = field(default_factory=Histogram)
     snapshot_errors: int = 0
@@ -82,13 +82,13 @@ class StorageStats:
 
 @dataclass(slots=True)
 class ElectionStats:
-    """How long a member of an ensemble was without a leader."""
+    """The durations of an ensemble member's elections, and of the outages around them."""
 
     election_ms: Histogram = field(default_factory=Histogram)
     unavailable_ms: Histogram = field(default_factory=Histogram)
-    """From the loss of the last role until clients are served again."""
+    """The time from losing the previous role until clients are served again."""
     leader_unavailable_ms: Histogram = field(default_factory=Histogram)
-    """The same, of the member that leads then."""
+    """Like `unavailable_ms`, but recorded only when this member becomes the leader."""
 
 
 class ServerStats:
@@ -103,7 +103,7 @@ class ServerStats:
         client_port: int,
         secure_client_port: int,
     ) -> None:
-        """`client_port` and `secure_client_port` are the actual port numbers, -1 for none. The settings may say 0."""
+        """Gather the sources of statistics. The two port numbers are the ones actually bound, or -1 if disabled."""
         self.config = config
         self.pipeline = pipeline
         self.port = port
@@ -112,7 +112,7 @@ class ServerStats:
         self.client_port = client_port
         self.secure_client_port = secure_client_port
         self.peer: QuorumPeer | None = None
-        """None: the server runs alone."""
+        """The server's `QuorumPeer`, or None for a standalone server."""
         self.elections = ElectionStats()
         self.trace_mask = TRACE_MASK
         self._begin = time.monotonic()
@@ -121,7 +121,7 @@ class ServerStats:
 
     @property
     def mode(self) -> str:
-        """The word after `Mode:`; empty while a member of an ensemble serves no clients."""
+        """The `Mode:` value of `srvr`, or "" while an ensemble member is not serving clients."""
         peer = self.peer
         if peer is None:
             return "standalone"
@@ -140,7 +140,7 @@ class ServerStats:
 
     @property
     def packets_sent(self) -> int:
-        """The number of replies and watch events. Every request that is not outstanding has been replied to."""
+        """The number of replies and watch events sent. Replies are counted as requests received minus outstanding."""
         counters = self.pipeline.counters
         outstanding = sum(_outstanding(client) for client in self.port.clients)
         return max(0, counters.received - outstanding) + counters.events_sent
@@ -178,7 +178,7 @@ class ServerStats:
     # --- files and environment
 
     def directory(self, kind: str) -> Path | None:
-        """The directory of the snapshots ("data") or of the txn logs ("log"); None if the server is in memory."""
+        """Return the snapshot directory ("data") or the txn log directory ("log"), or None for an in-memory server."""
         config = self.config
         top = (config.data_log_dir if kind == "log" else None) or config.data_dir
         return None if top is None else top.absolute() / VERSION_DIRECTORY
@@ -197,7 +197,7 @@ class ServerStats:
         return size
 
     def newest_snapshot(self) -> tuple[int, int] | None:
-        """The zxid of the newest snapshot, and when it was written in s since 1970; None if there is none."""
+        """Return the zxid and the modification time (Unix seconds) of the latest snapshot, or None if there is none."""
         directory = self.directory("data")
         try:
             found = snapshot_files(directory) if directory else []
@@ -226,7 +226,7 @@ class ServerStats:
     # --- connections and sessions
 
     def connections(self) -> Iterator[tuple[Client, dict[str, Any]]]:
-        """Each connection with what `cons` says of it, under the names of ZooKeeper's admin server."""
+        """Yield each client with the statistics that `cons` reports, keyed by the admin server's field names."""
         now_ms, wall_ms = self.pipeline.now_ms, self.pipeline.wall_ms
         for client in self.port.clients:
             connection = client.connection
@@ -257,14 +257,14 @@ class ServerStats:
             )
 
     def sessions_by_expiry(self) -> dict[int, list[int]]:
-        """Session ids by the time when they expire without a new request, in ms of the server's clock."""
+        """Return the session ids grouped by expiry time, in ms on the server's clock."""
         found: dict[int, list[int]] = {}
         for session in self.pipeline.sessions.by_id.values():
             found.setdefault(expiry_ms(session), []).append(session.id)
         return dict(sorted(found.items()))
 
     def connections_by_expiry(self) -> dict[int, list[Client]]:
-        """Clients by the time when their session expires, or when they must have sent a ConnectRequest."""
+        """Return the clients grouped by deadline: their session's expiry, or else their ConnectRequest timeout."""
         found: dict[int, list[Client]] = {}
         for client in self.port.clients:
             session = client.connection.session
@@ -276,31 +276,31 @@ class ServerStats:
         return dict(sorted(found.items()))
 
     def wall_ms(self, at_ms: int) -> int:
-        """Convert a time of the server's clock to ms since 1970."""
+        """Convert a time on the server's monotonic clock to Unix time in ms."""
         return self.pipeline.wall_ms + at_ms - self.pipeline.now_ms
 
     def ephemerals(self) -> dict[int, list[str]]:
-        """The paths of the ephemerals by session id."""
+        """Return the paths of all ephemeral znodes, grouped by session id."""
         return {owner: list(paths) for owner, paths in self.pipeline.tree.ephemerals.items()}
 
     def digests(self) -> list[ZxidDigest]:
-        """The digest of the tree at every 128th zxid; empty if `digest.enabled` is off."""
+        """Return the tree digests recorded at every 128th zxid; empty if `digest.enabled` is false."""
         return [] if self.pipeline.digest is None else self.pipeline.digest.history()
 
-    # --- watches for data and existence; ZooKeeper does not show those for children
+    # --- data and exists watches; like ZooKeeper, the reports omit child watches
 
     def watched_paths(self) -> dict[int, list[str]]:
-        """The watched paths by session id."""
+        """Return the watched paths, grouped by session id."""
         watches = self.pipeline.watches.data.by_watcher()
         return {connection.session_id: paths for connection, paths in watches.items()}
 
     def watching_sessions(self) -> dict[str, list[int]]:
-        """The ids of the watching sessions by path."""
+        """Return the ids of the watching sessions, grouped by path."""
         watches = self.pipeline.watches.data.by_path()
         return {path: [each.session_id for each in connections] for path, connections in watches.items()}
 
     def watches(self) -> tuple[int, int, int]:
-        """The number of watching connections, of watched paths, and of watches."""
+        """Return the numbers of watching connections, of watched paths and of watches."""
         table = self.pipeline.watches.data
         return table.watchers, table.paths, len(table)
 
@@ -311,7 +311,7 @@ def _outstanding(client: Client) -> int:
 
 
 def _memory() -> list[tuple[str, int]]:
-    """The machine's memory in bytes. Java reports its heap here."""
+    """Return the machine's free, max and total memory in bytes. ZooKeeper reports its Java heap under these names."""
     try:
         page = os.sysconf("SC_PAGE_SIZE")
         total = os.sysconf("SC_PHYS_PAGES") * page

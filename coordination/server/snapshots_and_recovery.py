@@ -1,6 +1,6 @@
-"""The data directory of a running server: recovery at the start, then snapshots from time to time.
+"""Recovers the server's state from the data directory at startup, and takes periodic snapshots.
 
-ZooKeeper counterpart: ZKDatabase.loadDataBase, FileTxnSnapLog.restore, the snapshots of SyncRequestProcessor, and
+ZooKeeper counterparts: ZKDatabase.loadDataBase, FileTxnSnapLog.restore, the snapshots of SyncRequestProcessor, and
 DatadirCleanupManager.
 """
 
@@ -30,7 +30,10 @@ from coordination.zab.packets import SIGNATURE
 
 
 def open_store(config: Config) -> TxnSnapLog:
-    """Open the files of `config.data_dir`, which must not be None. Raises `StorageError` and `ConfigError`."""
+    """Open the txn log and snapshots in `config.data_dir`, which must be set.
+
+    Raises `StorageError` or `ConfigError`.
+    """
     assert config.data_dir is not None
     for directory in (config.data_dir, config.data_log_dir or config.data_dir):
         if not config.directory_autocreate and not (directory / VERSION_DIRECTORY).is_dir():
@@ -55,10 +58,9 @@ def recover(
     stats: StorageStats,
     on_txn: Callable[[int, bytes], None] = lambda zxid, payload: None,
 ) -> None:
-    """Bring the pipeline to the state of the files. An empty directory gets its first snapshot.
+    """Load the latest snapshot into the pipeline and replay the txn log. Write snapshot.0 if the directory is empty.
 
-    `on_txn` is called with the zxid and the payload of each txn that is replayed.
-    Raises `StorageError`.
+    `on_txn` is called with the zxid and payload of each replayed txn. Raises `StorageError`.
     """
     begin = time.monotonic()
     for repair in store.repairs:
@@ -112,7 +114,7 @@ def read_epochs(store: TxnSnapLog) -> tuple[int, int]:
         accepted = max(log_epoch, current or 0)
         write_epoch(store.directory, ACCEPTED_EPOCH, accepted)
     if current is None or current < log_epoch:
-        # A leader's history was written, and a crash came before its epoch; or this server ran alone until now.
+        # Either a crash hit between writing a leader's history and its epoch, or this server was standalone.
         current = log_epoch
         write_epoch(store.directory, CURRENT_EPOCH, current)
     if current > accepted:
@@ -132,22 +134,22 @@ def _unreadable(zxid: int, error: RemoteProtocolError, store: TxnSnapLog) -> Sto
     )
 
 
-# The server creates almost no cyclic garbage. But a full collection looks at every znode, which takes half a second for
-# a million. So objects that have survived for a while are moved to the permanent generation (`gc.freeze`), which the
-# collector does not look at. They are still freed when their last reference goes. Only cycles among them would leak.
-# No collection looks at more than YOUNG_OBJECTS * COLLECTIONS objects, which takes a few milliseconds.
+# Garbage collector tuning. The server creates almost no cyclic garbage, but a full collection visits every znode, which
+# takes half a second for a million. Objects that have survived for a while are therefore moved to the permanent
+# generation (`gc.freeze`), which the collector skips. Reference counting still frees them; only cycles among them would
+# leak. No collection visits more than YOUNG_OBJECTS * COLLECTIONS objects, which takes a few milliseconds.
 
 YOUNG_OBJECTS = 10_000
-"""A collection starts when this many objects have been created since the last one."""
+"""A garbage collection starts after this many objects have been allocated since the previous one."""
 COLLECTIONS = 10
-"""After this many collections, all living objects are frozen."""
+"""All live objects are frozen (`gc.freeze`) after this many garbage collections."""
 
 _collections = 0
 
 
 @contextmanager
 def collector_off() -> Iterator[None]:
-    """Switch the collector off during the recovery, and freeze everything that was loaded."""
+    """Disable the garbage collector during recovery, then freeze all objects that were loaded."""
     gc.collect()
     gc.disable()
     try:
@@ -158,14 +160,14 @@ def collector_off() -> Iterator[None]:
 
 
 def freeze() -> None:
-    """Move all living objects to the permanent generation."""
+    """Move all live objects to the garbage collector's permanent generation."""
     global _collections
     _collections = 0
     gc.freeze()
 
 
 def tune_collector() -> None:
-    """Set the thresholds for a running server, and freeze objects from now on."""
+    """Set the garbage collector's thresholds for a running server, and start freezing objects periodically."""
     gc.set_threshold(YOUNG_OBJECTS, 2 * COLLECTIONS, 1000)
     if _after_collection not in gc.callbacks:
         gc.callbacks.append(_after_collection)
@@ -180,21 +182,24 @@ def _after_collection(phase: str, info: dict[str, int]) -> None:
 
 
 SLICE_NODES = 100
-"""A znode takes 3 us, or a few times as much if it is not in the caches. So a slice takes less than 1 ms."""
+"""The number of znodes encoded per snapshot slice.
+
+A znode takes 3 us, or a few times that on cache misses, so a slice blocks the loop for less than 1 ms.
+"""
 WRITE_BYTES = 256 << 10
-"""How much is handed to the thread at a time. A hand-over costs as much as a slice."""
+"""The number of snapshot bytes passed to the writing thread at a time. One handover costs as much as one slice."""
 
 
 class Snapshotter:
-    """Decides when a snapshot is due, and writes it. The caller runs `run` as a task.
+    """Schedules and writes snapshots. The caller must start `run` as a task.
 
-    A task encodes the znodes in small slices between the clients' requests, and a thread writes them to the disk.
+    The task encodes the znodes in small slices between client requests, and a thread writes them to disk.
 
-    (1) Clients wait for at most SLICE_NODES znodes at a time, and never for the snapshot's disk.
-    (2) There is one snapshot at a time. If it fails, the error is logged and the next one is due after another
-        snapCount. Nothing is lost, because the txn log has everything.
-    (3) A txn is applied to the tree after it was synced. So the log always covers the whole snapshot.
-    (4) An empty directory gets snapshot.0 first, because Apache ZooKeeper rejects a txn log without a snapshot.
+    * Clients wait for at most SLICE_NODES znodes to be encoded, and never for the snapshot's disk I/O.
+    * Only one snapshot is written at a time. A failure is logged, and the next attempt follows after another snapCount.
+      No data is lost, because the txn log has every txn.
+    * A txn is applied to the tree only after it has been synced, so the log always covers everything in the snapshot.
+    * An empty directory gets snapshot.0 first, because Apache ZooKeeper rejects a txn log without a snapshot.
     """
 
     def __init__(
@@ -219,16 +224,16 @@ class Snapshotter:
         self._taking = trio.Lock()
         self._scope = trio.CancelScope()
         self._paused = False
-        self._txns_left = 0  # until the next snapshot, while paused
+        self._txns_left = 0  # txns remaining until the next snapshot, saved while paused
         self.schedule(store.newest_snapshot_zxid())
 
     def schedule(self, from_zxid: int) -> None:
-        """Choose when the next snapshot is due: after 50 to 100 % of the limits, counted from `from_zxid`.
+        """Schedule the next snapshot at 50 to 100 % of the txn count and log size limits, counting from `from_zxid`.
 
-        The number is random, so that the members of an ensemble do not all write at the same time.
+        The point is random, so that the members of an ensemble do not all take their snapshots at the same time.
         """
         half = self._snap_count // 2
-        epoch_begin = self._pipeline.tree.last_zxid >> 32 << 32  # zxids jump when a new leader begins
+        epoch_begin = self._pipeline.tree.last_zxid >> 32 << 32  # zxids jump at the start of an epoch
         self._due_at = max(from_zxid, epoch_begin) + half + random.randrange(half + 1)
         half = self._snap_log_bytes // 2
         self._due_bytes = self._store.log.appended_bytes + half + random.randrange(half + 1) if half else None
@@ -251,7 +256,10 @@ class Snapshotter:
             await self.take_snapshot()
 
     async def take_snapshot(self) -> Path | None:
-        """Take a snapshot now and return its path. None: it failed, and the log says why."""
+        """Take a snapshot now and return its path.
+
+        Return None if snapshots are paused or it failed, which is logged.
+        """
         async with self._taking:
             if self._paused:
                 return None
@@ -260,14 +268,14 @@ class Snapshotter:
         return None
 
     def pause(self) -> None:
-        """Take no snapshot until `resume`, and give up the one that is being taken."""
+        """Cancel any snapshot in progress, and take no new ones until `resume` is called."""
         if not self._paused:
             self._paused = True
             self._txns_left = self._due_at - self._pipeline.tree.last_zxid
             self._scope.cancel()
 
     def resume(self) -> None:
-        """Go on, with the zxids of a new epoch."""
+        """Resume taking snapshots, carrying the remaining txn count over to the new epoch."""
         self._paused = False
         self._due_at = self._pipeline.tree.last_zxid + self._txns_left
 
@@ -282,7 +290,8 @@ class Snapshotter:
                 zxid, sessions, tree.acl_table(), tree.dump(), self._pipeline.zxid_digest
             )
             try:
-                self._writer.run_in_thread(self._store.log.roll)  # a new file, so that older ones can be deleted later
+                # start a new log file, so that older ones can be purged
+                self._writer.run_in_thread(self._store.log.roll)
                 path = await _write(snapshot)
             except BaseException:
                 snapshot.abort()
@@ -335,7 +344,7 @@ LEARNER_SLICE_NODES = 300
 
 
 def snapshot_for_learner(pipeline: Pipeline) -> Iterator[bytes]:
-    """The tree as another member of the ensemble gets it, in slices. What changes meanwhile comes after it as txns."""
+    """Yield a snapshot of the tree for a learner, in chunks. Changes made during the transfer follow as txns."""
     tree = pipeline.tree
     sessions = {session.id: session.timeout_ms for session in pipeline.sessions.by_id.values()}
     acls = tree.acl_table()

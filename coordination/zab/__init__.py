@@ -1,15 +1,15 @@
-"""The agreement protocol between the members of an ensemble: election, discovery, synchronisation, broadcast.
+"""Zab, the replication protocol of an ensemble: leader election, discovery, synchronisation and broadcast.
 
-    quorum_peer      one member: its role, its epochs, and the order in which things reach its disk
-    leader_election  which member leads, and the notifications by which the members agree
-    leader           discovery, synchronisation and broadcast, as the leader runs them
-    learner          the same three phases on the other side: a follower or an observer
-    learner_handler  what a leader knows of one learner, and what it sends so that both have one history
-    membership       who belongs to the ensemble and what a quorum is
-    packets          the messages of the quorum port
-    peer_output      what a member wants done: things to send, to write, to deliver
+    quorum_peer      one member: its role, its epochs, and the order of its disk writes
+    leader_election  fast leader election and its notification messages
+    leader           the leader's side of discovery, synchronisation and broadcast
+    learner          the follower's and observer's side of the same three phases
+    learner_handler  the leader's state for one learner, and the choice between DIFF, TRUNC and SNAP
+    membership       the ensemble's configuration, quorum rules and reconfig
+    packets          the wire format of the quorum port
+    peer_output      the actions that the protocol asks for: sends, disk writes and deliveries
 
-The protocol and its bytes are those of Apache ZooKeeper 3.9 (package org.apache.zookeeper.server.quorum), so that
-members of both programs form one ensemble. The phases have the names of the paper: Junqueira, Reed, Serafini, "Zab:
+The protocol and its wire format match Apache ZooKeeper 3.9 (package org.apache.zookeeper.server.quorum), so both
+servers can be mixed in one ensemble. The phases are named as in the paper: Junqueira, Reed, Serafini, "Zab:
 High-performance broadcast for primary-backup systems", DSN 2011.
 """

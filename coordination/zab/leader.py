@@ -1,8 +1,8 @@
-"""The leader: discovery, synchronisation and broadcast.
+"""The leader's side of Zab: discovery, synchronisation and broadcast.
 
-    discovery        a quorum connects (FOLLOWERINFO); the new epoch is above all that they have accepted (LEADERINFO)
-    synchronisation  a quorum accepts it (ACKEPOCH), gets this member's history, and has it on disk (ACK of NEWLEADER)
-    broadcast        each txn goes to all followers and is committed when a quorum has it on disk
+    discovery        a quorum connects (FOLLOWERINFO); the leader picks a higher epoch than any of theirs (LEADERINFO)
+    synchronisation  a quorum accepts the epoch (ACKEPOCH) and persists the leader's history (ACK of NEWLEADER)
+    broadcast        each txn is proposed to all followers, and committed once a quorum has it on disk
 
 ZooKeeper counterparts: Leader and LearnerHandler.
 """
@@ -32,7 +32,10 @@ from coordination.zab.peer_output import (
 )
 
 COUNTER_MAX = 0xF0000000
-"""Txns of one epoch; a quarter of a billion are left for the time until the next tick."""
+"""The leader steps down once the zxid counter exceeds this value.
+
+The check runs once per tick, so the limit leaves a margin of about 268 million txns before the counter overflows.
+"""
 
 
 class Leader:
@@ -47,7 +50,7 @@ class Leader:
         *,
         reconfig_enabled: bool = False,
     ) -> None:
-        """All of this member's log is history from now on, also what no quorum had."""
+        """Start discovery. The leader adopts its whole log, including txns that were never committed."""
         self._my_id = my_id
         self._membership = membership
         self._log = log
@@ -61,20 +64,20 @@ class Leader:
         self._epoch_accepted_by: set[int] = set()
         self.epoch_is_current = False
         self._synced = {my_id}
-        """Who has this leader's history on disk."""
+        """Ids of the members that have this leader's history on disk."""
         self.last_zxid = out.last_zxid
-        """Of the newest proposal."""
+        """The zxid of the latest proposal."""
         self.outstanding: deque[Txn] = deque()
         self._acked = {my_id: out.last_zxid}
-        """By member: up to which zxid it has acked; each acks in order."""
+        """The highest zxid that each member has acked, by server id. Members ack in zxid order."""
         self._syncs: deque[tuple[int, LearnerHandler]] = deque()
         self._began_ms = now_ms
         self._ping_at_ms = now_ms
         self.proposal_sizes = -1, -1, -1
-        """Bytes of the last, the smallest and the largest."""
+        """The size in bytes of the latest, the smallest and the largest proposal; -1 before the first one."""
         self._reconfig_enabled = reconfig_enabled
         self.ended: str | None = None
-        """Why this member cannot lead any longer."""
+        """The reason why this leader must step down, or None while it can lead."""
         self._discover()
 
     # --- connections
@@ -83,7 +86,7 @@ class Leader:
         self.learners[connection] = LearnerHandler(connection, self._out, now_ms)
 
     def disconnected(self, connection: int) -> None:
-        """What the learner has acked is still on its disk, so it still counts."""
+        """Remove a learner. Its earlier acks still count, because those txns remain on its disk."""
         self.learners.pop(connection, None)
         self._check_quorum()
 
@@ -94,7 +97,10 @@ class Leader:
     # --- packets
 
     def receive(self, connection: int, received: Iterable[Packet], now_ms: int) -> None:
-        """Packets of one learner. RemoteProtocolError, RejectedError: hang up."""
+        """Handle packets from one learner.
+
+        Raises `RemoteProtocolError` or `RejectedError` if the caller must close the connection.
+        """
         learner = self.learners.get(connection)
         if learner is None:
             return
@@ -134,9 +140,11 @@ class Leader:
                 self._synchronise(learner)
                 return
             if learner.summary > self._summary:
-                # It may hold what was committed. Later, a quorum will have vouched for this history.
+                # The learner may hold committed txns that this leader lacks. Once a quorum has accepted the epoch, this
+                # check is no longer needed.
                 raise RejectedError(f"{learner!r} has a newer history than its leader")
-            # Epoch -1: it accepted this epoch before, perhaps from another leader. zxid -1: it has lost its database.
+            # Two kinds of ack do not count towards the quorum. Epoch -1: the learner had already accepted this epoch,
+            # perhaps from another leader. zxid -1: the learner has lost its database.
             if -1 not in learner.summary:
                 self._epoch_accepted_by.add(learner.server_id)
             self._establish_epoch()
@@ -144,7 +152,7 @@ class Leader:
             raise RemoteProtocolError(f"{packet!r} came from {learner!r}")
 
     def _discover(self) -> None:
-        """The epoch is chosen when a quorum has said which ones it has accepted."""
+        """Choose the new epoch once a quorum has reported its accepted epochs."""
         if not self.epoch and self._membership.has_quorum(self._accepted_epochs):
             self.epoch = max(self._accepted_epochs.values()) + 1
             self._out.write(SaveAcceptedEpoch(self.epoch))
@@ -159,12 +167,12 @@ class Leader:
         self._establish_epoch()
 
     def _send_leaderinfo(self, learner: LearnerHandler) -> None:
-        if self.phase is not Phase.DISCOVERY:  # else the epoch is not on disk yet
+        if self.phase is not Phase.DISCOVERY:  # during discovery the epoch is not on disk yet
             version = packets.PROTOCOL_VERSION.to_bytes(4, "big")
             learner.send(encode(packets.LEADERINFO, self.epoch << 32, version))
 
     def _establish_epoch(self) -> None:
-        """A quorum has promised to follow no older leader: this history may become that of the epoch."""
+        """Persist the new epoch as currentEpoch once a quorum has promised to follow no older leader."""
         if self._out.current_epoch != self.epoch and self._membership.has_quorum(self._epoch_accepted_by):
             self._out.write(SaveCurrentEpoch(self.epoch))
             self._out.once_persisted(self._begin_synchronisation)
@@ -172,7 +180,8 @@ class Leader:
     def _begin_synchronisation(self) -> None:
         self.epoch_is_current = True
         if self._reconfig_enabled and self._membership.newest.version == 0:
-            # From now on it is newer than the file of a member that joins, which may name a part of the members.
+            # Give the configuration a version, so that it supersedes the file of a joining member, which may list only
+            # some of the members.
             self._membership.proposed = replace(self._membership.committed, version=self.epoch << 32)
         for learner in list(self.learners.values()):
             if learner.summary is not None:
@@ -182,11 +191,14 @@ class Leader:
     # --- synchronisation
 
     def _synchronise(self, learner: LearnerHandler) -> None:
-        """Send what it lacks. From this moment on it gets every proposal and commit, so nothing falls in between."""
+        """Send a learner the history that it lacks.
+
+        From now on the learner also receives every new proposal and commit, so it cannot miss a txn.
+        """
         assert learner.summary is not None
         learner.phase = Phase.SYNCHRONISATION
         learner.receives = True
-        self._acked.pop(learner.server_id, None)  # a TRUNC takes from its log what it may have acked before
+        self._acked.pop(learner.server_id, None)  # a TRUNC may remove txns that the learner acked earlier
         committed = self._log.last_zxid
         last_zxid = self.epoch << 32 if self.phase is Phase.BROADCAST and committed >> 32 < self.epoch else committed
         plan = plan_sync(learner.summary[1], self._log, last_zxid)
@@ -204,8 +216,10 @@ class Leader:
             self._send_newleader(learner)
 
     def snapshot_sent(self, connection: int) -> None:
-        """The learner has the snapshot. It may hold txns that were committed while it was sent: their packets come
-        before NEWLEADER, up to where the learner expects some txns a second time.
+        """Continue a learner's synchronisation after its snapshot has been sent.
+
+        The snapshot is fuzzy: it may contain txns that were committed during the transfer. Their packets are sent
+        before NEWLEADER, because the learner tolerates duplicate txns only until then.
         """
         learner = self.learners.get(connection)
         if learner is not None and learner.held is not None:
@@ -239,7 +253,7 @@ class Leader:
     # --- broadcast
 
     def propose(self, payloads: list[bytes]) -> None:
-        """Txns with the zxids after `last_zxid`, in order."""
+        """Propose txns to the followers and append them to the log. Their zxids must follow `last_zxid` in order."""
         first = self.last_zxid + 1
         self.last_zxid += len(payloads)
         sizes = list(map(len, payloads))
@@ -264,7 +278,7 @@ class Leader:
         self._commit()
 
     def _commit(self) -> None:
-        """Commit what a quorum has on disk, and everything before it."""
+        """Commit all outstanding proposals up to the highest zxid that a quorum has acked."""
         if not self.outstanding:
             return
         first = self.outstanding[0][0]
@@ -276,7 +290,7 @@ class Leader:
             return
         zxid = min(zxid, self.outstanding[-1][0])
         while first <= zxid:
-            # A learner answers each `sync` between the txns that came before and after it.
+            # Split the commits at each pending `sync`, so that its reply keeps its place among the txns.
             last = min(zxid, max(first, self._syncs[0][0])) if self._syncs else zxid
             if (proposed := self._membership.proposed) is not None and first <= proposed.version <= last:
                 last = max(first, proposed.version - 1)
@@ -290,7 +304,7 @@ class Leader:
             first = last + 1
 
     def _commit_reconfig(self, configuration: Configuration) -> None:
-        """From here on the new configuration counts. If this member does not lead in it, the others elect a leader."""
+        """Commit a reconfig txn and activate its configuration. Step down if this member is no longer a voter."""
         zxid, payload = self.outstanding.popleft()
         self._log.extend([(zxid, payload)])
         self._out.deliver.append(Committed([(zxid, payload)]))
@@ -321,9 +335,9 @@ class Leader:
                 learner.send(commits)
 
     def sync(self, connection: int, zxid: int) -> None:
-        """The learner's client is answered once everything up to `zxid` is committed, and before anything else is.
+        """Queue a learner's `sync`. The reply is sent after the commit of `zxid` and before any later commit.
 
-        `zxid`: of the newest txn when the `sync` came. Its learner expects the answer before those of later requests.
+        `zxid` is the latest proposal at the time the `sync` arrived. The learner relies on this order.
         """
         learner = self.learners.get(connection)
         if learner is not None:
@@ -350,7 +364,7 @@ class Leader:
             raise RemoteProtocolError(f"{packet!r} came from {learner!r}")
 
     def revalidated(self, connection: int, session_id: int, *, valid: bool) -> None:
-        """Answer a RevalidateReceived."""
+        """Tell a learner whether a session is still valid, in reply to its REVALIDATE."""
         learner = self.learners.get(connection)
         if learner is not None:
             learner.send(encode(packets.REVALIDATE, -1, packets.encode_validity(session_id, valid=valid)))
@@ -380,18 +394,21 @@ class Leader:
         return self._ping_at_ms if self.phase is Phase.BROADCAST else self._began_ms + self._timing.init_ms
 
     def _check_quorum(self) -> None:
-        """Without a quorum nothing can be committed, and a follower that comes back finds no quorum that follows."""
+        """Step down if the leader and its synced followers no longer form a quorum.
+
+        Nothing could be committed, and a returning follower would not join a leader that has no quorum.
+        """
         if self.phase is Phase.BROADCAST and not self._membership.has_quorum({self._my_id, *self.followers}):
             self.ended = "no quorum of followers is left"
 
     @property
     def synced_members(self) -> set[int]:
-        """This member, and all that have its history."""
+        """The ids of this leader and of all learners that are in sync with it."""
         return {self._my_id, *self.followers, *self.observers}
 
     @property
     def observers(self) -> list[int]:
-        """Observers that have this leader's history."""
+        """The ids of the observers that are in sync with this leader."""
         return [each.server_id for each in self.learners.values() if each.phase is Phase.BROADCAST and each.observes]
 
     @property
@@ -399,12 +416,12 @@ class Leader:
         return len(self._syncs)
 
     def uptime_ms(self, now_ms: int) -> int:
-        """How long this member leads."""
+        """Return the time since this member was elected."""
         return now_ms - self._began_ms
 
     @property
     def followers(self) -> list[int]:
-        """Followers that have this leader's history and get its proposals."""
+        """The ids of the followers that are in sync with this leader and receive its proposals."""
         return [
             each.server_id for each in self.learners.values() if each.phase is Phase.BROADCAST and not each.observes
         ]

@@ -1,8 +1,9 @@
-"""Which member leads: each tells the others its vote, in notifications, until a quorum has the same one.
+"""Fast leader election: members exchange votes in notifications until a quorum agrees on one.
 
-ZooKeeper counterparts: FastLeaderElection, and the messages of QuorumCnxManager. The election only makes a good leader
-likely; that there is one leader in an epoch, with everything that was committed, is guaranteed by discovery and
-synchronisation.
+The election only makes it likely that a suitable leader is chosen. Discovery and synchronisation guarantee that each
+epoch has one leader, and that this leader has every committed txn.
+
+ZooKeeper counterparts: FastLeaderElection, and the messages of QuorumCnxManager.
 """
 
 from collections.abc import Callable
@@ -14,7 +15,7 @@ from coordination.errors import RemoteProtocolError
 from coordination.zab.membership import Configuration, Membership
 
 PROTOCOL_VERSION = -65536
-PROTOCOL_VERSION_ADDRESSES = -65535  # several addresses, separated by a bar
+PROTOCOL_VERSION_ADDRESSES = -65535  # several addresses, separated by "|"
 ADDRESS_BYTES_MAX = 2048
 NOTIFICATION_BYTES_MAX = 524_288
 NOTIFICATION_VERSION = 2
@@ -25,7 +26,7 @@ _LENGTH = Struct(">i")
 
 
 class ServerState(IntEnum):
-    """What a member does. ZooKeeper counterpart: QuorumPeer.ServerState."""
+    """The role of a member. ZooKeeper counterpart: QuorumPeer.ServerState."""
 
     LOOKING = 0
     FOLLOWING = 1
@@ -34,7 +35,7 @@ class ServerState(IntEnum):
 
 
 class Opening(NamedTuple):
-    """What the opener of a connection says of itself: its id and the address of its own election port."""
+    """The first message on an election connection: the sender's id and the address of its election port."""
 
     server_id: int
     address: str
@@ -45,7 +46,11 @@ class Opening(NamedTuple):
 
 
 def decode_opening(data: bytes) -> tuple[Opening, int] | None:
-    """The message and its length; None: it is not whole yet. RemoteProtocolError: it is malformed."""
+    """Decode the first message of an election connection.
+
+    Returns the message and its size in bytes, or None if `data` is incomplete. Raises `RemoteProtocolError` if the
+    message is malformed.
+    """
     if len(data) < _OPENING.size:
         return None
     version, server_id, length = _OPENING.unpack_from(data)
@@ -64,7 +69,7 @@ def decode_opening(data: bytes) -> tuple[Opening, int] | None:
 
 
 class Notification(NamedTuple):
-    """A member's vote and its state. `round` counts elections (ZooKeeper: electionEpoch, logicalclock)."""
+    """A member's vote and its state. `round` is the election round (electionEpoch or logicalclock in ZooKeeper)."""
 
     state: ServerState
     leader: int
@@ -81,7 +86,7 @@ class Notification(NamedTuple):
 
 
 def decode_notification(body: bytes) -> Notification:
-    """A notification without its length in front."""
+    """Decode a notification whose length prefix has been removed."""
     if len(body) < _NOTIFICATION.size:
         raise RemoteProtocolError(f"a notification of {len(body)} bytes; those of releases before 3.5 are not read")
     state, leader, zxid, round_, epoch, _, length = _NOTIFICATION.unpack_from(body)
@@ -90,18 +95,18 @@ def decode_notification(body: bytes) -> Notification:
         raise RemoteProtocolError(f"a notification with {len(text)} bytes of configuration says {length}")
     try:
         return Notification(ServerState(state), leader, zxid, round_, epoch, text.decode())
-    except ValueError as error:  # a state that does not exist, a text that is not UTF-8
+    except ValueError as error:  # an unknown state, or invalid UTF-8
         raise RemoteProtocolError(f"a notification cannot be read: {error}") from None
 
 
 class NotificationReader:
-    """Turns the bytes of an election connection, after the opening, into notifications."""
+    """Splits the byte stream of an election connection into notifications. Starts after the `Opening` message."""
 
     def __init__(self) -> None:
         self._kept = b""
 
     def receive_data(self, data: bytes) -> list[Notification]:
-        """The notifications that are whole now. RemoteProtocolError: the bytes are not of this protocol."""
+        """Buffer `data` and return all complete notifications. Raises `RemoteProtocolError` on malformed input."""
         data = self._kept + data
         found: list[Notification] = []
         pos = 0
@@ -119,18 +124,18 @@ class NotificationReader:
 
 
 FINALIZE_WAIT_MS = 200
-"""How long a better vote is waited for once a quorum agrees (ZooKeeper: finalizeWait)."""
+"""How long to wait for a better vote after a quorum agrees (finalizeWait in ZooKeeper)."""
 RESEND_MS, RESEND_MS_MAX = 200, 60_000
 NO_VOTE = -(1 << 63)
-"""What an observer says in each field of its vote."""
+"""The value that a non-voting member puts in every field of its vote."""
 EMPTY_ZXID = -1
 """The zxid in the vote of a member that abstains, because its database is unexpectedly empty."""
 ABSTAINING_RESEND_MS_MAX = 1000
-"""Nobody announces the outcome of an election, so a member that took no part in it has to ask."""
+"""The maximum resend interval of an abstaining member. It must poll, because election results are not announced."""
 
 
 class Vote(NamedTuple):
-    """Compared field by field: the larger vote wins."""
+    """A vote for a leader. Votes are compared field by field, and the larger one wins."""
 
     peer_epoch: int
     zxid: int
@@ -138,7 +143,7 @@ class Vote(NamedTuple):
 
 
 class _Heard(NamedTuple):
-    """The last vote of another member; `round` and `state` are those it came with."""
+    """The latest vote received from another member, with that member's election round and state."""
 
     vote: Vote
     round: int
@@ -146,7 +151,7 @@ class _Heard(NamedTuple):
 
 
 class LeaderElection:
-    """One election after the other, of one member."""
+    """One member's side of leader election. The same object is reused for successive elections."""
 
     def __init__(
         self,
@@ -154,19 +159,22 @@ class LeaderElection:
         notify: Callable[[int, Notification], None],
         is_connected: Callable[[int], bool] = lambda member: True,
     ) -> None:
-        """`notify` sends a notification to a member. `is_connected`: whether its election port can be reached."""
+        """Create an idle election; call `start` to begin voting.
+
+        `notify` sends a notification to a member. `is_connected` reports whether a member's election port is reachable.
+        """
         self._my_id = my_id
         self._notify = notify
         self._is_connected = is_connected
         self.round = 0
         self.vote = Vote(NO_VOTE, NO_VOTE, NO_VOTE)
-        """The present one; after an election the one that won."""
+        """This member's current vote; after an election, the winning vote."""
         self.decided: Vote | None = None
         self._first_vote = self.vote
         self._membership = Membership(Configuration({}))
         self._votes: dict[int, _Heard] = {}
         self._outside: dict[int, _Heard] = {}
-        """From members that follow or lead already, whatever their round was."""
+        """Votes of members that are already following or leading, from any round (outofelection in ZooKeeper)."""
         self._agreed_ms: int | None = None
         self._resend_at_ms = 0
         self._resend_after_ms = RESEND_MS
@@ -184,17 +192,17 @@ class LeaderElection:
         self._count(now_ms)
 
     def notification(self, state: ServerState = ServerState.LOOKING, peer_epoch: int | None = None) -> Notification:
-        """This member's vote as a message; `peer_epoch`: that of the leader it follows."""
+        """Return this member's vote as a notification. `peer_epoch`, if given, replaces the epoch of the vote."""
         epoch = self.vote.peer_epoch if peer_epoch is None else peer_epoch
         return Notification(state, self.vote.leader, self.vote.zxid, self.round, epoch, str(self._membership.committed))
 
     def receive(self, sender: int, heard: Notification, now_ms: int) -> None:
-        """A notification from a voter came while this member looks for a leader."""
+        """Handle a notification from a voter while this member is LOOKING."""
         if heard.zxid == EMPTY_ZXID or heard.leader not in self._membership.voters:
             return
         vote = Vote(heard.peer_epoch, heard.zxid, heard.leader)
         if heard.state is ServerState.LOOKING:
-            self._outside.pop(sender, None)  # it has left the leader that it followed
+            self._outside.pop(sender, None)  # the sender no longer follows its previous leader
             if not self._abstains:
                 self._receive_vote(sender, _Heard(vote, heard.round, heard.state), now_ms)
         elif heard.state is not ServerState.OBSERVING:
@@ -220,11 +228,14 @@ class LeaderElection:
         self._count(now_ms)
 
     def _eligible(self, vote: Vote) -> Vote:
-        """A member of weight 0 cannot lead: a vote for it is worth less than any other."""
+        """Return `vote`, or the lowest possible vote if its candidate has weight 0 and therefore cannot lead."""
         return vote if self._membership.weight(vote.leader) else Vote(NO_VOTE, NO_VOTE, NO_VOTE)
 
     def _count(self, now_ms: int) -> None:
-        """Has a quorum this member's vote? If another member may still send a better one, it is waited for."""
+        """Count the votes, and decide the election if a quorum agrees with this member.
+
+        If a connected voter could still send a better vote, start the finalize wait instead.
+        """
         voters = self._membership.voters
         same = {id_ for id_, heard in self._votes.items() if heard.vote == self.vote}
         if self._my_id in voters and not self._abstains:
@@ -237,7 +248,10 @@ class LeaderElection:
             self._agreed_ms = now_ms
 
     def _receive_outcome(self, sender: int, heard: _Heard) -> None:
-        """From a member that follows or leads: join if a quorum does so behind one leader, who says that it leads."""
+        """Handle a vote from a member that is already following or leading.
+
+        This member joins that leader if a quorum supports it and the leader itself reports LEADING.
+        """
         if heard.round == self.round:
             self._votes[sender] = heard
             if self._is_outcome(self._votes, heard, self.round):
@@ -254,14 +268,14 @@ class LeaderElection:
             id_
             for id_, other in votes.items()
             if other.vote == wanted
-            or (other.state is not ServerState.LOOKING and other.vote[::2] == wanted[::2])  # whatever its zxid is
+            or (other.state is not ServerState.LOOKING and other.vote[::2] == wanted[::2])  # ignore the zxid
         }
         if votes is self._votes and self.vote == wanted:
             same.add(self._my_id)
         if not self._membership.has_quorum(same):
             return False
         if leader == self._my_id:
-            return round_ == self.round  # in any other round it led before it was restarted
+            return round_ == self.round  # votes of other rounds predate this member's restart
         says = votes.get(leader)
         return says is not None and says.state is ServerState.LEADING
 
@@ -279,7 +293,7 @@ class LeaderElection:
             if now_ms >= self._agreed_ms + FINALIZE_WAIT_MS:
                 self.decided = self.vote
             else:
-                self._count(now_ms)  # a member that was waited for may be gone
+                self._count(now_ms)  # a member that we were waiting for may have disconnected
         elif now_ms >= self._resend_at_ms:
             longest_ms = ABSTAINING_RESEND_MS_MAX if self._abstains else RESEND_MS_MAX
             self._resend_after_ms = min(2 * self._resend_after_ms, longest_ms)

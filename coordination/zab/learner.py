@@ -1,7 +1,8 @@
-"""A learner: a follower or an observer, from its first packet to the leader until the connection ends.
+"""The learner's side of Zab: a follower or an observer, for the lifetime of one connection to the leader.
 
-What the leader sends as its history is collected in memory, and goes to disk as a whole when NEWLEADER says that it is
-complete. So a synchronisation that breaks off has changed nothing, neither on disk nor in the tree.
+The history that the leader sends is buffered in memory, and written to disk only when NEWLEADER marks it as complete.
+An interrupted synchronisation therefore changes neither the disk nor the tree.
+
 ZooKeeper counterparts: Learner, Follower, Observer.
 """
 
@@ -34,13 +35,13 @@ from coordination.zab.peer_output import (
 
 class Phase(Enum):
     DISCOVERY = auto()
-    """Until the leader has named its epoch."""
+    """Waiting for the leader's epoch (LEADERINFO)."""
     HISTORY = auto()
-    """Until NEWLEADER ends the history."""
+    """Receiving the leader's history, which ends with NEWLEADER."""
     WRITING = auto()
-    """Until the history is on disk."""
+    """Writing the leader's history to disk."""
     ACKED = auto()
-    """Until UPTODATE."""
+    """NEWLEADER has been acked; waiting for UPTODATE."""
     BROADCAST = auto()
 
 
@@ -48,12 +49,12 @@ _UNTIL_NEWLEADER = (Phase.DISCOVERY, Phase.HISTORY)
 
 
 class SnapshotNeededError(RejectedError):
-    """The leader wants the log to be cut before the snapshot that it begins with.
+    """The leader sent a TRUNC to a zxid before this member's snapshot, so a new snapshot is needed.
 
-    A leader sends its history before a quorum has it. If it dies then, the next leader may not know the newest txns,
-    and a log can be cut; the snapshot of a member that got one cannot. This member then connects once more, and says
-    that it has nothing, to which every leader answers with a snapshot. It says so to the leader of this epoch only,
-    which has been told the truth, and keeps what it has until the new snapshot is there.
+    A leader sends its history before a quorum has it. If it then dies, the next leader may lack the latest txns. A log
+    can be truncated, but a snapshot that contains those txns cannot. This member therefore reconnects and reports zxid
+    0, to which every leader replies with a snapshot. It reports 0 only to the leader of this epoch, which has already
+    seen its real zxid, and it keeps its data until the new snapshot has arrived.
     """
 
     def __init__(self, epoch: int, snapshot_zxid: int) -> None:
@@ -78,9 +79,10 @@ class Learner:
         snapshot_epoch: int = 0,
         abstains: bool = False,
     ) -> None:
-        """`connection`: to the leader's quorum port, just opened. `heard_sessions`: id and timeout in ms of each
-        session whose client was heard since this was last asked. `snapshot_epoch`: see `SnapshotNeededError`.
-        `abstains`: see `QuorumPeer.abstains`.
+        """Send FOLLOWERINFO or OBSERVERINFO over `connection`, a new connection to the leader's quorum port.
+
+        `heard_sessions` returns the id and timeout in ms of each session that was active since the previous call. See
+        `SnapshotNeededError` for `snapshot_epoch`, and `QuorumPeer.abstains` for `abstains`.
         """
         self._my_id = my_id
         self.leader = leader
@@ -96,18 +98,18 @@ class Learner:
         self._snapshot_epoch = snapshot_epoch
         self._abstains = abstains
         self._sync: Packet | None = None
-        """DIFF, TRUNC or SNAP."""
+        """The DIFF, TRUNC or SNAP packet that started the synchronisation."""
         self._proposed: deque[Txn] = deque()
         self._committed: deque[Txn] = deque()
-        """Committed, and not delivered before they are on this member's disk too."""
+        """Committed txns that have not been delivered yet. Delivery waits until they are on this member's disk."""
         self._persisted_zxid = out.last_zxid
         self._syncs: deque[int] = deque()
-        """By answer to a `sync`: the zxid of the newest commit before it."""
+        """For each undelivered SYNC reply, the zxid of the last commit that preceded it."""
         self.proposals_received = self.commits_received = 0
         self._heard_ms = now_ms
         self._began_ms = now_ms
         self.ended: str | None = None
-        """Why this role must end."""
+        """The reason why this member must stop following, or None while it can continue."""
         type_ = packets.OBSERVERINFO if observes else packets.FOLLOWERINFO
         self._send(encode(type_, out.accepted_epoch << 32, packets.encode_learner_info(my_id)))
 
@@ -116,13 +118,16 @@ class Learner:
 
     @property
     def tail(self) -> list[Txn]:
-        """What is in the log, or on its way there, and was not delivered."""
+        """The txns that were logged, or are being logged, but have not been delivered as committed."""
         return [] if self.phase in _UNTIL_NEWLEADER else [*self._committed, *self._proposed]
 
     # --- discovery and synchronisation
 
     def receive(self, received: Iterable[Packet], now_ms: int) -> None:
-        """Packets of the leader. RemoteProtocolError, RejectedError: this role must end."""
+        """Handle packets from the leader.
+
+        Raises `RemoteProtocolError` or `RejectedError` if this member must stop following.
+        """
         self._heard_ms = now_ms
         left = deque(received)
         while left and self.phase in _UNTIL_NEWLEADER:
@@ -139,8 +144,8 @@ class Learner:
         out, epoch = self._out, packet.zxid >> 32
         if epoch < out.accepted_epoch:
             raise RejectedError(f"the leader's epoch {epoch} is older than {out.accepted_epoch}, accepted before")
-        # An epoch is accepted once: the answer for a second time does not count towards the leader's quorum. Nor
-        # does that of a member with an emptied disk, which cannot vouch for the leader's history.
+        # Reply with epoch -1 if this ack must not count towards the leader's quorum: either this member has already
+        # accepted the epoch, or its disk was wiped and it cannot vouch for the leader's history.
         current_epoch = out.current_epoch if epoch > out.accepted_epoch and not self._abstains else -1
         self.epoch = epoch
         self.phase = Phase.HISTORY
@@ -164,19 +169,19 @@ class Learner:
             self._commit(packet.zxid)
         elif type_ in (packets.INFORM, packets.INFORMANDACTIVATE):
             self._committed.append(_txn(packet))
-        elif type_ == packets.NEWLEADER:  # with the newest configuration
+        elif type_ == packets.NEWLEADER:  # carries the leader's latest configuration
             self._apply_configuration(packet.data)
             self._apply_history(self._sync)
         else:
             raise RemoteProtocolError(f"{packet!r} came before NEWLEADER")
 
     def _apply_configuration(self, data: bytes | None) -> None:
-        """The leader's newest configuration. Another one that was proposed here is not in the leader's history."""
+        """Adopt the leader's latest configuration, discarding a local proposal that is not in the leader's history."""
         newest = parse_configuration(data.decode()) if data else self._membership.committed
         self._membership.proposed = newest if newest.version > self._membership.committed.version else None
 
     def _apply_history(self, sync: Packet) -> None:
-        """The history is complete: write it, then that it is current, then tell the leader."""
+        """Write the received history to disk, then write currentEpoch, then ack NEWLEADER."""
         out, log = self._out, self._log
         txns = [*self._committed, *self._proposed]
         end = sync.zxid if sync.type == packets.SNAP else min(sync.zxid, out.last_zxid)
@@ -236,7 +241,7 @@ class Learner:
                 txns.append(txn)
                 committed.append(txn)
             elif type_ == packets.PING:
-                if self.phase is Phase.BROADCAST:  # the leader expects no answer before
+                if self.phase is Phase.BROADCAST:  # the leader expects no reply before UPTODATE
                     self._send(encode(type_, packet.zxid, packets.encode_sessions(self._heard_sessions())))
             elif type_ == packets.SYNC:
                 self._syncs.append(committed[-1][0] if committed else 0)
@@ -271,7 +276,7 @@ class Learner:
         self.commits_received += 1
 
     def _activate(self, packet: Packet) -> None:
-        """A new configuration is in force. The leader may be another one in it, or this member's role."""
+        """Activate a committed configuration. Stop following if it changes the leader or this member's role."""
         data = packet.data or b""
         if packet.type == packets.INFORMANDACTIVATE:
             self._membership.proposed = configuration_of(data[8:])
@@ -283,14 +288,14 @@ class Learner:
             self.ended = "this member has another role in the new configuration"
 
     def _ack(self, zxids: list[int]) -> None:
-        """They are on disk."""
+        """Ack txns that have reached the disk (observers send no acks), and deliver those that are committed."""
         self._persisted_zxid = zxids[-1]
         if not self.observes:
             self._send(packets.encode_each(packets.ACK, zxids))
         self._deliver()
 
     def _deliver(self) -> None:
-        """What is committed and on this member's disk; answers to `sync` between the txns they came between."""
+        """Deliver the txns that are both committed and on disk, interleaved with SYNC replies in the leader's order."""
         if self.phase is Phase.WRITING:
             return
         committed, syncs, deliver = self._committed, self._syncs, self._out.deliver
@@ -307,15 +312,15 @@ class Learner:
             syncs.popleft()
             deliver.append(Synced())
 
-    # --- this member's clients
+    # --- requests of this member's clients
 
     def forward(self, session_id: int, cxid: int, opcode: int, record: bytes, authinfo: AuthInfo | None) -> None:
-        """Have the leader carry out a client's write. `authinfo`: who the client is."""
+        """Forward a client's request to the leader. `authinfo` holds the client's identities."""
         request = ForwardedRequest(session_id, cxid, opcode, record)
         self._send(encode(packets.REQUEST, -1, request.encode(), authinfo))
 
     def revalidate(self, session_id: int, timeout_ms: int) -> None:
-        """Ask the leader whether a session lives; a Revalidated answers."""
+        """Ask the leader whether a session is still valid. The reply is delivered as `Revalidated`."""
         self._send(encode(packets.REVALIDATE, -1, packets.encode_sessions([(session_id, timeout_ms)])))
 
     # --- time

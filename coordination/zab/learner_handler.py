@@ -1,4 +1,4 @@
-"""Learner handler: what a leader knows of one learner, and what it sends so that both have one history.
+"""The leader's state for each learner, and the choice of how to synchronise it: DIFF, TRUNC or SNAP.
 
 ZooKeeper counterparts: LearnerHandler with its syncFollower, and the committedLog of ZKDatabase.
 """
@@ -14,7 +14,7 @@ from coordination.zab.peer_output import Outgoing, Txn
 
 
 class Phase(Enum):
-    """How far a leader is, or its conversation with one learner."""
+    """The Zab phase of a leader, or of its connection to one learner."""
 
     DISCOVERY = auto()
     SYNCHRONISATION = auto()
@@ -22,7 +22,7 @@ class Phase(Enum):
 
 
 class LearnerHandler:
-    """One learner, from its connection on."""
+    """The leader's state for one connected learner."""
 
     def __init__(self, connection: int, out: Outgoing, now_ms: int) -> None:
         self.connection = connection
@@ -32,11 +32,11 @@ class LearnerHandler:
         self.observes = False
         self.heard_ms = now_ms
         self.summary: tuple[int, int] | None = None
-        """currentEpoch and last zxid, once it has accepted the new epoch."""
+        """The learner's currentEpoch and last zxid, from its ACKEPOCH; None until then."""
         self.receives = False
-        """It gets every new proposal and commit."""
+        """True once the learner receives every new proposal and commit."""
         self.held: list[bytes] | None = None
-        """What waits until a snapshot has been sent."""
+        """Packets that are held back while a snapshot is being sent; None at other times."""
 
     def __repr__(self) -> str:
         return f"<learner {self.server_id} {self.phase.name.lower()}>"
@@ -48,25 +48,25 @@ class LearnerHandler:
             self.held.append(encoded)
 
     def release(self) -> None:
-        """The snapshot has been sent: send what waited for that."""
+        """Send the packets that were held back during the snapshot transfer."""
         held, self.held = self.held or [], None
         self.send(b"".join(held))
 
 
 TXNS_MAX = 10_000
-"""ZooKeeper keeps 500 (`commitLogCount`), which is a twentieth of a second of a busy ensemble."""
+"""Default size of the committed log. ZooKeeper's 500 (`commitLogCount`) last only 50 ms in a busy ensemble."""
 BYTES_MAX = 16 << 20
 
 
 class CommittedLog:
-    """The newest committed txns, without a gap, in memory: a learner that is a little behind gets them as a DIFF."""
+    """An in-memory window of the most recent committed txns, used to send a DIFF to a learner that lags slightly."""
 
     def __init__(self, last_zxid: int = 0, *, txns_max: int = TXNS_MAX) -> None:
         self._txns: deque[tuple[int, bytes]] = deque()
         self._bytes = 0
         self._txns_max = txns_max
         self.last_zxid = last_zxid
-        """Of the newest txn, also where it is not kept (any more)."""
+        """The zxid of the latest committed txn, even if that txn is not in the window."""
 
     def __len__(self) -> int:
         return len(self._txns)
@@ -76,7 +76,7 @@ class CommittedLog:
         return self._txns[0][0] if self._txns else self.last_zxid
 
     def extend(self, txns: Iterable[tuple[int, bytes]]) -> None:
-        """Further committed txns: (zxid, payload), in order."""
+        """Append committed (zxid, payload) pairs in zxid order, and evict the oldest txns beyond the size limits."""
         kept, last_zxid = self._txns, self.last_zxid
         for zxid, payload in txns:
             assert zxid > last_zxid, f"0x{zxid:x} was committed after 0x{last_zxid:x}"
@@ -88,24 +88,27 @@ class CommittedLog:
             self._bytes -= len(kept.popleft()[1])
 
     def add(self, zxid: int, payload: bytes) -> None:
-        """A txn of the log that is read at start. ZooKeeper may have logged an error txn with the zxid before it."""
+        """Append a txn that is replayed at startup.
+
+        A repeated zxid is skipped: ZooKeeper may log an error txn with the zxid of its predecessor.
+        """
         if zxid > self.last_zxid:
             self.extend([(zxid, payload)])
 
     def truncate(self, after_zxid: int) -> None:
-        """Forget the txns after `after_zxid`."""
+        """Remove all txns after `after_zxid`."""
         while self._txns and self._txns[-1][0] > after_zxid:
             self._bytes -= len(self._txns.pop()[1])
         self.last_zxid = min(self.last_zxid, after_zxid)
 
     def restart(self, last_zxid: int) -> None:
-        """A snapshot took the place of everything."""
+        """Clear the window, because a snapshot at `last_zxid` has replaced the log."""
         self._txns.clear()
         self._bytes = 0
         self.last_zxid = last_zxid
 
     def after(self, zxid: int) -> Iterator[tuple[int, bytes]]:
-        """(zxid, payload) of each txn after `zxid`."""
+        """Return the (zxid, payload) pairs of all txns after `zxid`."""
         count = 0
         for found, _ in reversed(self._txns):
             if found <= zxid:
@@ -114,7 +117,7 @@ class CommittedLog:
         return islice(self._txns, len(self._txns) - count, None)
 
     def last_at_or_before(self, zxid: int) -> int | None:
-        """The zxid of the newest txn that is not after `zxid`; None: it is older than what is kept."""
+        """Return the highest zxid in the window that is at most `zxid`, or None if there is none."""
         return next((found for found, _ in reversed(self._txns) if found <= zxid), None)
 
 
@@ -122,9 +125,9 @@ COUNTER = 0xFFFFFFFF
 
 
 class SyncPlan(NamedTuple):
-    """What a leader sends to a learner first.
+    """How the leader synchronises a learner.
 
-    `type` is DIFF, TRUNC or SNAP; `zxid` stands in that packet; `txns` follow it, all committed.
+    The leader sends a packet with this `type` (DIFF, TRUNC or SNAP) and `zxid`, followed by the committed `txns`.
     """
 
     type: int
@@ -133,9 +136,9 @@ class SyncPlan(NamedTuple):
 
 
 def plan_sync(learner_zxid: int, log: CommittedLog, last_zxid: int) -> SyncPlan:
-    """For a learner whose log ends with `learner_zxid`; `last_zxid`: that of the leader.
+    """Choose DIFF, TRUNC or SNAP for a learner whose log ends at `learner_zxid`. `last_zxid` is the leader's.
 
-    A zxid with counter 0 stands for no txn, but for a leader that began and did nothing: there is nothing to cut.
+    A zxid with counter 0 marks the start of an epoch, not a txn, so it never needs a TRUNC.
     """
     newest, is_txn = log.last_zxid, learner_zxid & COUNTER != 0
     if learner_zxid == last_zxid:
@@ -144,5 +147,5 @@ def plan_sync(learner_zxid: int, log: CommittedLog, last_zxid: int) -> SyncPlan:
         return SyncPlan(packets.TRUNC, newest, ())
     if log.first_zxid <= learner_zxid <= newest and (not is_txn or log.last_at_or_before(learner_zxid) == learner_zxid):
         return SyncPlan(packets.DIFF, newest, log.after(learner_zxid))
-    # Too far behind, or it has a txn of a former leader that this history does not have.
+    # The learner is too far behind, or has a txn from a previous leader that is not in this leader's history.
     return SyncPlan(packets.SNAP, last_zxid, ())

@@ -1,13 +1,14 @@
-"""Membership: the members of an ensemble, their roles, what a quorum is, and how a `reconfig` changes them.
+"""The configuration of an ensemble: its members and their roles, the quorum rules, and `reconfig`.
 
     server.1=host:2888:3888:participant;0.0.0.0:2181
     group.1=1:2:3
     weight.1=1
     version=100000000
 
-One configuration is this text wherever it stands: in notifications, in NEWLEADER, in /zookeeper/config and in the
-dynamic configuration file. ZooKeeper counterparts: QuorumPeer.QuorumServer, QuorumMaj, QuorumHierarchical, and the
-case OpCode.reconfig of PrepRequestProcessor.
+This text format is used in notifications, in NEWLEADER, in /zookeeper/config and in the dynamic configuration file.
+
+ZooKeeper counterparts: QuorumPeer.QuorumServer, QuorumMaj, QuorumHierarchical, and the case OpCode.reconfig of
+PrepRequestProcessor.
 """
 
 from collections.abc import Collection, Mapping
@@ -28,13 +29,13 @@ from coordination.wire.requests import Reconfig
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """How long a member waits for the others: tickTime, initLimit and syncLimit of zoo.cfg."""
+    """The timeouts between members: tickTime, initLimit and syncLimit of zoo.cfg."""
 
     tick_ms: int = 2000
     init_limit: int = 10
-    """In ticks: how long a learner may take until it has the leader's history."""
+    """The number of ticks that a learner may take to synchronise with the leader."""
     sync_limit: int = 5
-    """In ticks: how long a member may be silent."""
+    """The number of ticks that a leader or learner may stay silent before it is disconnected."""
 
     @property
     def init_ms(self) -> int:
@@ -59,14 +60,14 @@ class Address(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One line `server.N`."""
+    """One member of the ensemble, as described by a `server.N` line."""
 
     id: int
     quorum_address: Address
     election_address: Address
     observes: bool = False
     client_address: Address | None = None
-    """Where clients connect, if the line says it."""
+    """The address for clients, if the `server.N` line includes one."""
 
     def __str__(self) -> str:
         role = "observer" if self.observes else "participant"
@@ -76,15 +77,15 @@ class Member:
 
 @dataclass(frozen=True)
 class Configuration:
-    """The members of one version of the ensemble."""
+    """One version of the ensemble's configuration."""
 
     members: Mapping[int, Member]
     version: int = 0
-    """The zxid of the reconfig that made it; 0 in an ensemble that was never reconfigured."""
+    """The zxid of the reconfig that created this configuration; 0 if the ensemble was never reconfigured."""
     groups: Mapping[int, int] = field(default_factory=dict)
-    """By voter: its group. Empty: more than half of the voters are a quorum."""
+    """The group of each voter, for hierarchical quorums. If empty, a quorum is a simple majority of the voters."""
     weights: Mapping[int, int] = field(default_factory=dict)
-    """By voter, where it is not 1."""
+    """The weight of each voter. Voters that are not listed have weight 1."""
 
     @cached_property
     def voters(self) -> frozenset[int]:
@@ -95,12 +96,14 @@ class Configuration:
         return frozenset(self.members) - self.voters
 
     def weight(self, id_: int) -> int:
-        """A member of weight 0 cannot lead."""
+        """Return a member's voting weight, which is 0 for non-voters. A member with weight 0 cannot lead."""
         return self.weights.get(id_, 1) if id_ in self.voters else 0
 
     def has_quorum(self, ids: Collection[int]) -> bool:
-        """Whether these members are enough: more than half of the voters; with groups, members with more than half of
-        a group's weight in more than half of the groups that have any weight.
+        """Return True if the members `ids` form a quorum.
+
+        Without groups, a quorum is a majority of the voters. With groups, it must hold more than half of the weight in
+        a majority of the groups, not counting groups whose total weight is 0.
         """
         if not self.groups:
             return 2 * len(self.voters.intersection(ids)) > len(self.voters)
@@ -125,7 +128,7 @@ class Configuration:
 
 
 class Membership:
-    """The committed configuration and, while a reconfig is under way, the proposed one: then a quorum is one of both.
+    """The committed configuration and, during a reconfig, the proposed one. A quorum is then required in both.
 
     ZooKeeper counterparts: QuorumPeer.getQuorumVerifier and getLastSeenQuorumVerifier.
     """
@@ -149,14 +152,14 @@ class Membership:
         return max(self.committed.weight(id_), self.newest.weight(id_))
 
     def has_quorum(self, ids: Collection[int], zxid: int | None = None) -> bool:
-        """Whether these members are enough to elect a leader; or to commit the txn `zxid`, if one is given."""
+        """Return True if the members `ids` can elect a leader or, if `zxid` is given, commit that txn."""
         if not self.committed.has_quorum(ids):
             return False
         proposed = self.proposed
         return proposed is None or (zxid is not None and zxid < proposed.version) or proposed.has_quorum(ids)
 
     def activate(self) -> bool:
-        """The proposed configuration is committed; whether there was one."""
+        """Make the proposed configuration the committed one. Return False if none was proposed."""
         if self.proposed is None:
             return False
         self.committed, self.proposed = self.proposed, None
@@ -164,7 +167,7 @@ class Membership:
 
 
 def parse_configuration(text: str) -> Configuration:
-    """Read a configuration as another member sends it. RemoteProtocolError: a line cannot be read."""
+    """Parse the text form of a configuration. Raises `RemoteProtocolError` if a line is invalid."""
     members: dict[int, Member] = {}
     groups: dict[int, int] = {}
     weights: dict[int, int] = {}
@@ -189,7 +192,10 @@ def parse_configuration(text: str) -> Configuration:
 
 
 def parse_member(id_: int, value: str) -> Member:
-    """What stands after `server.N=`. ValueError says what is wrong. Of several addresses the first one counts."""
+    """Parse the value of a `server.N` line. Raises `ValueError` if it is invalid.
+
+    If the line lists several addresses, only the first one is used.
+    """
     ensemble, _, client = value.partition(";")
     fields = _split_address(ensemble.partition("|")[0])
     if not 3 <= len(fields) <= 4:
@@ -207,7 +213,7 @@ def parse_member(id_: int, value: str) -> Member:
 
 
 def _split_address(text: str) -> list[str]:
-    """The parts between colons; a host in brackets is one of them."""
+    """Split `text` at colons, keeping a bracketed IPv6 host in one piece."""
     if not text.startswith("["):
         return text.split(":")
     host, _, rest = text[1:].partition("]")
@@ -223,12 +229,12 @@ def _port(text: str) -> int:
 
 RECONFIG = (16).to_bytes(4, "big")
 TXN_TYPE = slice(28, 32)
-"""Where the type stands in the payload of a txn."""
+"""The position of the type field in a txn's payload."""
 _TXN_HEADER_BYTES = 32
 
 
 def configuration_of(payload: bytes) -> Configuration | None:
-    """The configuration that a txn proposes; None: it is no reconfig."""
+    """Return the configuration that a reconfig txn proposes, or None for any other txn."""
     if payload[TXN_TYPE] != RECONFIG:
         return None
     _, pos = get_string(payload, _TXN_HEADER_BYTES, len(payload))
@@ -242,10 +248,11 @@ VOTERS_MIN = 2
 def reconfigure(
     membership: Membership, synced: Collection[int], request: Reconfig, zxid: int, voters_min: int = VOTERS_MIN
 ) -> Configuration:
-    """The configuration that a request asks for. Raises the `KeeperError` with which it is rejected.
+    """Validate a reconfig request and return the resulting configuration, with version `zxid`.
 
-    `new_members` replaces all members; otherwise `leaving` go, then `joining` come or change. `from_config` is the
-    version that must be in force; -1: any. The new version is `zxid`. `synced` members have the leader's history.
+    `request.new_members` replaces all members. Otherwise `leaving` is removed first, and then `joining` is added or
+    updated. `from_config` must be the current version, or -1 for any. The `synced` members, which have the leader's
+    history, must form a quorum of the new configuration. Raises a `KeeperError` if the request is rejected.
     """
     current = membership.committed
     if membership.proposed is not None:

@@ -1,7 +1,8 @@
-"""The packets of the quorum port: QuorumPacket in jute, and the records in their data.
+"""The wire format of the quorum port: jute-encoded QuorumPackets and the records in their data field.
 
-A packet has no length in front: type, zxid, data and authinfo follow each other. ZooKeeper counterparts:
-QuorumPacket, LearnerInfo, and the constants of Leader.
+A packet has no length prefix. It consists of type, zxid, data and authinfo.
+
+ZooKeeper counterparts: QuorumPacket, LearnerInfo, and the constants of Leader.
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -15,11 +16,11 @@ from coordination.wire.jute import NULL, get_string, pack_int, put_string, unpac
 SIGNATURE = put_string("BenWasHere")
 _SESSION_BYTES = 12
 _ZNODE_TAIL_BYTES = 68
-"""The number of its ACL and its persisted Stat."""
+"""The size of the fields that follow a znode's data in a snapshot: the ACL number and the persisted Stat."""
 
 
 class SnapshotScanner:
-    """Finds the end of a snapshot that comes over a connection: it has no length in front.
+    """Finds the end of a snapshot that the leader streams without a length prefix.
 
         snapshot  = sessions acls znode* "/":string     as in a snapshot file, without its header and its checksum
         signature = "BenWasHere":string
@@ -34,7 +35,10 @@ class SnapshotScanner:
         next(self._scan)
 
     def feed(self, data: bytes) -> bytes | None:
-        """The bytes after the snapshot, once it is whole; None: it is not. RemoteProtocolError: it is malformed."""
+        """Buffer `data`. Return the bytes that follow the snapshot, or None while the snapshot is incomplete.
+
+        Raises `RemoteProtocolError` if the snapshot is malformed.
+        """
         self._bytes += data
         try:
             next(self._scan)
@@ -45,11 +49,11 @@ class SnapshotScanner:
         return None
 
     def snapshot(self) -> bytes:
-        """The snapshot without its signature."""
+        """Return the complete snapshot, without its signature."""
         return bytes(self._bytes)
 
     def _find_end(self) -> Generator[None, None, None]:
-        """Skips item by item; yields whenever more bytes are needed."""
+        """Scan the buffer for the end of the snapshot, yielding whenever more bytes are needed."""
         buffer = self._bytes
         pos = 0
 
@@ -122,10 +126,10 @@ NAMES = {value: name for name, value in list(globals().items()) if name.isupper(
 
 PROTOCOL_VERSION = 0x10000
 DATA_BYTES_MAX = 2 * 1048575
-"""jute.maxbuffer and jute.maxbuffer.extrasize, as they are by default: a txn may be larger than its request."""
+"""The default jute.maxbuffer plus the default jute.maxbuffer.extrasize, since a txn can outgrow its request."""
 
 AuthInfo = tuple[tuple[str, str], ...]
-"""(scheme, id) of each identity of a client."""
+"""A client's identities, as (scheme, id) pairs."""
 AUTHINFOS_KEPT = 1000
 
 _HEAD = Struct(">iqi")
@@ -137,7 +141,7 @@ _SESSION_AND_VALIDITY = Struct(">q?")
 
 
 class Packet(NamedTuple):
-    """One packet. The data of a SNAP is the snapshot that follows it on the wire."""
+    """One QuorumPacket. For SNAP, `data` holds the snapshot that follows the packet on the wire."""
 
     type: int
     zxid: int
@@ -158,12 +162,12 @@ def encode(type_: int, zxid: int, data: bytes | None = None, authinfo: AuthInfo 
 
 @lru_cache(maxsize=AUTHINFOS_KEPT)
 def _encode_authinfo(authinfo: AuthInfo) -> bytes:
-    """A client's identities are the same with each of its requests."""
+    """Encode a client's identities. The result is cached, because every request of a client repeats them."""
     return pack_int(len(authinfo)) + b"".join([put_string(text) for pair in authinfo for text in pair])
 
 
 def encode_proposals(type_: int, first_zxid: int, payloads: Sequence[bytes]) -> bytes:
-    """PROPOSAL or INFORM of txns whose zxids rise by one from `first_zxid`."""
+    """Encode a PROPOSAL or INFORM packet for each payload, with consecutive zxids starting at `first_zxid`."""
     parts: list[bytes] = []
     add, head = parts.append, _HEAD.pack
     for zxid, payload in enumerate(payloads, first_zxid):
@@ -174,13 +178,13 @@ def encode_proposals(type_: int, first_zxid: int, payloads: Sequence[bytes]) -> 
 
 
 def encode_each(type_: int, zxids: Iterable[int]) -> bytes:
-    """An ACK or a COMMIT for each txn: neither is cumulative."""
+    """Encode one ACK or COMMIT packet per zxid. Neither packet type is cumulative."""
     pack = _BARE.pack
     return b"".join([pack(type_, zxid, -1, -1) for zxid in zxids])
 
 
 class PacketReader:
-    """Turns the bytes of one connection into packets, however they are cut."""
+    """Splits the byte stream of one quorum connection into packets."""
 
     def __init__(self, data_bytes_max: int = DATA_BYTES_MAX) -> None:
         self._data_bytes_max = data_bytes_max
@@ -189,10 +193,10 @@ class PacketReader:
         self._snapshot: SnapshotScanner | None = None
         self._snapshot_zxid = 0
         self._authinfo: tuple[bytes, AuthInfo] = NULL, ()
-        """The last one that was decoded. Requests of one client come in a row."""
+        """The most recent authinfo, encoded and decoded. Cached because a client's requests tend to be consecutive."""
 
     def receive_data(self, data: bytes) -> list[Packet]:
-        """The packets that are whole now. RemoteProtocolError: the bytes are not of this protocol."""
+        """Buffer `data` and return all complete packets. Raises `RemoteProtocolError` on malformed input."""
         if self._snapshot is not None:
             return self._receive_snapshot(self._snapshot, data)
         if self._kept:
@@ -251,7 +255,7 @@ class PacketReader:
 
 
 def _decode_authinfo(data: bytes, pos: int) -> tuple[AuthInfo, int] | None:
-    """The identities and the position after them; None: they are not whole yet."""
+    """Decode the identities at `pos`. Return them with the end position, or None if `data` is incomplete."""
     size = len(data)
     (count,) = unpack_int(data, pos)
     if not 0 <= count <= 10_000:
@@ -275,16 +279,16 @@ def _decode_authinfo(data: bytes, pos: int) -> tuple[AuthInfo, int] | None:
     return tuple(zip(texts[::2], texts[1::2], strict=True)), pos
 
 
-# --- the records in the data
+# --- records in the data field
 
 
 def encode_learner_info(server_id: int) -> bytes:
-    """What FOLLOWERINFO and OBSERVERINFO say of the learner."""
+    """Encode the LearnerInfo record of a FOLLOWERINFO or OBSERVERINFO packet."""
     return _LEARNER_INFO.pack(server_id, PROTOCOL_VERSION, 0)
 
 
 def decode_learner_info(data: bytes | None) -> int:
-    """The id of the learner."""
+    """Return the server id from a LearnerInfo record."""
     if data is None or len(data) < _LEARNER_INFO.size:
         raise RemoteProtocolError("a learner of a release older than 3.5 connected; this protocol begins with 3.5")
     server_id, _, _ = _LEARNER_INFO.unpack_from(data)
@@ -292,7 +296,7 @@ def decode_learner_info(data: bytes | None) -> int:
 
 
 class ForwardedRequest(NamedTuple):
-    """A client's request on its way to the leader; `record` as the client sent it."""
+    """A client request that a learner forwards to the leader. `record` is the request body, unchanged."""
 
     session_id: int
     cxid: int
@@ -311,7 +315,7 @@ def decode_request(data: bytes | None) -> ForwardedRequest:
 
 
 def encode_sessions(sessions: Iterable[tuple[int, int]]) -> bytes:
-    """(session id, timeout in ms) of each session: the data of the answer to PING, and of REVALIDATE."""
+    """Encode (session id, timeout in ms) pairs for a PING reply or a REVALIDATE request."""
     return b"".join([_SESSION_AND_TIMEOUT.pack(*each) for each in sessions])
 
 
@@ -322,7 +326,7 @@ def decode_sessions(data: bytes | None) -> list[tuple[int, int]]:
 
 
 def encode_validity(session_id: int, *, valid: bool) -> bytes:
-    """The data of the answer to REVALIDATE."""
+    """Encode the data of the leader's reply to REVALIDATE."""
     return _SESSION_AND_VALIDITY.pack(session_id, valid)
 
 

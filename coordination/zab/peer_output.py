@@ -1,7 +1,7 @@
-"""What a member of an ensemble wants done: things to send, to write, to deliver; and what waits for the disk.
+"""The actions that the Zab core asks its caller to perform: sends, disk writes and deliveries.
 
-`EnsembleMember` carries a `PeerOutput` out in the order of its fields, and reports each write by its index. What may
-happen only when something is on disk waits here for that report, so nobody can break the order of persistence.
+`EnsembleMember` executes a `PeerOutput` in field order, and reports each completed write by its index. Actions that
+depend on a write are queued here until that report, so the caller cannot run them too early.
 """
 
 from collections import deque
@@ -13,14 +13,14 @@ from coordination.zab.membership import Configuration
 from coordination.zab.packets import AuthInfo, ForwardedRequest
 
 Txn = tuple[int, bytes]
-"""zxid and payload of a log entry."""
+"""A log entry: its zxid and its payload."""
 
 
 # --- writes
 
 
 class AppendTxns(NamedTuple):
-    """Write these after the log's end."""
+    """Append these txns to the transaction log."""
 
     txns: list[Txn]
 
@@ -34,13 +34,13 @@ class SaveCurrentEpoch(NamedTuple):
 
 
 class TruncateLog(NamedTuple):
-    """Cut the log after this txn, and load the tree again up to there."""
+    """Remove the txns after `zxid` from the log, and reload the tree."""
 
     zxid: int
 
 
 class InstallSnapshot(NamedTuple):
-    """Keep this snapshot, remove the log and every older snapshot, and load the tree from it."""
+    """Store this snapshot, delete the log and all older snapshots, and load the tree from the snapshot."""
 
     zxid: int
     content: bytes
@@ -53,21 +53,23 @@ Write = AppendTxns | SaveAcceptedEpoch | SaveCurrentEpoch | TruncateLog | Instal
 
 
 class Leading(NamedTuple):
-    """This member leads: its next txn has the zxid after `epoch` << 32."""
+    """This member is now the leader. Its first txn will have the zxid `(epoch << 32) + 1`."""
 
     epoch: int
 
 
 class Following(NamedTuple):
-    """This member has the leader's history and serves clients, as a follower or as an observer."""
+    """This member has synchronised with the leader and now serves clients, as a follower or an observer."""
 
     leader: int
     epoch: int
 
 
 class Looking(NamedTuple):
-    """The role is over: no client is served. `tail`: txns that are in the log and were not delivered as committed.
-    They are history from here on, unless the next leader has them cut off.
+    """This member has stopped leading or following, and no longer serves clients.
+
+    `tail` holds the txns that were logged but not delivered as committed. They now count as part of this member's
+    history, unless the next leader truncates them.
     """
 
     tail: list[Txn]
@@ -75,14 +77,16 @@ class Looking(NamedTuple):
 
 
 class ConfigurationChanged(NamedTuple):
-    """This configuration is in force now."""
+    """A new configuration has been committed and is now active."""
 
     configuration: Configuration
 
 
 class HungUp(NamedTuple):
-    """This member ended a connection of the quorum port, and why. `violation`: the other side does not keep to the
-    protocol; otherwise its history or its epoch does not allow it to take part like this, which is no fault.
+    """This member closed a quorum connection for the given reason.
+
+    `violation` is True if the peer broke the protocol. Otherwise the peer's history or epoch was incompatible, which
+    can happen in normal operation.
     """
 
     reason: str
@@ -90,7 +94,7 @@ class HungUp(NamedTuple):
 
 
 class Synchronised(NamedTuple):
-    """Committed txns that came with the leader's history. Some may be in the snapshot before them already."""
+    """Committed txns received during synchronisation. The preceding snapshot may already contain some of them."""
 
     txns: list[Txn]
 
@@ -100,14 +104,14 @@ class Committed(NamedTuple):
 
 
 class Revalidated(NamedTuple):
-    """The leader's answer to a learner."""
+    """The leader's reply to a learner's request to revalidate a session."""
 
     session_id: int
     valid: bool
 
 
 class Synced(NamedTuple):
-    """The oldest `sync` that this learner forwarded is done: what was committed before it has been delivered."""
+    """The oldest forwarded `sync` has completed: all txns committed before it have been delivered."""
 
 
 Delivery = (
@@ -115,11 +119,11 @@ Delivery = (
 )
 
 
-# --- what learners ask their leader
+# --- messages from learners to their leader
 
 
 class RequestReceived(NamedTuple):
-    """A client of the learner on `connection` wants a write, or a session."""
+    """The learner on `connection` forwarded a client request: a write, a `sync` or a session creation."""
 
     connection: int
     request: ForwardedRequest
@@ -127,7 +131,7 @@ class RequestReceived(NamedTuple):
 
 
 class RevalidateReceived(NamedTuple):
-    """A client has come to the learner on `connection` with this session: does it live?"""
+    """The learner on `connection` asks whether the session of a reconnecting client is still valid."""
 
     connection: int
     session_id: int
@@ -135,7 +139,7 @@ class RevalidateReceived(NamedTuple):
 
 
 class SessionsHeard(NamedTuple):
-    """A learner's clients that were heard since its last report: (session id, timeout in ms)."""
+    """A learner's sessions that were active since its previous report, as (session id, timeout in ms) pairs."""
 
     connection: int
     sessions: list[tuple[int, int]]
@@ -145,30 +149,30 @@ LearnerRequest = RequestReceived | RevalidateReceived | SessionsHeard
 
 
 class PeerOutput(NamedTuple):
-    """What must be done now, in this order."""
+    """A batch of actions for the caller to execute, in field order."""
 
     notify: list[tuple[int, Notification]]
-    """To the election port of each member; a newer one takes the place of one that was not sent."""
+    """(server id, notification) pairs to send. A notification replaces an unsent one for the same member."""
     connect: int | None
-    """The leader whose quorum port to connect to; `leader_connected` or `leader_unreachable` answers."""
+    """The id of the leader to connect to. Report the result with `leader_connected` or `leader_unreachable`."""
     send: list[tuple[int, bytes]]
-    """To connections of the quorum port."""
+    """(connection, bytes) pairs to send over the quorum port."""
     write: list[Write]
     write_index: int
-    """Of the newest write: `persisted` is told it when everything up to there is on disk."""
+    """The index of the last write. Pass it to `Outgoing.persisted` once all writes up to it are on disk."""
     deliver: list[Delivery]
     snapshots: list[int]
-    """Connections that get a snapshot of the tree as it is now or later; then `snapshot_sent` is told."""
+    """Connections that need a snapshot of the current tree. Call `snapshot_sent` after each transfer."""
     close: list[int]
-    """Connections of the quorum port, once what was sent before is out."""
+    """Quorum connections to close after their pending data has been sent."""
 
 
 class RejectedError(Exception):
-    """The other side keeps to the protocol, and this member may not go on with it."""
+    """The peer follows the protocol, but its epoch or history is incompatible with this member's."""
 
 
 class Outgoing:
-    """Collects a `PeerOutput`, and keeps what waits for the disk."""
+    """Accumulates the next `PeerOutput`, and queues callbacks that must wait for disk writes."""
 
     def __init__(
         self, *, accepted_epoch: int = 0, current_epoch: int = 0, last_zxid: int = 0, snapshot_zxid: int = 0
@@ -176,9 +180,9 @@ class Outgoing:
         self.accepted_epoch = accepted_epoch
         self.current_epoch = current_epoch
         self.last_zxid = last_zxid
-        """These three are on disk once the writes under way are done; `last_zxid` is that of the log."""
+        """The last zxid in the log. Like the two epochs, it includes writes that have not reached the disk yet."""
         self.snapshot_zxid = snapshot_zxid
-        """The log cannot be cut before it: that of the newest snapshot at the start, or of one from a leader."""
+        """The zxid of the snapshot found at startup or received from a leader. The log cannot be truncated below it."""
         self.notify: list[tuple[int, Notification]] = []
         self.connect: int | None = None
         self.send: list[tuple[int, bytes]] = []
@@ -186,7 +190,7 @@ class Outgoing:
         self.snapshots: list[int] = []
         self.close: list[int] = []
         self.requests: list[LearnerRequest] = []
-        """What learners have asked this leader, in order. It is taken on its own, before the txns that come of it."""
+        """Messages from learners, in arrival order. They are taken separately, before the txns that they produce."""
         self._writes: list[Write] = []
         self._write_index = 0
         self._persisted_index = 0
@@ -210,16 +214,16 @@ class Outgoing:
         self._write_index += 1
 
     def once_persisted(self, act: Callable[[], None]) -> None:
-        """Do this when everything that was written so far is on disk; at once, if it is."""
+        """Call `act` once all writes issued so far are on disk, or immediately if none is pending."""
         if self._persisted_index == self._write_index:
             act()
         else:
             self._waiting.append((self._write_index, act))
 
     def persisted(self, index: int) -> None:
-        """Everything up to the write with this index is on disk: do what has waited for it.
+        """Record that all writes up to `index` are on disk, and run the callbacks that were waiting for them.
 
-        For txns that is `Leader._acked_by_myself` on a leader and `Learner._ack` on a learner.
+        For txns, the callback is `Leader._acked_by_myself` on a leader and `Learner._ack` on a learner.
         """
         assert index >= self._persisted_index, "writes are reported in their order"
         self._persisted_index = index
@@ -228,7 +232,7 @@ class Outgoing:
             act()
 
     def forget_waiting(self) -> None:
-        """The role is over: what it wanted to do once something is on disk is not done any more."""
+        """Discard the callbacks that wait for disk writes. Called when this member stops leading or following."""
         self._waiting.clear()
 
     @property

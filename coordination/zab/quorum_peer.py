@@ -1,7 +1,10 @@
-"""One member of an ensemble: it looks for a leader, then leads, follows or observes, until that ends.
+"""The state machine of one ensemble member: it elects a leader, then leads, follows or observes until the next
+election.
 
-Events come in with the time, and `output` has what must be done then. No event may come between an `output.take` and
-the moment in which its deliveries have reached the tree. ZooKeeper counterpart: QuorumPeer.
+The caller sets `now_ms`, reports an event, and executes the actions in `output`. After `output.take()`, it must apply
+the deliveries to the tree before it reports another event.
+
+ZooKeeper counterpart: QuorumPeer.
 """
 
 from collections.abc import Callable, Iterable
@@ -39,9 +42,12 @@ class QuorumPeer:
         votes_when_empty: bool = True,
         packet_bytes_max: int = DATA_BYTES_MAX,
     ) -> None:
-        """`accepted_epoch`, `current_epoch`: of the files. `log`: ends with the last txn on disk, committed or not.
-        `snapshot_zxid`: of the newest snapshot on disk. `heard_sessions`: see `Learner`. `logged_configuration`: the
-        newest one in the log. It may be in force, so no leader is elected without a quorum of it, too.
+        """Create a member from its persisted state. Call `start` to begin the first election.
+
+        `accepted_epoch` and `current_epoch` come from the epoch files. `log` ends with the last txn on disk, committed
+        or not. `snapshot_zxid` belongs to the latest snapshot on disk. See `Learner` for `heard_sessions`.
+        `logged_configuration` is the latest configuration in the log. It may have been committed, so an election needs
+        a quorum of that configuration too.
         """
         self.my_id = my_id
         self.membership = Membership(configuration)
@@ -53,9 +59,9 @@ class QuorumPeer:
         self.leader: Leader | None = None
         self.learner: Learner | None = None
         self.now_ms = 0
-        """The time of the next event, in ms of a clock that never goes back."""
+        """The current time in ms on a monotonic clock. The caller updates it before it reports an event."""
         self.serves_read_only = False
-        """Clients may read though there is no leader; `EnsembleMember` decides it."""
+        """True while the server runs in read-only mode without a leader. Set by `EnsembleMember`."""
         self._votes_when_empty = votes_when_empty
         self._packet_bytes_max = packet_bytes_max
         self._heard_sessions = heard_sessions
@@ -71,50 +77,50 @@ class QuorumPeer:
         self.election = LeaderElection(my_id, self.output.send_notification, self._connected.__contains__)
         self._electing = False
         self.looking_count = 0
-        """How often it has begun to look for a leader."""
+        """The number of times that this member has entered the LOOKING state."""
         self.election_ms: int | None = None
-        """How long the last election took; None while it goes on."""
+        """The duration of the last election, or None while an election is running."""
         self._election_began_ms = 0
         self._start_at_ms: int | None = None
         self._failures = 0
-        """Roles in a row that ended before they served anybody."""
+        """The number of consecutive attempts to lead or follow that ended before clients were served."""
         self._tries = 0
         self._connect_at_ms: int | None = None
         self._readers: dict[int, PacketReader] = {}
-        """By connection of the quorum port."""
+        """The packet reader of each quorum connection."""
         self._early: dict[int, list[bytes]] = {}
-        """What learners sent that believe in this member before it knows that it leads."""
+        """Data from learners that connected before this member knew that it had won the election, by connection."""
 
-    # --- what the rest of the server asks
+    # --- state
 
     @property
     def configuration(self) -> Configuration:
-        """The one in force."""
+        """The committed configuration."""
         return self.membership.committed
 
     @property
     def observes(self) -> bool:
-        """Whether it takes part without a vote: as an observer, or because the configuration does not name it."""
+        """True if the committed configuration lists this member as an observer."""
         member = self.configuration.members.get(self.my_id)
         return member is not None and member.observes
 
     @property
     def abstains(self) -> bool:
-        """Whether this member must stay out of elections, because it may have lost writes that it acknowledged.
+        """True if this member must not vote, because it may have lost writes that it acknowledged.
 
-        It has never had a leader's history, and `votes_when_empty` is False (db.autocreate).
+        This is the case if it has never synchronised with a leader and `votes_when_empty` (db.autocreate) is False.
         """
         return not self._votes_when_empty and not self.output.current_epoch and not self.output.last_zxid
 
     @property
     def missing_voters(self) -> list[int]:
-        """The members that this one cannot reach, if there is no quorum without them."""
+        """The ids of the unreachable voters, or an empty list if the reachable ones form a quorum."""
         reached = {self.my_id, *self._connected}
         return [] if self.membership.has_quorum(reached) else sorted(self.membership.voters - reached)
 
     @property
     def serves(self) -> bool:
-        """Whether clients can be served: there is a leader, and this member has its history."""
+        """True if this member can serve clients: it is an established leader, or is in sync with one."""
         if self.leader is not None:
             return self.leader.phase is LeaderPhase.BROADCAST
         return self.learner is not None and self.learner.phase is LearnerPhase.BROADCAST
@@ -122,7 +128,7 @@ class QuorumPeer:
     # --- roles
 
     def start(self) -> None:
-        """Look for a leader. What was written before must be on disk first: the vote tells of it."""
+        """Start an election as soon as all pending writes are on disk, since the vote must describe durable state."""
 
         def begin() -> None:
             out = self.output
@@ -175,7 +181,7 @@ class QuorumPeer:
         self._readers.pop(connection, None)
 
     def end_role(self, reason: str) -> None:
-        """Stop to lead or to follow, and look for a leader again."""
+        """Stop leading or following, and start a new election."""
         tail: list[Txn] = []
         served = self.serves
         if self.leader is not None:
@@ -195,14 +201,14 @@ class QuorumPeer:
         self._failures = 0 if served else self._failures + 1
         if self._failures < 2:
             self.start()
-        else:  # the same vote would give the same failure at once
+        else:  # back off: an immediate election would probably fail in the same way
             pause_ms = min(FAILURE_PAUSE_MS << self._failures, FAILURE_PAUSE_MS_MAX)
             self._start_at_ms = self.now_ms + pause_ms
 
     # --- the election port
 
     def notified(self, sender: int, heard: Notification) -> None:
-        """A notification came from a member."""
+        """Handle an election notification from another member."""
         if self._reconfig_enabled and self.state is ServerState.LOOKING and heard.config:
             self._adopt(heard.config)
         if self.state is ServerState.LOOKING and sender in self.membership.voters:
@@ -213,7 +219,7 @@ class QuorumPeer:
             self.output.notify.append((sender, self._outcome()))
 
     def _adopt(self, text: str) -> None:
-        """Another member's configuration: if it is newer, this member was away during a reconfig."""
+        """Adopt another member's configuration if it is newer, which means that this member missed a reconfig."""
         if text == str(self.configuration):
             return
         found = parse_configuration(text)
@@ -225,7 +231,10 @@ class QuorumPeer:
             self.start()
 
     def _outcome(self) -> Notification:
-        """The vote that won, for a member that is late. From the end of synchronisation on it has the new epoch."""
+        """Return a notification with the election's result, for a member that is still LOOKING.
+
+        Once this member has established the new epoch, the notification carries that epoch.
+        """
         epoch = None
         if self.leader is not None and self.leader.epoch_is_current:
             epoch = self.leader.epoch
@@ -234,7 +243,7 @@ class QuorumPeer:
         return self.election.notification(self.state, epoch)
 
     def member_connected(self, member: int) -> None:
-        """There is a connection to its election port. What was sent over an older one may be lost."""
+        """Handle a new election connection. Resend the vote, which may have been lost with the previous connection."""
         self._connected.add(member)
         if self._electing:
             self.output.notify.append((member, self.election.notification()))
@@ -246,10 +255,10 @@ class QuorumPeer:
     # --- the quorum port
 
     def leader_connected(self, connection: int) -> None:
-        """The connection that was asked for is open."""
+        """Start following over the connection that `PeerOutput.connect` requested."""
         leader = self.election.vote.leader
         if self.learner is not None or self.state not in (ServerState.FOLLOWING, ServerState.OBSERVING):
-            self.output.close.append(connection)  # it took too long
+            self.output.close.append(connection)  # the attempt was abandoned meanwhile
             return
         self._readers[connection] = PacketReader(self._packet_bytes_max)
         self.learner = Learner(
@@ -268,7 +277,10 @@ class QuorumPeer:
         )
 
     def leader_unreachable(self) -> None:
-        """It could not be opened. A leader may need a moment until it knows that it leads."""
+        """Handle a failed connection to the leader.
+
+        Retry with backoff, as the leader may still be finishing its election.
+        """
         if self.learner is not None or self.state not in (ServerState.FOLLOWING, ServerState.OBSERVING):
             return
         self._tries += 1
@@ -278,7 +290,7 @@ class QuorumPeer:
             self._connect_at_ms = self.now_ms + min(CONNECT_RETRY_MS << self._tries, CONNECT_RETRY_MS_MAX)
 
     def learner_connected(self, connection: int) -> None:
-        """A learner has connected to this member's quorum port."""
+        """Handle an incoming connection on this member's quorum port."""
         if self.leader is not None:
             self._readers[connection] = PacketReader(self._packet_bytes_max)
             self.leader.connected(connection, self.now_ms)
@@ -289,7 +301,7 @@ class QuorumPeer:
             self.output.close.append(connection)
 
     def disconnected(self, connection: int) -> None:
-        """A connection of the quorum port has ended."""
+        """Handle the loss of a quorum connection."""
         self._readers.pop(connection, None)
         self._early.pop(connection, None)
         if self.leader is not None:
@@ -299,7 +311,7 @@ class QuorumPeer:
             self.end_role("the connection to the leader has ended")
 
     def receive(self, connection: int, data: bytes) -> None:
-        """Bytes came over a connection of the quorum port."""
+        """Handle bytes received on a quorum connection."""
         reader = self._readers.get(connection)
         if reader is None:
             return
@@ -329,14 +341,14 @@ class QuorumPeer:
             self.end_role(role.ended)
 
     def snapshot_sent(self, connection: int) -> None:
-        """A learner has been sent the snapshot that was asked for."""
+        """Report that a snapshot requested by `PeerOutput.snapshots` has been sent."""
         if self.leader is not None:
             self.leader.snapshot_sent(connection)
 
     # --- time
 
     def tick(self) -> None:
-        """Time has passed."""
+        """Handle the timeouts and retries that are due at `now_ms`."""
         if self._electing:
             self.election.tick(self.now_ms)
             self._follow_decision()
@@ -351,7 +363,7 @@ class QuorumPeer:
             self.output.connect = self.election.vote.leader
 
     def next_deadline(self) -> int | None:
-        """When `tick` has something to do; None: an event comes first."""
+        """Return the time at which `tick` must next be called, or None if no timer is running."""
         role = self.leader or self.learner
         if role is not None:
             return role.next_deadline()
