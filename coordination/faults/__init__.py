@@ -1,4 +1,4 @@
-"""Faults that a supervisor causes in its own processes, to show or test what a cluster makes of them.
+"""Fault injection inside the processes of a cluster: network faults and disk faults.
 
-No fault is possible in a process that was started without a supervisor.
+The supervisor turns the faults on and off. A process that was started without a supervisor has none.
 """

@@ -1,7 +1,7 @@
-"""The disk fault of this process: its writes stall, find no space, or fail.
+"""Disk fault injection for this process: writes become slow, or fail with ENOSPC or EIO.
 
-Whatever writes or syncs a log, an index, a checkpoint or a snapshot calls `before_write` first. A stall blocks the
-calling thread, as a write to a disk that hangs does.
+All code that writes or syncs a log, an index, a checkpoint or a snapshot calls `before_write` first. A slow disk blocks
+the calling thread, as a real one would.
 """
 
 import errno
@@ -13,7 +13,7 @@ _ERRORS = {"full": errno.ENOSPC, "failing": errno.EIO}
 
 
 class DiskFault(TypedDict):
-    """`delay_ms` is the time that a write of a slow disk takes longer."""
+    """An injected disk fault. For a slow disk, `delay_ms` is the delay added to each write."""
 
     kind: Literal["slow", "full", "failing"]
     delay_ms: float
@@ -23,13 +23,13 @@ _present: DiskFault | None = None
 
 
 def apply(fault: DiskFault | None) -> None:
-    """Break the disk, or repair it with None. It holds from the next write on."""
+    """Set this process's disk fault, or clear it with None. It takes effect with the next write."""
     global _present
     _present = fault
 
 
 def before_write() -> None:
-    """Meet the present fault. OSError (ENOSPC, EIO) if the disk is full or fails."""
+    """Simulate the current disk fault, if any: sleep, or raise `OSError` with ENOSPC or EIO."""
     if _present is None:
         return
     if _present["kind"] == "slow":

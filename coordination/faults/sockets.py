@@ -1,17 +1,17 @@
-"""Network faults: links that carry nothing for a while, or everything late.
+"""Network fault injection: cuts or delays the links between the processes of a cluster.
 
-The processes of a cluster make and accept their connections through `network`, this process's side of all its links.
-The supervisor announces which links have a fault (`fault_table`).
+Every process opens and accepts its connections through `network`, which represents its side of all links. The
+supervisor tells it which links are faulty (`fault_table`).
 
-(1) Without a fault a `TcpSocket` is a plain socket.
-(2) The sender holds the bytes back, so a cut link carries none. The end of a connection waits behind them, so neither
-    side sees one. A Kafka client outside cannot hold anything back; nothing that it sends is read.
-(3) When the link heals, everything that was held is sent, in order. A real network would repeat a lost segment only
-    after a pause, which doubles each time and may last as long as the cut.
-(4) No connection is opened over a link that is cut in either direction. The attempt hangs until the link heals.
-(5) A process dials from a source of its own, which tells the other side who it is: a loopback address on Linux, which
-    has all of 127.0.0.0/8, and some ports on macOS, which has 127.0.0.1 alone.
-(6) The kernel ends the connections of a process that dies, cut or not.
+* Without a fault, a `TcpSocket` behaves like a plain socket.
+* The sender holds its bytes back, so a cut link carries nothing. A close is queued behind those bytes, so the peer does
+  not see it either. An external Kafka client cannot hold its bytes back, so the broker stops reading from it.
+* When the link heals, all held bytes are sent at once, in order. A real network would retransmit only after an
+  exponential backoff, which may last as long as the cut did.
+* A connection cannot be opened over a link that is cut in either direction. The attempt hangs until the link heals.
+* Each process connects from its own "source", which identifies it to the peer: a loopback address on Linux, which has
+  all of 127.0.0.0/8, or a range of ports on macOS, which has only 127.0.0.1.
+* When a process dies, the kernel closes its connections even if the link is cut.
 """
 
 import errno
@@ -32,9 +32,9 @@ from typing import Any
 import trio
 
 FOREVER = float("inf")
-"""The delay of a link that is cut."""
+"""The delay that represents a cut link."""
 CLIENTS = ""
-"""The peer of a connection that comes from none of the cluster's processes."""
+"""The peer name for connections that do not come from one of the cluster's processes."""
 FULL_PAUSE_S = 0.005
 RECEIVE_BYTES = 65536
 
@@ -42,10 +42,13 @@ _send = socket.socket.send
 
 
 SOURCE_PORTS = range(20_000, 32_700)
-"""Broker 2 dials from 20200 to 20299. Systems choose higher ports for connections that name none."""
+"""The source ports that identify processes if there is only one loopback address.
+
+Broker 2, for example, connects from 20200 to 20299. Operating systems pick ephemeral ports above this range.
+"""
 SOURCE_PORTS_EACH = 100
 _BROKERS, _SERVERS = 118, 9
-"""Numbers above these share the ports of a lower one."""
+"""The number of port ranges for brokers and for coordination servers. Higher ids wrap around and share a range."""
 
 
 @cache
@@ -59,7 +62,10 @@ def _has_many_addresses() -> bool:
 
 
 def source(process: int | str) -> str:
-    """Where a broker (`2`) or a coordination server (`coordination:2`) dials from: an address, or the first port."""
+    """Return the source that identifies a broker (`2`) or a coordination server (`coordination:2`) to its peers.
+
+    The source is a loopback address or, where there is only one, the first port of a range.
+    """
     number = process if isinstance(process, int) else int(process.partition(":")[2] or 1)
     if _has_many_addresses():
         return str(IPv4Address("127.1.0.0" if isinstance(process, int) else "127.200.0.0") + number)
@@ -68,7 +74,7 @@ def source(process: int | str) -> str:
 
 
 def source_of(host: str, port: int) -> str:
-    """The `source` of the process that has dialled from here; `CLIENTS` if it is none of the cluster's."""
+    """Return the `source` of the cluster process that connected from `host` and `port`, or else `CLIENTS`."""
     if _has_many_addresses():
         return host if host.startswith("127.") and not host.startswith("127.0.") else CLIENTS
     if port in SOURCE_PORTS and _is_here(host):
@@ -77,9 +83,10 @@ def source_of(host: str, port: int) -> str:
 
 
 def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
-    """Accept a connection. ConnectionAbortedError if the other side has reset it meanwhile.
+    """Accept a connection, and return the non-blocking socket and the peer's address.
 
-    macOS returns the dead socket instead. It has no address then, or its options cannot be set.
+    Raises `ConnectionAbortedError` if the peer has already reset the connection. In that case macOS returns a dead
+    socket, which has no address or rejects socket options.
     """
     sock, address = listener.accept()
     try:
@@ -95,7 +102,7 @@ def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
 
 @lru_cache(1000)
 def _is_here(host: str) -> bool:
-    """Whether this is an IPv4 address of this machine. Others cannot be reached from a loopback address."""
+    """Return True if `host` is a local IPv4 address. Other hosts cannot be reached from a loopback source."""
     try:
         with socket.socket() as probe:
             probe.bind((str(IPv4Address(host)), 0))
@@ -106,7 +113,7 @@ def _is_here(host: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """The faults between this process and another one. Delays are in seconds; `FOREVER` is a cut."""
+    """The injected delays between this process and a peer, in seconds. A delay of `FOREVER` means a cut."""
 
     send_s: float = 0.0
     receive_s: float = 0.0
@@ -114,7 +121,7 @@ class Link:
 
     @property
     def is_cut(self) -> bool:
-        """Whether a connection cannot be opened: that takes segments in both directions."""
+        """True if either direction is cut, so that a TCP handshake cannot complete."""
         return FOREVER in (self.send_s, self.receive_s)
 
 
@@ -122,12 +129,12 @@ HEALTHY = Link()
 
 
 class TcpSocket(socket.socket):
-    """A TCP connection of this process, as a non-blocking socket."""
+    """A non-blocking TCP socket whose output is held back while its link has an injected fault."""
 
     peer: int | str = CLIENTS
-    """The port that this process has dialled, or the source from which the other side has."""
+    """Identifies the peer: its port for an outgoing connection, or its `source` for an accepted one."""
     held: "HeldOutput | None" = None
-    """What was sent during a fault and has not left yet; None without a fault."""
+    """The output that is held back by a fault, or None if there is no fault."""
 
     def send(self, data: Any, flags: int = 0) -> int:
         return _send(self, data, flags) if self.held is None else self.held.send(data)
@@ -154,9 +161,10 @@ class TcpSocket(socket.socket):
 
 
 class HeldOutput:
-    """The output of one connection during a fault, in order. The network's lock guards it.
+    """The output queue of one connection during a fault. It is guarded by the lock `Network.changed`.
 
-    The fault may end in one thread while another one is on its way to `send` or `close_later`: these look at `_over`.
+    The fault may end in one thread while another thread is about to call `send` or `close_later`, so both methods check
+    `_over`.
     """
 
     def __init__(self, connection: TcpSocket, network: "Network") -> None:
@@ -164,12 +172,12 @@ class HeldOutput:
         self._network = network
         self._peer = connection.peer
         self._queue: deque[tuple[float, float, bytes | None]] = deque()
-        """When it was sent, a random number for the jitter, and the data; None is the end of the stream."""
+        """The held output, as (send time, jitter factor, data). None as the data marks the end of the stream."""
         self._closing = False
         self._over = False
 
     def send(self, data: Any) -> int:
-        """Take everything, as a large socket buffer would."""
+        """Queue all of `data`, as a large socket buffer would, and return its size. None queues a shutdown."""
         with self._network.changed:
             if self._over:
                 if data is not None:
@@ -182,20 +190,23 @@ class HeldOutput:
         return 0 if data is None else len(data)
 
     def close_later(self) -> None:
-        """Close the socket when everything has left."""
+        """Close the socket after all queued output has been sent."""
         with self._network.changed:
             if self._over:
-                # Not the connection's own `close`, which has led here and may hold a lock.
+                # Bypass the connection's own `close`, which called this method and may hold a lock.
                 socket.socket.close(self._connection)
                 return
-            # The process may use the number of the descriptor again only when the socket is closed.
+            # Take over the descriptor and keep it open, so that its number is not reused before the real close.
             self._connection = socket.socket(fileno=self._connection.detach())
             self._closing = True
             self._queue.append((time.monotonic(), 0, None))
             self._network.changed.notify_all()
 
     def deliver(self, now_s: float) -> float:
-        """Send what is due. Returns when the next part is, or 0 if the fault is over and nothing is left."""
+        """Send the queued data that is due, and return the time at which more will be due.
+
+        Returns 0 once the queue is empty and the fault is over or the socket is closed.
+        """
         link = self._network.link(self._peer)
         while self._queue:
             sent_s, luck, data = self._queue[0]
@@ -211,7 +222,7 @@ class HeldOutput:
             except BlockingIOError:
                 return now_s + FULL_PAUSE_S
             except OSError:
-                self._queue.clear()  # the other side is gone, as the process will read
+                self._queue.clear()  # the peer is gone; the owner finds out on its next read
                 break
             self._queue.popleft()
         if self._closing:
@@ -225,11 +236,11 @@ class HeldOutput:
 
 
 class Network:
-    """The links of this process. Faults are applied from one thread, and connections are made in any."""
+    """This process's side of all network links. One thread applies the faults; any thread may open connections."""
 
     def __init__(self) -> None:
         self.source: str | None = None
-        """Where this process dials from; None: the system's choice."""
+        """The `source` that this process connects from, or None to let the operating system choose."""
         self._dialled = 0
         self.changed = threading.Condition()
         self._links: dict[int | str, Link] = {}
@@ -239,15 +250,15 @@ class Network:
         self._thread: threading.Thread | None = None
 
     def dial_as(self, process: int | str) -> None:
-        """Dial from the source of this process. The prober is a client, and has none."""
+        """Make outgoing connections identify this process as `process`. The prober counts as an external client."""
         self.source = source(process) if process != "prober" else None
 
     def link(self, peer: int | str) -> Link:
-        """The faults of the link to this peer."""
+        """Return the current faults of the link to `peer`."""
         return self._links.get(peer, HEALTHY)
 
     def apply(self, faults: list[dict[str, Any]] | None) -> None:
-        """Replace all faults. Each has the `peers` that it concerns, and the fields of `Link`."""
+        """Replace all network faults. Each entry has the affected `peers` and the fields of `Link`."""
         with self.changed:
             self._links = {
                 peer: Link(fault["send_s"], fault["receive_s"], fault["jitter_s"])
@@ -286,9 +297,9 @@ class Network:
     # --- connections
 
     def add(self, connection: TcpSocket, peer: int | str) -> TcpSocket:
-        """From now on the faults of the link to this peer concern the connection."""
+        """Register a connection, so that faults on the link to `peer` apply to it. Return the connection."""
         connection.setblocking(False)
-        with suppress(OSError):  # on macOS, if the other side has reset the connection: the next read tells
+        with suppress(OSError):  # fails on macOS after a reset by the peer, which the next read reports
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.peer = peer
         with self.changed:
@@ -297,23 +308,23 @@ class Network:
         return connection
 
     def accepted(self, sock: socket.socket, host: str, port: int) -> TcpSocket:
-        """The connection of a socket that was accepted from this address."""
+        """Wrap a socket that was accepted from `host` and `port` in a registered `TcpSocket`."""
         return self.add(TcpSocket(fileno=sock.detach()), source_of(host, port))
 
     def _bind(self, sock: socket.socket) -> None:
-        """Have a socket dial from the source of this process."""
+        """Bind `sock` to this process's source address, or to a free port in its range."""
         assert self.source is not None
         if not self.source.isdecimal():
             sock.bind((self.source, 0))
             return
         for _ in range(SOURCE_PORTS_EACH):
             self._dialled += 1
-            with suppress(OSError):  # another connection has this port, or had it a moment ago
+            with suppress(OSError):  # the port is in use or in TIME_WAIT
                 sock.bind(("", int(self.source) + self._dialled % SOURCE_PORTS_EACH))
                 return
 
     def _bound_socket(self, host: str) -> socket.socket | None:
-        """A socket to dial `host` with; None if the system chooses where from."""
+        """Return a socket that is bound to this process's source, or None if there is none or `host` is remote."""
         if self.source is None or not _is_here(host):
             return None
         sock = socket.socket()
@@ -325,7 +336,7 @@ class Network:
         return sock
 
     async def connect(self, host: str, port: int) -> TcpSocket:
-        """Connect. OSError if nobody listens; there is no timeout."""
+        """Open a connection, waiting without a timeout while the link is cut. Raises `OSError` if connecting fails."""
         if self.link(port).is_cut:
             await self._until(lambda: not self.link(port).is_cut)
         bound = self._bound_socket(host)
@@ -341,7 +352,7 @@ class Network:
         return self.add(TcpSocket(fileno=sock.detach()), port)
 
     def dial(self, host: str, port: int, timeout_s: float) -> TcpSocket:
-        """Connect and block the thread. OSError, also after `timeout_s`."""
+        """Open a connection, blocking the thread. Raises `OSError` on failure or after `timeout_s`."""
         self._wait_open(port, timeout_s)
         sock = self._bound_socket(host)
         if sock is None:
@@ -356,20 +367,20 @@ class Network:
         return self.add(TcpSocket(fileno=sock.detach()), port)
 
     def prepare(self, sock: TcpSocket, host: str, port: int, timeout_s: float) -> None:
-        """Get a socket ready for its `connect`. Blocks the thread like `dial`."""
+        """Bind and register `sock` before the caller connects it. Like `dial`, this blocks while the link is cut."""
         self._wait_open(port, timeout_s)
         if self.source is not None and _is_here(host):
             self._bind(sock)
         self.add(sock, port)
 
     def _wait_open(self, port: int, timeout_s: float) -> None:
-        """Block the thread while the link to the process at this port is cut; TimeoutError after `timeout_s`."""
+        """Block while the link to the process at `port` is cut. Raises `TimeoutError` after `timeout_s`."""
         with self.changed:
             if not self.changed.wait_for(lambda: not self.link(port).is_cut, timeout_s):
                 raise TimeoutError(f"no answer from port {port}")
 
     async def _until(self, condition: Callable[[], bool]) -> None:
-        """Wait until the faults are such that `condition` is true."""
+        """Wait until `condition` is true, checking it again whenever the faults change."""
         token = trio.lowlevel.current_trio_token()
         while True:
             event = trio.Event()
@@ -380,14 +391,14 @@ class Network:
             await event.wait()
 
     async def wait_readable(self, connection: TcpSocket) -> None:
-        """Wait for input. What a client outside sends over a cut link is not read before the link heals."""
+        """Wait until `connection` is readable. For an external client on a cut link, also wait until it heals."""
         await trio.lowlevel.wait_readable(connection)
         if connection.peer == CLIENTS and self.link(CLIENTS).receive_s == FOREVER:
             await self._until(lambda: self.link(CLIENTS).receive_s != FOREVER)
 
 
 class TcpStream(trio.abc.Stream):
-    """A connection as one of trio's streams."""
+    """Adapts a `TcpSocket` to trio's stream interface."""
 
     def __init__(self, connection: TcpSocket) -> None:
         self._connection = connection
@@ -424,4 +435,4 @@ class TcpStream(trio.abc.Stream):
 
 
 network = Network()
-"""The network of this process."""
+"""The process-wide `Network`, through which all of the cluster's connections are made."""

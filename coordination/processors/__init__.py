@@ -1,5 +1,5 @@
-"""The state of a serving ZooKeeper server: sessions, watches, and the processing of requests.
+"""The request processing of a ZooKeeper server: sessions, watches, reads and writes.
 
-`pipeline` is the entry point. A write passes `prep`, `proposals` and `final`; `reads` answers a read. The package does
-no I/O, reads no clock and draws no random numbers: the same events in the same order always give the same result.
+`pipeline` is the entry point. A write passes through `prep`, `proposals` and `final`, and `reads` answers reads. The
+package is deterministic: it does no I/O, reads no clock and uses no random numbers.
 """

@@ -1,13 +1,14 @@
-"""Audit log: one line for each change, with the user, the operation and its result.
+"""The audit log: one entry for each write, with the user, the operation and the result.
 
-ZooKeeper counterpart: AuditHelper and AuditEvent.
+Entries are log events named AUDIT, with ZooKeeper's fields: session, user, ip, operation, znode, znode_type, acl and
+result. Fields without a value are omitted.
 
-The lines are log events named AUDIT with ZooKeeper's fields: session, user, ip, operation, znode, znode_type, acl and
-result. Fields without a value are left out.
+* create, delete, setData, setAcl and reconfig are logged, whether they succeed or fail. A successful multi gets one
+  entry per operation, and a failed multi gets a single entry. The deletion of a closed session's ephemerals is
+  attributed to the server's user.
+* No entry contains a password digest.
 
-(1) create, delete, setData, setAcl and reconfig are logged, successful or rejected. A successful multi is logged by its
-    parts, a rejected one as a whole. Ephemerals that end with their session are logged as changes of the server's user.
-(2) No line holds a digest.
+ZooKeeper counterparts: AuditHelper and AuditEvent.
 """
 
 from collections.abc import Iterator
@@ -34,7 +35,7 @@ _OPERATIONS = {
     opcodes.SET_ACL: "setAcl",
     opcodes.RECONFIG: "reconfig",
 }
-# ZooKeeper's names of create modes, by their flags.
+# ZooKeeper's names for the create modes, indexed by the request's flags.
 _CREATE_MODES = (
     "persistent",
     "ephemeral",
@@ -51,25 +52,25 @@ Line = dict[str, Any]
 
 class Audit:
     def __init__(self, proposals: Proposals, responses: Responses, server_user: str) -> None:
-        """`server_user`: the user that the server's process belongs to."""
+        """Create the audit log. `server_user` is the operating system user that runs the server."""
         self._proposals = proposals
         self._responses = responses
         self._server_user = server_user
         self._requests: dict[int, Any] = {}
 
     def proposed(self, request: Any) -> None:
-        """Remember the request that the newest proposal came from."""
+        """Remember the request behind the latest proposal, so that it can be logged at commit."""
         self._requests[self._proposals.last_zxid] = request
 
     def log(self, proposals: list[Proposal]) -> None:
-        """Log proposals that have been committed."""
+        """Write the audit entries for proposals that have been committed."""
         for proposal in proposals:
             for line in lines(proposal, self._requests.pop(proposal.header.zxid, None), self._server_user):
                 self._responses.log(AUDIT, **line)
 
 
 def lines(proposal: Proposal, request: Any, server_user: str) -> Iterator[Line]:
-    """The lines about a committed proposal. `request` is None if the change was the server's own."""
+    """Yield the audit entries for a committed proposal. `request` is None if the server initiated the change."""
     body, connection = proposal.body, proposal.connection
     if type(body) is CloseSessionTxn:
         for path in body.paths or ():
@@ -93,7 +94,7 @@ def lines(proposal: Proposal, request: Any, server_user: str) -> Iterator[Line]:
 
 
 def user_names(connection: Connection) -> str | None:
-    """The names that the client has authenticated as, joined as ZooKeeper does. Of a digest only the user is shown."""
+    """Return the client's authenticated names, comma-separated. For a digest identity, only the user is included."""
     names = (
         each.id.partition(":")[0] if each.scheme == "digest" else each.id
         for each in connection.identities
@@ -103,7 +104,10 @@ def user_names(connection: Connection) -> str | None:
 
 
 def _znode(request: Any, body: Any, *, in_multi: bool = False) -> Line:
-    """The fields about the znode. The txn's `body` has the final name of a sequential znode; None: rejected."""
+    """Return the audit fields that describe a request's znode.
+
+    `body` is the txn, which has the final name of a sequential znode, or None if the request was rejected.
+    """
     found: Line = {"znode": getattr(body, "path", None) or getattr(request, "path", None)}
     if isinstance(request, (requests.Create, requests.CreateTtl)) and 0 <= request.flags < len(_CREATE_MODES):
         found["znode_type"] = _CREATE_MODES[request.flags]

@@ -1,11 +1,11 @@
-"""Connections: what the pipeline keeps for each client, its replies in their order, and its authentication.
+"""The pipeline's state for each client connection, the ordering of replies, and authentication.
+
+* While a write of the connection is in flight, `waiting` starts with its proposal, followed by the later requests and
+  the replies that must not overtake it. Otherwise `waiting` is empty.
+* `out` holds complete frames, in the order in which the client must receive them.
+* Once `closing` is set, no more requests are read, but the frames in `out` are still sent.
 
 ZooKeeper counterpart: ServerCnxn.
-
-(1) While a write of this connection is in flight, `waiting` begins with its proposal. The requests after it follow,
-    and the replies that must not overtake it. Otherwise `waiting` is empty.
-(2) `out` holds complete frames, in the order in which the client must get them.
-(3) When `closing` is set nothing more is read. The frames in `out` are still sent.
 """
 
 from collections import deque
@@ -24,8 +24,14 @@ from coordination.wire.replies import HEADER_BYTES, error_reply, pack_reply_head
 from coordination.wire.server_connection import Event, FourLetterWord, ServerConnection, Violation
 
 NEW, CONNECTING, REVALIDATING, ESTABLISHED, GONE = "new", "connecting", "revalidating", "established", "gone"
-"""Phases of a connection: without a ConnectRequest; waiting for its new session; waiting until the leader has said
-whether its session lives; with a session; closed. While it is revalidating, its requests wait in `deferred`."""
+"""The phases of a client connection.
+
+NEW: no ConnectRequest has arrived yet.
+CONNECTING: waiting for the createSession txn to commit.
+REVALIDATING: waiting for the leader to confirm the session; requests are queued in `deferred`.
+ESTABLISHED: the connection has a session.
+GONE: the socket is closed.
+"""
 
 
 class Connection:
@@ -33,40 +39,40 @@ class Connection:
         self, key: int, auth: ConnectionAuth, frame_bytes_max: int, now_ms: int, *, awaits_trace_mask: bool = True
     ) -> None:
         self.key = key
-        """The server loop's name for this connection: the descriptor of its socket."""
+        """The server loop's identifier for this connection: the file descriptor of its socket."""
         self.wire = ServerConnection(frame_bytes_max, awaits_trace_mask=awaits_trace_mask)
         self.phase = NEW
         self.session: Session | None = None
         self.session_id = 0
         self.auth = auth
-        self.identities: Identities = auth.identities  # a copy, because every ACL check needs it
+        self.identities: Identities = auth.identities  # cached, because every ACL check needs it
         self.out: list[bytes] = []
         self.waiting: deque[Any] = deque()
         self.closing = False
         self.last_reply_queued = False
-        """The last reply is in `waiting`: requests after the one that it answers are ignored."""
+        """True once the connection's final reply is queued. All later requests are ignored."""
         self.stalled = False
-        """Requests go to `deferred`: while the output is full, or the session is revalidated."""
+        """True while new requests are queued in `deferred`: the output is full, or the session is being revalidated."""
         self.deferred: list[Event] = []
         self.legacy = False
-        """An old client, whose ConnectRequest has no field readOnly; nor has its ConnectResponse."""
+        """True for an old client whose ConnectRequest has no readOnly field. The ConnectResponse then omits it too."""
         self.opened_ms = now_ms
         self.last_received: Event | None = None
         self.last_request: Event | None = None
-        """The newest request that is not a ping."""
-        self.last_zxid = 0  # of the newest reply
+        """The latest request other than a ping."""
+        self.last_zxid = 0  # the zxid in the latest reply
         self.last_reply_ms = now_ms
         self.reset_statistics()
 
     def reset_statistics(self) -> None:
-        """Set to zero what `crst` resets."""
+        """Reset this connection's statistics, for the `crst` command."""
         self.requests_received = self.events_sent = 0
         self.reads_in_batch = 0
-        """How many requests of the newest batch were reads that could be answered at once."""
+        """The number of reads in the latest batch of requests that were answered immediately."""
         self.last_latency_ms = self.latency_total_ms = self.latency_max_ms = 0
 
     def record_latency(self, latency_ms: int, requests: int) -> None:
-        """So many requests were answered `latency_ms` after they arrived."""
+        """Record that `requests` requests were answered `latency_ms` after they arrived."""
         self.last_latency_ms = latency_ms
         self.latency_total_ms += latency_ms * requests
         if latency_ms > self.latency_max_ms:
@@ -74,7 +80,7 @@ class Connection:
 
     @property
     def outstanding(self) -> int:
-        """Requests that are not answered yet."""
+        """The number of requests that have not been answered yet."""
         return len(self.waiting) + len(self.deferred)
 
     @property
@@ -86,71 +92,70 @@ class Connection:
 
 
 class LogEvent(NamedTuple):
-    """A line for the server's log."""
+    """An entry for the server log: the event's name and its fields."""
 
     name: str
     fields: dict[str, Any]
 
 
 class PipelineOutput(NamedTuple):
-    """What the server loop must do, in the order of the fields."""
+    """The pipeline's pending output, which the server loop must handle in field order."""
 
     to_send: list[Connection]
     """Connections that have output, or that must be closed."""
     four_letter_words: list[tuple[Connection, FourLetterWord]]
-    """Four letter words to answer."""
+    """The four letter words that are waiting for a reply, each with its connection."""
     log_events: list[LogEvent]
 
 
 class LastReply(NamedTuple):
-    """A reply in `Connection.waiting` after which the connection closes. Empty: it closes without a reply."""
+    """A queued reply after which the connection is closed. If `encoded` is empty, it is closed without a reply."""
 
     encoded: bytes
 
 
 class Responses:
-    """Puts replies into the output of connections, in order, and ends connections.
+    """Queues replies on their connections in request order, and closes connections.
 
-    ZooKeeper counterpart: NIOServerCnxn.sendResponse and close.
+    * A reply that is ready while an earlier write of its connection is in flight waits for that write.
+    * After a connection's final reply, nothing more is sent and later requests are ignored.
+    * Closing a connection removes its watches. Its session stays alive, and can move to another connection.
 
-    (1) A reply that is ready while a write of its connection is in flight waits behind that write.
-    (2) After the last reply of a connection nothing more is sent, and its later requests are ignored.
-    (3) A connection that closes loses its watches, and its session can move to another connection. The session lives
-        on.
+    ZooKeeper counterparts: NIOServerCnxn.sendResponse and close.
     """
 
     def __init__(self, watches: WatchManager[Connection]) -> None:
         self._watches = watches
         self.to_send: list[Connection] = []
-        """Connections whose output was empty and is not any more, and connections that are closing."""
+        """The connections that the server loop must attend to, because they have new output or are closing."""
         self._log_events: list[LogEvent] = []
 
     def take(self) -> tuple[list[Connection], list[LogEvent]]:
-        """Return `to_send` and the log events since the last call."""
+        """Return and clear `to_send` and the pending log events."""
         to_send, log_events = self.to_send, self._log_events
         self.to_send, self._log_events = [], []
         return to_send, log_events
 
     def log(self, name: str, **fields: Any) -> None:
-        """Add a line to the server's log."""
+        """Queue an event for the server log."""
         self._log_events.append(LogEvent(name, fields))
 
     def send(self, connection: Connection, encoded: bytes) -> None:
-        """Send a reply whose turn has come."""
+        """Append a reply to the connection's output. All earlier requests must have been answered."""
         out = connection.out
         if not out:
             self.to_send.append(connection)
         out.append(encoded)
 
     def send_in_order(self, connection: Connection, encoded: bytes) -> None:
-        """Send a reply after those of all earlier requests."""
+        """Send a reply, or queue it until all earlier requests have been answered."""
         if connection.waiting:
             connection.waiting.append(encoded)
         else:
             self.send(connection, encoded)
 
     def close_in_order(self, connection: Connection, encoded: bytes = b"") -> None:
-        """Send a last reply, if there is one, after those of all earlier requests; then close the connection."""
+        """After all earlier requests have been answered, send the optional final reply and close the connection."""
         connection.last_reply_queued = True
         if connection.waiting:
             connection.waiting.append(LastReply(encoded))
@@ -158,9 +163,9 @@ class Responses:
             self.close_now(connection, encoded)
 
     def close_now(self, connection: Connection, encoded: bytes = b"") -> None:
-        """Send a last reply whose turn has come, then close.
+        """Send the optional final reply immediately, and close the connection.
 
-        Writes after it take effect and are not answered, as in ZooKeeper.
+        As in ZooKeeper, later writes that are already in flight take effect but are not answered.
         """
         if encoded:
             self.send(connection, encoded)
@@ -168,7 +173,7 @@ class Responses:
         connection.waiting.clear()
 
     def close(self, connection: Connection) -> None:
-        """Close the connection when its output has been sent."""
+        """Mark the connection to be closed once its output has been sent."""
         if connection.closing:
             return
         connection.closing = True
@@ -176,7 +181,7 @@ class Responses:
         self.detach(connection)
 
     def detach(self, connection: Connection) -> None:
-        """Remove the connection's watches, and separate it from its session."""
+        """Remove the connection's watches, and detach it from its session."""
         self._watches.forget(connection)
         session = connection.session
         if session is not None and session.connection is connection:
@@ -184,15 +189,15 @@ class Responses:
 
 
 _ALLOWED_BEFORE = (ConnectRequest, requests.Auth, requests.Sasl, FourLetterWord, Violation)
-"""Requests that need no authentication, also where a scheme is enforced."""
+"""The requests that are allowed before authentication, even if authentication is enforced."""
 
 
 class Authentication:
-    """Authenticates connections: `auth` and `sasl` requests, certificates, and schemes that are enforced.
+    """Authenticates connections by `auth` and `sasl` requests or TLS certificates, and enforces authentication.
 
-    ZooKeeper counterpart: the part of ZooKeeperServer.processPacket about auth, and AuthenticationHelper.
+    A new identity takes effect with the next request. Credentials are never logged.
 
-    A new identity counts from the next request on. No credential is logged.
+    ZooKeeper counterparts: the authentication part of ZooKeeperServer.processPacket, and AuthenticationHelper.
     """
 
     def __init__(self, responses: Responses, counters: Counters) -> None:
@@ -208,7 +213,7 @@ class Authentication:
         self._reply(connection, request.xid, verdict, put_buffer(verdict.token))
 
     def add_certificate(self, connection: Connection, certificate: bytes) -> None:
-        """Add the identity in a client certificate (DER) that TLS has verified."""
+        """Add the identity from a client certificate (DER) that the TLS layer has verified."""
         verdict = connection.auth.certified(certificate)
         connection.identities = connection.auth.identities
         if verdict.close:
@@ -216,9 +221,10 @@ class Authentication:
             self._responses.close(connection)
 
     def require(self, connection: Connection, incoming: list[Event]) -> Iterator[Event]:
-        """Yield the requests that may be served where a scheme is enforced.
+        """Yield the requests in `incoming` that may be processed while authentication is enforced.
 
-        The first request that needs authentication, on a connection without it, is rejected and ends the connection.
+        If an unauthenticated connection sends a request that requires authentication, reject it and close the
+        connection.
         """
         for request in incoming:
             rejection = None if type(request) in _ALLOWED_BEFORE else connection.auth.rejection()

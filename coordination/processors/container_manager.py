@@ -1,11 +1,11 @@
-"""Container manager: deletes containers that have lost their last child, and TTL znodes whose time is over.
+"""Deletes container znodes that have lost their last child, and TTL znodes that have expired.
+
+* No timer runs while the tree has no containers or TTL znodes, so an idle server sleeps.
+* At most `containers_per_minute` znodes are deleted per minute, spread over the seconds.
+* One `tick` checks at most SEARCHED_MAX znodes, so a large scan is split into many short steps. Only the initial copy
+  of the paths takes longer: 10 to 30 ms for a million.
 
 ZooKeeper counterpart: ContainerManager.
-
-(1) A tree without containers and TTL znodes has no deadline, so an idle server sleeps.
-(2) At most `containers_per_minute` of them are deleted per minute, a part every second.
-(3) One call of `tick` looks at SEARCHED_MAX znodes at most. A search through many znodes takes many short calls. Only
-    the copy of their paths at the beginning takes longer: 10 to 30 ms for a million.
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from coordination.tree.znode import CONTAINER_OWNER, ttl_of_owner
 from coordination.wire import opcodes
 
 SEARCHED_MAX = 2000
-"""This takes a millisecond or two, and 20 us more for each deletion."""
+"""The number of znodes checked per `tick`. That takes 1 to 2 ms, plus 20 us for each deletion."""
 SEARCH_PAUSE_MS = 10
 
 
@@ -29,11 +29,11 @@ class ContainerManager:
         self._settings = context.settings
         per_minute = context.settings.containers_per_minute
         self._deletions = self._deletions_left = max(1, per_minute // 60)
-        """How many deletions are allowed before the next pause of `_deletions_pause_ms`."""
+        """The number of deletions that remain before the next pause of `_deletions_pause_ms`."""
         self._deletions_pause_ms = max(1000, 60_000 // per_minute)
         self._deadline_ms: int | None = None
         self._paths: Iterator[str] | None = None
-        """The znodes that the current search has not looked at."""
+        """The paths that the current scan has yet to check, or None between scans."""
 
     def next_deadline(self) -> int | None:
         if self._deadline_ms is None and (self._tree.containers or self._tree.ttls):
@@ -41,7 +41,7 @@ class ContainerManager:
         return self._deadline_ms
 
     def tick(self) -> None:
-        """Begin a search, or go on with it, if the deadline has passed."""
+        """Start or continue a scan for znodes to delete, if one is due."""
         now_ms = self._context.now_ms
         if self._deadline_ms is None or self._deadline_ms > now_ms:
             return
@@ -67,12 +67,12 @@ class ContainerManager:
         unchanged_ms = self._context.wall_ms - node.mtime_ms
         if path in self._tree.ttls:
             return unchanged_ms > ttl_of_owner(node.owner)
-        if node.owner != CONTAINER_OWNER:  # the container was replaced by another znode during the search
+        if node.owner != CONTAINER_OWNER:  # the container was replaced by another znode during the scan
             return False
         return node.creations > 0 or 0 < self._settings.container_never_used_ms < unchanged_ms
 
     def _delete(self, path: str) -> bool:
-        """Propose the deletion. False: a txn in flight has added a child, or has deleted the znode."""
+        """Propose deleting the znode. Return False if a txn in flight has given it a child or already deleted it."""
         try:
             body = self._prep.delete_container(path)
         except KeeperError:

@@ -1,4 +1,4 @@
-"""What all request processors share: the settings, the server's role, the time, and the state that they work on."""
+"""The context that all request processors share: settings, the server's role, the clock, the tree and the sessions."""
 
 from dataclasses import dataclass, field
 
@@ -14,19 +14,19 @@ from coordination.wire.jute import FRAME_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What the pipeline needs to know from zoo.cfg and the properties."""
+    """The settings from zoo.cfg and the system properties that the pipeline uses."""
 
     server_id: int = 0
-    """In an ensemble: the number in `myid`, which also begins the ids of this server's sessions."""
+    """This server's `myid` in an ensemble. It is also the top byte of the session ids that this server creates."""
     leader_serves: bool = True
-    """Whether a leader serves clients, too (leaderServes)."""
+    """Whether the leader accepts client connections (leaderServes)."""
     tick_time_ms: int = 2000
     min_session_timeout_ms: int = 4000
     max_session_timeout_ms: int = 40_000
     frame_bytes_max: int = FRAME_BYTES_MAX
-    """The largest request (jute.maxbuffer)."""
+    """The maximum size of a request (jute.maxbuffer)."""
     connect_tokens: int = 0
-    """How many clients may connect at once (connection_throttle_tokens); 0: any number."""
+    """The size of the connection throttle's token bucket (connection_throttle_tokens); 0 disables throttling."""
     connect_fill_ms: int = 1
     connect_fill_count: int = 1
     extended_types: bool = False
@@ -37,21 +37,25 @@ class Settings:
     awaits_trace_mask: bool = True
     """Whether the four letter word `stmk` waits for its argument. False if `stmk` is not in the whitelist."""
     digest_enabled: bool = False
-    """Whether each txn and each snapshot carries the digest of the tree, which is checked at the next start."""
+    """Whether txns and snapshots carry a digest of the tree, which is verified during recovery (digest.enabled)."""
     container_check_ms: int = 60_000
-    """Pause between two searches for empty containers and expired TTL znodes."""
+    """The interval between scans for empty containers and expired TTL znodes."""
     container_never_used_ms: int = 0
-    """A container that never had a child is deleted after this time; 0: never."""
+    """A container that has never had a child is deleted after this time; 0 means never."""
     containers_per_minute: int = 10_000
     """At most this many containers and TTL znodes are deleted per minute."""
     audit_user: str | None = None
-    """The user in audit lines about the server's own changes; None: there is no audit log."""
+    """The user that audit entries name for the server's own changes, or None if the audit log is disabled."""
 
 
 LEADER, LEARNER, READ_ONLY, LOOKING = "leader", "learner", "read-only", "looking"
-"""Roles of a server in its ensemble. A leader decides writes, and a server that runs alone is its own leader. A learner
-(a follower or an observer) sends them to the leader. Without a leader, a read-only server answers reads, in sessions of
-its own, of clients that said that this is enough; a server that is looking for a leader serves no client."""
+"""The roles of a server.
+
+LEADER: turns writes into txns. A standalone server always has this role.
+LEARNER: a follower or an observer, which forwards writes to the leader.
+READ_ONLY: has no leader, and serves reads in local sessions to clients that allow read-only mode.
+LOOKING: has no leader, and serves no clients.
+"""
 
 
 class Context:
@@ -59,10 +63,12 @@ class Context:
         self.settings = settings
         self.role = LEADER
         self.now_ms = 0
-        """Monotonic time, for deadlines. The server loop sets both times before each event. No other clock is read, so
-        tests and replays decide what time it is."""
+        """The current monotonic time in ms, for deadlines.
+
+        The server loop sets this and `wall_ms` before each event. No other clock is read, so tests control the time.
+        """
         self.wall_ms = wall_ms
-        """Time since 1970, for txn headers and Stats."""
+        """The current Unix time in ms, for txn headers and Stats."""
         self.counters = Counters()
         self.tree = DataTree()
         self.digest = TreeDigest(self.tree) if settings.digest_enabled else None

@@ -1,4 +1,4 @@
-"""The role of a server in its ensemble, and what a leader decides for the clients of its learners."""
+"""The pipeline's ensemble interface: role changes, txns from the leader, and requests forwarded by learners."""
 
 from collections.abc import Callable, Iterable, Mapping
 
@@ -25,11 +25,11 @@ from coordination.wire.server_connection import DECODERS
 
 
 class LearnerRequests:
-    """The leader decides what the clients of its learners ask for.
+    """Processes, on the leader, the client requests that learners forward.
 
-    ZooKeeper counterpart: LeaderZooKeeperServer.submitLearnerRequest, and SessionTrackerImpl.checkSession.
+    Each request produces exactly one txn, because the learner waits for it. A rejected request produces an error txn.
 
-    Each request gives exactly one txn, an error txn if it is rejected: the learner waits for it.
+    ZooKeeper counterparts: LeaderZooKeeperServer.submitLearnerRequest and SessionTrackerImpl.checkSession.
     """
 
     def __init__(self, context: Context, prep: Prep, session_manager: SessionManager) -> None:
@@ -40,7 +40,7 @@ class LearnerRequests:
     def decide(
         self, learner: int, session_id: int, cxid: int, opcode: int, record: bytes, identities: Identities
     ) -> None:
-        """Propose the txn of a request that came over the connection `learner`."""
+        """Validate a request that was forwarded over the connection `learner`, and propose its txn."""
         if opcode == opcodes.CLOSE_SESSION:
             self._session_manager.propose_close(None, session_id, cxid)
             return
@@ -69,7 +69,10 @@ class LearnerRequests:
         return CreateSessionTxn(timeout_ms)
 
     def _check_session(self, learner: int, session_id: int) -> None:
-        """A session belongs to one member: a request that still comes from the last one must not overtake."""
+        """Reject a request if its session has expired or has moved to another member.
+
+        Otherwise a late request via the previous member could overtake the client's newer requests.
+        """
         session = self._context.sessions.get(session_id)
         if session is None or session.closing:
             raise SessionExpiredError
@@ -78,7 +81,7 @@ class LearnerRequests:
         self._session_manager.give(session, learner)
 
     def revalidate(self, learner: int, session_id: int, timeout_ms: int) -> bool:
-        """A client has moved to this learner: whether its session lives. If so, it belongs to the learner now."""
+        """Return True if a session is still valid, and if so record that its client has moved to `learner`."""
         session = self._context.sessions.get(session_id)
         if session is None or session.closing:
             return False
@@ -89,11 +92,11 @@ class LearnerRequests:
 
 
 class EnsembleRole:
-    """The role of this server in its ensemble, and what the other members tell it.
+    """Switches the pipeline between ensemble roles, and applies what the other members send.
+
+    A standalone server is always the leader and never changes its role.
 
     ZooKeeper counterparts: LeaderZooKeeperServer, LearnerZooKeeperServer and ReadOnlyZooKeeperServer.
-
-    A server that runs alone is its own leader, and never gets another role.
     """
 
     def __init__(
@@ -118,12 +121,12 @@ class EnsembleRole:
     # --- roles
 
     def lead(self, zxid: int) -> None:
-        """Decide writes from now on: the next txn has the zxid after this one."""
+        """Start serving as the leader. The next txn gets the zxid `zxid + 1`."""
         self._begin(LEADER, zxid)
         self._context.sessions.touch_all(self._context.now_ms)
 
     def follow(self, zxid: int) -> None:
-        """Forward writes from now on. `zxid`: where the leader's epoch began."""
+        """Start serving as a learner, forwarding writes to the leader. `zxid` is the start of the leader's epoch."""
         self._begin(LEARNER, zxid)
 
     def _begin(self, role: str, zxid: int) -> None:
@@ -133,31 +136,31 @@ class EnsembleRole:
         context.role = role
         if role is LEARNER:
             context.sessions.stop_expiring()
-        # The epoch counts as seen, or a client that has read from the new leader would be turned away.
+        # Advance to the new epoch's zxid, or a client that has already read from the new leader would be rejected.
         self._proposals.last_zxid = context.tree.last_zxid = max(context.tree.last_zxid, zxid)
         if context.digest is not None:
             context.digest.restart()
 
     def serve_read_only(self) -> None:
-        """There is no leader for now: answer the reads of clients that said that this is enough."""
+        """Enter read-only mode: without a leader, serve reads to the clients that allow it."""
         self._context.role = READ_ONLY
 
     def stop_serving(self) -> None:
-        """The role has ended: disconnect the clients."""
+        """Leave the current role: disconnect the clients and discard all pending requests."""
         context = self._context
         context.role = LOOKING
         for connection in self._connections.values():
-            if connection.phase is not NEW:  # a new one may ask four letter words
+            if connection.phase is not NEW:  # a NEW connection may be sending a four letter word
                 connection.waiting.clear()
                 context.responses.close(connection)
         self._proposals.clear()
         self.forwarding.clear()
         self.sessions.stop()
 
-    # --- what the leader sends
+    # --- input from the leader
 
     def apply(self, payloads: Iterable[bytes]) -> None:
-        """Apply txns that the leader has committed, and answer this server's clients."""
+        """Apply txns that the leader has committed, and reply to the local clients that wait for them."""
         context = self._context
         outstanding, digest = self._proposals.outstanding, context.digest
         for payload in payloads:
@@ -174,23 +177,23 @@ class EnsembleRole:
             self._final.commit(self._proposals.last_zxid)
 
     def synced(self) -> None:
-        """The leader has answered the oldest `sync` that this server forwarded."""
+        """Reply to the oldest forwarded `sync`, which the leader has now confirmed."""
         if (sync := self.forwarding.synced()) is not None:
             self._final.answer_sync(*sync)
 
     def set_configuration(self, text: str, version: int) -> None:
-        """Put the ensemble's configuration into /zookeeper/config. Each member does so for itself, without a txn."""
+        """Store the ensemble's configuration in /zookeeper/config. Each member does this locally, without a txn."""
         header = TxnHeader(0, 0, version, self._context.wall_ms, opcodes.SET_DATA)
         self._context.tree.set_data(header, SetDataTxn(CONFIG_PATH, text.encode(), -1))
 
-    # --- what other members are told
+    # --- output for other members
 
     def take_touched_sessions(self) -> list[tuple[int, int]]:
-        """Id and timeout of the sessions whose clients sent something to this server since the last call."""
+        """Return (id, timeout) for each session whose client has contacted this server since the previous call."""
         since_ms, self._touched_taken_ms = self._touched_taken_ms, self._context.now_ms
         sessions = [connection.session for connection in self._connections.values()]
         return [(each.id, each.timeout_ms) for each in sessions if each is not None and each.touched_ms >= since_ms]
 
     def allow_reconfig(self, reconfigure: Callable[[requests.Reconfig, int], str]) -> None:
-        """Let `reconfigure` make the new configuration's text from a request and its zxid, or reject the request."""
+        """Enable reconfig. `reconfigure` takes a request and its zxid, and returns the new configuration or raises."""
         self._prep.reconfigure = reconfigure

@@ -1,9 +1,9 @@
-"""Final: applies committed txns to the tree, sends watch events, and replies.
+"""The last processing stage: applies committed txns to the tree, triggers watches, and sends the replies.
 
-ZooKeeper counterpart: FinalRequestProcessor, and CommitProcessor's rule that replies keep the order of the requests.
+* These steps run in that order, so a watch event precedes the reply to the write that caused it.
+* Txns are applied in zxid order. A txn that cannot be applied is a bug, and stops the server.
 
-(1) The order is: apply, watch events, reply. So a watch event precedes the reply to the write that caused it.
-(2) Txns are applied in the order of their zxids. A txn that does not fit the tree is a bug and stops the server.
+ZooKeeper counterparts: FinalRequestProcessor, and CommitProcessor's rule that replies keep the request order.
 """
 
 from typing import Any
@@ -32,11 +32,12 @@ from coordination.wire.replies import (
 from coordination.wire.server_connection import UnknownOperation
 
 WAITING_REPLIES_BYTES_MAX = 16 << 20
-"""The largest total of replies to reads that waited for one write.
+"""The maximum total size of the replies to the reads that are queued behind one write.
 
-The pipeline estimates the size of each reply before it lets a read wait, so normally the total stays far below. A
-client can defeat the estimate, for example with names of 100 kB, and is then disconnected. The reads cannot be put
-off, because they must not see the effect of a later write on the same connection."""
+The pipeline estimates each reply's size before it queues a read, so the total normally stays far below this limit. A
+client that defeats the estimate, for example with 100 kB names, is disconnected. The reads cannot be postponed, because
+they must not see the effect of a later write on the same connection.
+"""
 
 _REPLY_IS_PATH_AND_STAT = (opcodes.CREATE2, opcodes.CREATE_CONTAINER, opcodes.CREATE_TTL)
 _REPLY_IS_STAT = (opcodes.SET_DATA, opcodes.SET_ACL, opcodes.CHECK)
@@ -52,13 +53,13 @@ class Final:
         self._session_manager = session_manager
 
     def commit(self, zxid: int) -> None:
-        """Apply all proposals up to `zxid`, and answer the clients that wait for them."""
+        """Apply all proposals up to `zxid`, and reply to the clients that wait for them."""
         context, tree, outstanding = self._context, self._tree, self._proposals.outstanding
         data_watches, fire, to_send = context.watches.data, context.watches.fire, self._responses.to_send
         observe = self._counters.update_latency_ms.observe
         now_ms = context.now_ms
         changes: list[Change] = []
-        same_ms = same_count = 0  # writes in a row with the same latency are recorded together
+        same_ms = same_count = 0  # consecutive writes with equal latency are recorded in one call
         while outstanding and outstanding[0].header.zxid <= zxid:
             proposal = outstanding.popleft()
             header, body, connection = proposal.header, proposal.body, proposal.connection
@@ -97,7 +98,10 @@ class Final:
     def _answer(
         self, connection: Connection, proposal: Proposal, result: PartResult | list[PartResult] | None, stat: bytes
     ) -> None:
-        """Reply to a write, then to the reads that waited for it. `result` None: a setData, which gave this Stat."""
+        """Reply to a write, then to the reads queued behind it.
+
+        For a plain setData, `result` is None and `stat` is used.
+        """
         if not self._is_next(connection, proposal):
             return
         waiting = connection.waiting
@@ -110,14 +114,14 @@ class Final:
         else:
             self._answer_write(connection, proposal, result)
         answered = self._answer_waiting(connection) if waiting else 0
-        if answered:  # they arrived with the write or after it, so its latency is the most that theirs can be
+        if answered:  # the reads arrived no earlier than the write, so its latency is an upper bound for theirs
             self._counters.reads += answered
             if took_ms := self._context.now_ms - proposal.received_ms:
                 self._counters.slow_read_latency_ms.observe(took_ms, answered)
                 connection.record_latency(took_ms, answered)
 
     def answer_sync(self, proposal: Proposal, path: str) -> None:
-        """Answer a `sync` that the leader has answered."""
+        """Reply to a forwarded `sync` that the leader has confirmed, then to the reads queued behind it."""
         connection = proposal.connection
         if connection is None or connection.phase is GONE or not connection.waiting:
             return
@@ -126,10 +130,10 @@ class Final:
             self._answer_waiting(connection)
 
     def _is_next(self, connection: Connection, proposal: Proposal) -> bool:
-        """Take a proposal from the head of what the connection waits for.
+        """Pop the head of the connection's queue, and return True if it is `proposal`.
 
-        If another one is there, a server that decides by itself has a bug and must stop. A learner gets its answers
-        from another member, and disconnects the one client that this member's mistake concerns.
+        On a leader, a mismatch is a bug and raises `InternalError`. On a learner, the order comes from another member,
+        so only the affected client is disconnected.
         """
         if connection.waiting.popleft() is proposal:
             return True
@@ -147,7 +151,7 @@ class Final:
         elif isinstance(result, list):
             self._responses.send(connection, reply(proposal.xid, zxid, _multi_body(result)))
         elif result.type == opcodes.ERROR and result.code == SessionMovedError.code:
-            self._responses.close_now(connection)  # its client is on another member
+            self._responses.close_now(connection)  # the client has moved to another member
         elif result.type == opcodes.ERROR:
             self._responses.send(connection, error_reply(proposal.xid, zxid, result.code))
         elif result.code:
@@ -161,7 +165,7 @@ class Final:
             self._responses.send(connection, reply(proposal.xid, zxid, _body(result)))
 
     def _answer_waiting(self, connection: Connection) -> int:
-        """Answer what waited behind a write, up to the next write; return how many requests that were."""
+        """Answer the requests queued behind a committed write, up to the next write. Return their number."""
         waiting, out, context = connection.waiting, connection.out, self._context
         append, reads, zxid = out.append, HANDLERS, self._tree.last_zxid
         answered = answered_bytes = 0
@@ -180,7 +184,7 @@ class Final:
             if read is None:
                 self._answer_other(connection, request)
             elif not connection.closing:
-                if not out:  # checked before the read, because setWatches puts events in front of its reply
+                if not out:  # check before the read, because setWatches emits events ahead of its reply
                     self._responses.to_send.append(connection)
                 try:
                     body = read(context, connection, request)
@@ -193,7 +197,9 @@ class Final:
         return answered
 
     def _answer_other(self, connection: Connection, waiting: Any) -> None:
-        """Handle an entry of `Connection.waiting` that is not a read. Bytes are an encoded reply."""
+        """Handle an entry of `Connection.waiting` that is not a read: an encoded reply, a close or an unknown
+        opcode.
+        """
         if type(waiting) is bytes:
             self._responses.send(connection, waiting)
         elif connection.closing:
@@ -206,13 +212,13 @@ class Final:
             raise InternalError(f"{connection!r} has {waiting!r} waiting, which cannot be answered")
 
     def reject_operation(self, connection: Connection, request: UnknownOperation) -> None:
-        """Reply to an unknown operation whose turn has come, and end the connection."""
+        """Reply to an unknown opcode with an Unimplemented error, and close the connection."""
         self._responses.log("operation_refused", opcode=request.opcode, session_id=connection.session_id)
         self._responses.close_now(connection, error_reply(request.xid, -1, UnimplementedError.code))
 
 
 def _body(result: PartResult) -> bytes:
-    """The body of the reply to a write."""
+    """Encode the body of the reply to a write."""
     if result.type in _REPLY_IS_STAT:
         return result.stat
     if result.type == opcodes.CREATE:
@@ -230,7 +236,7 @@ def _multi_body(results: list[PartResult]) -> bytes:
         elif result.type == opcodes.CHECK:
             parts.append(multi_part(result.type))
         else:
-            # ZooKeeper reports every part that returns a Stat as a create2 (source: OpResult.CreateResult).
+            # ZooKeeper reports every create that returns a Stat as create2 (see OpResult.CreateResult).
             type_ = opcodes.CREATE2 if result.type in _REPLY_IS_PATH_AND_STAT else result.type
             parts.append(multi_part(type_, _body(result)))
     parts.append(MULTI_END)

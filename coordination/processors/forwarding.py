@@ -1,10 +1,11 @@
-"""Forwarding: a learner sends its clients' writes to the leader, and finds the txns that answer them.
+"""Forwards a learner's client writes to the leader, and matches the committed txns to the waiting requests.
+
+The leader creates exactly one txn per request, in the order of this learner's requests, and copies the request's cxid
+into the txn header. The client's xid cannot serve as that cxid: a client that has moved here restarts its xids at 1,
+while txns for the requests that it sent to its previous server may still arrive. Each forwarded request therefore gets
+a cxid that is unique within its session.
 
 ZooKeeper counterparts: FollowerRequestProcessor, ObserverRequestProcessor, and the matching in CommitProcessor.
-
-The leader makes exactly one txn for each request, in the order of this learner's requests, with the request's cxid in
-its header. The client's own xid cannot be that cxid: a client that has moved counts from 1 again, and txns of what it
-sent to its last member still arrive here. So each request gets a cxid that no other request of its session has.
 """
 
 from collections import deque
@@ -23,36 +24,36 @@ from coordination.wire.requests import Sync, Write
 
 
 class Forwarded(NamedTuple):
-    """A request for the leader."""
+    """A client request that is waiting to be sent to the leader."""
 
     session_id: int
     cxid: int
-    """Chosen by this learner; the txn comes back with it."""
+    """The request id that this learner assigned. The leader copies it into the txn header."""
     opcode: int
     record: bytes
     identities: Identities | None
-    """None: the request is about the session itself."""
+    """The client's identities, or None for createSession and closeSession."""
 
 
-_CXID_BASE = 1 << 30  # far above the xids of clients, which members of Apache ZooKeeper send on
+_CXID_BASE = 1 << 30  # far above client xids, which Apache ZooKeeper members forward unchanged
 _COUNTER_MASK = (1 << 22) - 1
-_UNDECIDED = ErrorTxn(0)  # in place of the txn that the leader makes
+_UNDECIDED = ErrorTxn(0)  # placeholder until the leader's txn arrives
 
 
 class Forwarding:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._first_cxid = _CXID_BASE | (context.settings.server_id & 0xFF) << 22
-        self._count = context.wall_ms  # not from 0: txns from before a restart may still be on their way
+        self._count = context.wall_ms  # not 0, because txns for requests from before a restart may still arrive
         self._requests: list[Forwarded] = []
         self.revalidations: list[tuple[int, int]] = []
-        """Sessions (id, timeout in ms) of clients that came from another member: the leader knows whether they live."""
+        """The sessions of reconnecting clients that the leader must revalidate, as (id, timeout in ms) pairs."""
         self._open: dict[tuple[int, int], Proposal] = {}
-        """By session id and cxid: writes whose txns have not come back."""
+        """Forwarded writes whose txns have not arrived yet, keyed by (session id, cxid)."""
         self._syncs: deque[tuple[Proposal, str]] = deque()
 
     def forward(self, connection: Connection, request: Write) -> None:
-        """A client's write."""
+        """Forward a client's write to the leader, or reject it if its session has expired."""
         session, xid, opcode = connection.session, request.xid, request.opcode
         if session is None or session.closing:
             self._context.responses.send_in_order(connection, error_reply(xid, 0, SessionExpiredError.code))
@@ -68,14 +69,14 @@ class Forwarding:
         record: bytes,
         identities: Identities | None = None,
     ) -> None:
-        """Send a request, and let the connection wait for its txn."""
+        """Queue a request for the leader, and make the connection wait for the resulting txn."""
         self._count += 1
         cxid = self._first_cxid | (self._count & _COUNTER_MASK)
         self._open[session_id, cxid] = self._await(connection, session_id, xid, opcode)
         self._requests.append(Forwarded(session_id, cxid, opcode, record, identities))
 
     def sync(self, connection: Connection, request: Sync) -> None:
-        """A client's `sync`, which the leader answers without a txn."""
+        """Forward a client's `sync`. The leader replies to it without creating a txn."""
         proposal = self._await(connection, connection.session_id, request.xid, opcodes.SYNC)
         self._syncs.append((proposal, request.path))
         record = put_fields(request)
@@ -91,21 +92,23 @@ class Forwarding:
 
     @property
     def has_requests(self) -> bool:
-        """Whether `take` returns anything."""
+        """True if there are requests or revalidations to send to the leader."""
         return bool(self._requests or self.revalidations)
 
     def take(self) -> tuple[list[Forwarded], list[tuple[int, int]]]:
-        """Return what the leader must be asked, and forget it: requests in order, and sessions to revalidate."""
+        """Return and clear the queued requests, in order, and the sessions to revalidate."""
         taken = self._requests, self.revalidations
         self._requests, self.revalidations = [], []
         return taken
 
     def synced(self) -> tuple[Proposal, str] | None:
-        """The oldest `sync` is done; return it with its path. None: there is none."""
+        """Remove and return the oldest pending `sync` with its path, or None if there is none."""
         return self._syncs.popleft() if self._syncs else None
 
     def proposal_of(self, header: TxnHeader, body: TxnBody) -> Proposal:
-        """A txn that the leader has committed, with the connection that waits for it, if it is one of this server's."""
+        """Return the `Proposal` for a txn that the leader committed, with the local connection that waits for it, if
+        any.
+        """
         proposal = self._open.pop((header.client_id, header.cxid), None)
         if proposal is None:
             return Proposal(header, body, None, header.cxid, header.type, self._context.now_ms)
@@ -113,7 +116,7 @@ class Forwarding:
         return proposal
 
     def clear(self) -> None:
-        """The connection to the leader is gone, so the outcome of open requests is unknown."""
+        """Discard all pending requests after losing the connection to the leader. Their outcome is unknown."""
         self._requests.clear()
         self.revalidations.clear()
         self._open.clear()

@@ -1,9 +1,7 @@
-"""The pipeline: a ZooKeeper server without sockets, files and clocks.
+"""The request pipeline: a ZooKeeper server without sockets, files or clocks.
 
-ZooKeeper counterpart: ZooKeeperServer and its chain of request processors.
-
-The server loop calls a method for each event: `opened`, `receive`, `closed`, `tick`. Then it takes the txns
-(`take_txns`), which come back as `committed` once they are in the log, and the output of the connections (`take`).
+The server loop reports each event with `opened`, `receive`, `closed` or `tick`. It then collects the new txns
+(`take_txns`) and the connections' output (`take`), and calls `committed` once the txns are durable.
 
     request -- read ------> reads ---------------------------------------------------> reply
                write -----> prep -> proposals -> log (server loop) -> committed -> final -> reply
@@ -14,12 +12,14 @@ In an ensemble, a follower or observer forwards writes, and applies what the lea
 
 A read that arrives while a write of the same connection is in flight waits for that write.
 
-(1) The reply to a write, and its effect on any read or watch, can only come out of `committed`.
-(2) Replies leave a connection in the order of its requests. A watch event precedes the reply to the write that caused
-    it, and any read that shows the change.
-(3) zxids rise by one per write, also for rejected ones. The log gets exactly those zxids, in order.
-(4) A connection has at most one session, and a session at most one connection.
-(5) Nothing that a client sends can raise an exception here. An `InternalError` is a bug and must stop the server.
+* The reply to a write, and its effect on reads and watches, appear only after `committed`.
+* Replies are sent in the order of the connection's requests. A watch event precedes the reply to the write that caused
+  it, and precedes any read that shows the change.
+* Every write, even a rejected one, gets the next zxid. The log receives exactly those zxids, in order.
+* A connection has at most one session, and a session at most one connection.
+* No client input can raise an exception here. An `InternalError` is a bug and must stop the server.
+
+ZooKeeper counterparts: ZooKeeperServer and its chain of request processors.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -52,13 +52,15 @@ from coordination.wire.replies import HEADER_BYTES, error_reply, pack_reply_head
 from coordination.wire.server_connection import Event, FourLetterWord, Malformed, UnknownOperation, Violation
 
 REPLIES_BYTES_MAX = 1 << 20
-"""When the output of a connection exceeds this size, its next requests wait until the output has been sent. Small
-requests for large znodes would otherwise fill the memory faster than the client reads."""
+"""The output size above which a connection's remaining requests are deferred until the output has been sent.
+
+Without this limit, small requests for large znodes could fill memory faster than the client reads.
+"""
 
 
 class Pipeline:
     def __init__(self, settings: Settings, wall_ms: int) -> None:
-        """`wall_ms`: the time since 1970."""
+        """Create a pipeline with an empty tree. `wall_ms` is the current Unix time in ms."""
         context = self._context = Context(settings, wall_ms)
         self.counters = context.counters
         self.tree = context.tree
@@ -91,7 +93,7 @@ class Pipeline:
             UnknownOperation: self._unknown_operation,
             Violation: self._violation,
         }
-        """Handlers of everything but reads. A `sync` gets here on a learner only."""
+        """The handlers for all requests except reads. `sync` counts as a read except on a learner."""
         self.ensemble = EnsembleRole(
             context, self._prep, self._forwarding, self._session_manager, self._final, self.connections
         )
@@ -105,7 +107,7 @@ class Pipeline:
         nodes: Iterable[StoredNode],
         zxid: int,
     ) -> None:
-        """Start from a snapshot: sessions (id -> timeout in ms), its ACL table, and znodes, each after its parent."""
+        """Load a snapshot: its sessions (id -> timeout in ms), its ACL table, and its znodes (parents first)."""
         self.tree.load(acls, nodes, zxid)
         self.sessions.clear()
         self._proposals.last_zxid = max(self._proposals.last_zxid, zxid)
@@ -113,14 +115,14 @@ class Pipeline:
             self.sessions.track(session_id, timeout_ms, self.now_ms)
 
     def check_snapshot_digest(self, digest: tuple[int, int, int] | None) -> None:
-        """Compare the tree with the digest of the loaded snapshot (zxid, digest, version); None: it has none."""
+        """Verify the tree against the (zxid, digest, version) stored in the loaded snapshot, if it has one."""
         if self.digest is not None:
             self.digest.snapshot_loaded(self.tree.last_zxid, None if digest is None else ZxidDigest(*digest))
 
     def replay(self, payload: bytes) -> None:
-        """Apply one entry of the txn log, before any client connects."""
+        """Apply one entry of the txn log, during recovery or synchronisation. No watch is triggered."""
         header, body, logged = decode_entry(payload)
-        # Between two roles the tree may be a fuzzy snapshot of the leader, whose digest is not known.
+        # While LOOKING, the tree may be a fuzzy snapshot from the leader, whose digest is unknown.
         digest = None if self._context.role is LOOKING else self.digest
         if digest is not None:
             digest.before_replay(header, body)
@@ -133,10 +135,10 @@ class Pipeline:
             self.sessions.forget(header.client_id)
 
     def finish_recovery(self) -> None:
-        """Continue after the last txn of the log, with the full timeout for every session.
+        """Prepare to serve after the last txn has been replayed, restarting the timeout of every session.
 
-        A session that exists only as the owner of ephemerals gets the shortest timeout. Otherwise its ephemerals would
-        stay forever. (ZooKeeper ends such sessions at once: ZooKeeperServer.loadData.)
+        An unknown session that owns ephemerals gets the minimum timeout, or its ephemerals would never be deleted.
+        (ZooKeeper closes such sessions immediately, in ZooKeeperServer.loadData.)
         """
         self._proposals.last_zxid = max(self._proposals.last_zxid, self.tree.last_zxid)
         for owner in sorted(self.tree.ephemerals.keys() - self.sessions.by_id.keys()):
@@ -147,13 +149,13 @@ class Pipeline:
         self.sessions.touch_all(self.now_ms)
 
     def zxid_digest(self) -> ZxidDigest | None:
-        """The digest of the tree as it is now; None if digests are off."""
+        """Return the current digest of the tree, or None if digests are disabled."""
         return None if self.digest is None else self.digest.latest()
 
     # --- connections
 
     def opened(self, key: int, host: str, sasl_nonce: str = "") -> Connection:
-        """A client has connected from address `host`.
+        """Register a new client connection from the IP address `host`, and return it.
 
         `sasl_nonce` must be random if `settings.auth.sasl_users` are configured.
         """
@@ -166,11 +168,11 @@ class Pipeline:
         return connection
 
     def add_certificate(self, connection: Connection, certificate: bytes) -> None:
-        """TLS has verified this certificate (DER) of the client."""
+        """Authenticate a connection with a client certificate (DER) that the TLS layer has verified."""
         self._authentication.add_certificate(connection, certificate)
 
     def closed(self, connection: Connection) -> None:
-        """The socket is closed. The session lives on until its timeout or a closeSession ends it."""
+        """Remove a connection whose socket has closed. Its session stays alive until it expires or is closed."""
         self._responses.detach(connection)
         connection.phase = GONE
         connection.closing = True
@@ -182,7 +184,7 @@ class Pipeline:
     # --- requests
 
     def receive(self, connection: Connection, data: bytes) -> None:
-        """Handle bytes from a client. Reads are answered now, unless a write of this connection is in flight."""
+        """Handle bytes from a client. Reads are answered immediately, unless the connection has a write in flight."""
         if connection.closing or connection.last_reply_queued:
             return
         incoming = connection.wire.receive_data(data)
@@ -202,9 +204,9 @@ class Pipeline:
             self._handle(connection, incoming)
 
     def resume(self, connection: Connection) -> None:
-        """The output of a stalled connection has been sent: handle its deferred requests."""
+        """Process a stalled connection's deferred requests. Call this after its output has been sent."""
         if connection.waiting or connection.closing or connection.phase is REVALIDATING:
-            return  # there will be more output, and another call after it
+            return  # more output will follow, and sending it calls this method again
         incoming, connection.deferred = connection.deferred, []
         connection.stalled = False
         self._handle(connection, incoming)
@@ -251,7 +253,7 @@ class Pipeline:
                 if type(request) in SEARCHES:
                     bytes_left -= SEARCH_COST_BYTES * SEARCHES[type(request)](context, connection)
             if bytes_left < 0:
-                # Writes are deferred, too: the requests of a connection take effect in their order.
+                # Defer writes too, because a connection's requests must take effect in order.
                 connection.stalled = True
                 connection.deferred = list(remaining)
                 break
@@ -259,16 +261,16 @@ class Pipeline:
         self.counters.reads += answered
 
     def _expected_reply_bytes(self, request: Any) -> int:
-        """The approximate size of the reply to a read that waits, after the writes in flight."""
+        """Estimate the size of the reply to a queued read, taking the writes in flight into account."""
         if type(request) is requests.MultiRead:
             return sum(map(self._expected_reply_bytes, request.operations))
         node = self._proposals.changes.find(getattr(request, "path", ""))
         return 100 if node is None else 100 + node.data_length + 32 * node.child_count
 
     def _write(self, connection: Connection, request: requests.Write) -> None:
-        """Decide a write and propose its txn. A rejected write takes a zxid, too, and is logged as an error.
+        """Handle a write: validate it and propose its txn, or forward it to the leader if this is a learner.
 
-        Only a leader decides, and a server that runs alone is its own leader.
+        A rejected write also consumes a zxid, and is logged as an error txn.
         """
         role = self._context.role
         if role is LEARNER:
@@ -294,13 +296,13 @@ class Pipeline:
         self._four_letter_words.append((connection, word))
 
     def _malformed(self, connection: Connection, request: Malformed) -> None:
-        """A known operation whose record cannot be decoded."""
+        """Reject a request that has a known opcode but cannot be decoded."""
         opcode = request.opcode
         self._responses.log("request_malformed", opcode=opcode, reason=request.reason, session_id=connection.session_id)
         if opcode in (opcodes.AUTH, opcodes.SASL):  # no reply, as in ZooKeeperServer.processPacket
             self._violation(connection, Violation(request.reason))
         elif opcode == opcodes.MULTI and self._context.role is LEADER:
-            # It takes a zxid before it is decoded, as in PrepRequestProcessor.
+            # As in PrepRequestProcessor, a multi is assigned a zxid before it is decoded.
             body = ErrorTxn(MarshallingError.code)
             self._proposals.add(connection, connection.session_id, request.xid, opcode, body)
         else:
@@ -308,14 +310,14 @@ class Pipeline:
             self._responses.send_in_order(connection, encoded)
 
     def _unknown_operation(self, connection: Connection, request: UnknownOperation) -> None:
-        """An opcode that clients may not send. The connection ends after the reply."""
+        """Reject an opcode that clients may not send, and close the connection after the reply."""
         if connection.waiting:
             connection.waiting.append(request)
         else:
             self._final.reject_operation(connection, request)
 
     def _violation(self, connection: Connection, violation: Violation) -> None:
-        """Bytes that are not the protocol. The connection ends after the replies to its earlier requests."""
+        """Close a connection that violated the protocol, after replying to its earlier requests."""
         self.counters.protocol_violations += 1
         self._responses.log("protocol_violation", reason=violation.reason, host=connection.host)
         self._responses.close_in_order(connection)
@@ -323,7 +325,7 @@ class Pipeline:
     # --- commits
 
     def committed(self, zxid: int) -> None:
-        """All txns up to `zxid` are agreed on and durable: apply them, and answer the clients."""
+        """Apply all txns up to `zxid`, which are now committed, and reply to their clients."""
         if self._audit is None:
             self._final.commit(zxid)
             return
@@ -334,33 +336,33 @@ class Pipeline:
     # --- time
 
     def set_clock(self, now_ms: int, wall_ms: int) -> None:
-        """Set the time of the next events: monotonic for deadlines, and since 1970 for Stats."""
+        """Set the current time: monotonic `now_ms` for deadlines, and Unix time `wall_ms` for Stats."""
         self._context.now_ms = now_ms
         self._context.wall_ms = wall_ms
 
     def touch_sessions(self, connections: Iterable[Connection]) -> None:
-        """Keep the sessions of these connections alive, whose requests are not read because the server is behind."""
+        """Keep these connections' sessions alive while the overloaded server is not reading their requests."""
         for connection in connections:
             if connection.session is not None:
                 connection.session.touched_ms = self._context.now_ms
 
     def tick(self) -> None:
-        """Expire sessions, and delete unused containers, if their time has come."""
+        """Expire sessions and delete unused containers, if they are due. Only the leader does this."""
         if self._context.role is LEADER:
             self._session_manager.expire()
             self._container_manager.tick()
 
     def next_deadline(self) -> int | None:
-        """When `tick` has something to do, in ms of `now_ms`."""
+        """Return the time at which `tick` must next be called, on the `now_ms` clock, or None."""
         if self._context.role is not LEADER:
             return None
         deadlines = (self.sessions.next_deadline(), self._container_manager.next_deadline())
         return min((each for each in deadlines if each is not None), default=None)
 
     def record_read_latency(self, took_ms: int, reads: int, connections: Iterable[Connection]) -> None:
-        """Record a turn of the server loop that took a millisecond or more.
+        """Record the latency of the reads in a server loop turn that took at least a millisecond.
 
-        `reads` were answered in the turn, and `connections` had output.
+        `reads` is the number of reads answered in that turn, and `connections` are those that had output.
         """
         if reads > 0:
             self.counters.slow_read_latency_ms.observe(took_ms, reads)
@@ -379,26 +381,26 @@ class Pipeline:
     # --- output
 
     def take_txns(self) -> list[bytes]:
-        """Return the txns that were decided since the last call, for the log. The newest is `last_proposed_zxid`."""
+        """Return the txns proposed since the previous call, for the log. The last one has `last_proposed_zxid`."""
         return self._proposals.take()
 
     def take(self) -> PipelineOutput:
-        """Return what else the server loop must do, and forget it."""
+        """Return and clear the pending output: connections to flush, four letter words and log events."""
         to_send, log_events = self._responses.take()
         words, self._four_letter_words = self._four_letter_words, []
         return PipelineOutput(to_send, words, log_events)
 
     @property
     def is_ready(self) -> bool:
-        """Whether there are txns for the log, requests for the leader, or connections with output."""
+        """True if there are txns for the log, requests for the leader, or connections with output."""
         return self._proposals.has_payloads or bool(self._responses.to_send) or self._forwarding.has_requests
 
     @property
     def last_proposed_zxid(self) -> int:
-        """The zxid of the newest txn that was decided."""
+        """The zxid of the latest proposed txn."""
         return self._proposals.last_zxid
 
     @property
     def outstanding(self) -> int:
-        """How many txns are in flight."""
+        """The number of txns that are proposed but not yet committed."""
         return len(self._proposals.outstanding)

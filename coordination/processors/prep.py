@@ -1,9 +1,9 @@
-"""Prep: turns a write request into a txn, or rejects it with an error.
+"""The first processing stage for writes: validates a request and turns it into a txn, or rejects it.
+
+* Validation sees the effects of all earlier txns, committed or not (`OutstandingChanges`).
+* A rejected request leaves no outstanding change. A multi leaves the changes of all its operations, or of none.
 
 ZooKeeper counterpart: PrepRequestProcessor.
-
-(1) A decision sees the changes of all txns before it, committed or not (`OutstandingChanges`).
-(2) A rejected request leaves no outstanding change. A multi leaves the changes of all its parts, or none.
 """
 
 from collections.abc import Callable
@@ -60,17 +60,23 @@ from coordination.wire.requests import (
 )
 
 ACL_ENTRIES_PER_REQUEST_MAX = 50_000
-"""How many ACL entries one request can store. Without the scheme `auth`, which stands for several entries, a request
-within jute.maxbuffer's default cannot reach this limit."""
+"""The maximum number of ACL entries that one request may store.
+
+Within the default jute.maxbuffer, a request can reach this limit only through the `auth` scheme, which expands to one
+entry per identity.
+"""
 CLOSE_SESSION_BYTES_MAX = 500_000
-"""A member of ZooKeeper ends when it gets a txn beyond jute.maxbuffer (ZOOKEEPER-4306). Without the names, each member
-deletes the ephemerals that its tree has, which are the same."""
+"""The maximum total length of the ephemeral paths that a closeSession txn lists.
+
+An Apache ZooKeeper member fails on a txn larger than jute.maxbuffer (ZOOKEEPER-4306). Without the list, each member
+deletes the session's ephemerals from its own tree, with the same result.
+"""
 
 WriteRequest = WriteOperation | SetAcl | Multi | Reconfig
 WRITES = (SetData, Create, CreateTtl, Delete, SetAcl, Multi, Reconfig)
-"""The requests that clients send; a CheckVersion stands only in a Multi."""
+"""The write requests that clients can send. CheckVersion is valid only inside a Multi."""
 Decider = Callable[[Any, int, int, Identities], TxnBody]
-"""Arguments: the request, the session id, the zxid that the txn will get, the identities of the client."""
+"""A function that turns a request into a txn body, given the request, session id, zxid and client identities."""
 
 _EPHEMERAL_FLAGS = (opcodes.EPHEMERAL, opcodes.EPHEMERAL_SEQUENTIAL)
 _SEQUENTIAL_FLAGS = (
@@ -82,7 +88,7 @@ _TTL_FLAGS = (opcodes.PERSISTENT_WITH_TTL, opcodes.PERSISTENT_SEQUENTIAL_WITH_TT
 
 
 class Prep:
-    """Decides requests in the order of their zxids."""
+    """Validates write requests and turns them into txns, in zxid order."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -92,7 +98,7 @@ class Prep:
         self.proposals = Proposals(context)
         self._changes = self.proposals.changes
         self.reconfigure: Callable[[Reconfig, int], str] | None = None
-        """Makes the text of a new configuration from a request and its zxid; None: the server runs alone."""
+        """Returns the new configuration's text for a reconfig request and its zxid. None on a standalone server."""
         self._deciders: dict[type, Decider] = {
             SetData: self._set_data,
             Create: self._create,
@@ -103,10 +109,10 @@ class Prep:
             Multi: self._multi,
             Reconfig: self._reconfig,
         }
-        self._acl_zxid = self._acl_entries = 0  # how many ACL entries the request with this zxid stores
+        self._acl_zxid = self._acl_entries = 0  # the number of ACL entries stored so far by the request with this zxid
 
     def decide(self, request: WriteRequest, session_id: int, identities: Identities) -> TxnBody:
-        """Return the txn of a request, for the next zxid. Raises the `KeeperError` that the client gets."""
+        """Validate a request and return its txn body, for the next zxid. Raises a `KeeperError` to reject it."""
         return self._deciders[type(request)](request, session_id, self.proposals.last_zxid + 1, identities)
 
     def _set_data(self, request: SetData, session_id: int, zxid: int, identities: Identities) -> SetDataTxn:
@@ -139,7 +145,7 @@ class Prep:
         return SetAclTxn(path, acl, version)
 
     def _expand(self, given: tuple[Acl, ...], identities: Identities, path: str, zxid: int) -> tuple[Acl, ...]:
-        """The ACL to store. Raises `InvalidACLError` if the whole request stores too many entries."""
+        """Return the expanded ACL to store. Raises `InvalidACLError` if the request exceeds its limit of entries."""
         acl = self._access.expand(given, identities, path)
         if zxid != self._acl_zxid:
             self._acl_zxid, self._acl_entries = zxid, 0
@@ -178,7 +184,7 @@ class Prep:
         creations = wrap32(parent.creations + 1)
         ephemeral = flags in _EPHEMERAL_FLAGS
         txn: CreateTxn | CreateContainerTxn | CreateTtlTxn
-        if request.opcode == opcodes.CREATE_CONTAINER:  # whatever the flags are, as in ZooKeeper
+        if request.opcode == opcodes.CREATE_CONTAINER:  # regardless of the flags, as in ZooKeeper
             owner = CONTAINER_OWNER
             txn = CreateContainerTxn(path, request.data, acl, creations)
         elif with_ttl:
@@ -205,9 +211,9 @@ class Prep:
         return self._remove(path, parent_path, parent, node, zxid)
 
     def delete_container(self, path: str) -> DeleteTxn:
-        """The txn that deletes an unused container or TTL znode.
+        """Return the txn that deletes an unused container or TTL znode.
 
-        Raises a `KeeperError` if the znode is neither of them, or has got a child meanwhile.
+        Raises a `KeeperError` if the znode is missing, is of another kind, or has gained a child.
         """
         parent_path = parent_of(path)
         node = self._changes.get(path)
@@ -231,7 +237,7 @@ class Prep:
         return CheckVersionTxn(path, next_version(node.version, request.version, path))
 
     def close_session(self, session_id: int) -> CloseSessionTxn:
-        """The txn that ends a session. It names all ephemerals of the session, unless that makes it too large."""
+        """Return the txn that closes a session. It lists the session's ephemerals, unless the list is too large."""
         paths = self._changes.delete_ephemerals(self.proposals.last_zxid + 1, session_id)
         return CloseSessionTxn(paths if sum(map(len, paths)) < CLOSE_SESSION_BYTES_MAX else None)
 
@@ -251,10 +257,10 @@ class Prep:
         raise ReconfigDisabledError
 
     def _multi(self, request: Multi, session_id: int, zxid: int, identities: Identities) -> MultiTxn:
-        """All parts or none.
+        """Validate the operations of a multi, which succeed or fail together.
 
-        The txn of a rejected multi holds an error code for each part: 0 before the part that failed, then the error,
-        then -2 for the rest.
+        The txn of a failed multi has one error code per operation: 0 for those before the failure, then the actual
+        error, then -2 (RuntimeInconsistency) for the rest.
         """
         self._changes.begin_multi()
         parts: list[tuple[int, TxnBody]] = []
@@ -265,7 +271,7 @@ class Prep:
             except KeeperError as error:
                 self._changes.roll_back_multi(zxid)
                 if isinstance(error, MarshallingError):
-                    raise  # ZooKeeper rejects the whole multi, instead of one part
+                    raise  # ZooKeeper rejects the whole multi in this case, not just one operation
                 rest = len(request.operations) - len(parts) - 1
                 codes = [0] * len(parts) + [error.code] + [RuntimeInconsistencyError.code] * rest
                 return MultiTxn([(opcodes.ERROR, ErrorTxn(code)) for code in codes])
@@ -273,7 +279,7 @@ class Prep:
         return MultiTxn(parts)
 
     def _check_quota(self, path: str, count: int, size: int) -> None:
-        """Raise `QuotaExceededError` if a hard limit forbids `count` more znodes with `size` more bytes."""
+        """Log each quota that `count` more znodes and `size` more bytes exceed. Raise if it is a hard limit."""
         for each in self._tree.quota_usage.exceeded(path, count, size):
             self._context.responses.log("quota_exceeded", **each._asdict())
             if each.hard:
@@ -283,9 +289,9 @@ class Prep:
 
 
 def next_version(current: int, expected: int, path: str) -> int:
-    """The version after a change. Raises `BadVersionError` unless `expected` is the current version or -1.
+    """Return the version after an update. Raises `BadVersionError` unless `expected` is `current` or -1.
 
-    -1 is skipped when versions wrap around, because it stands for any version (ZOOKEEPER-4743).
+    When versions wrap around, -1 is skipped, because it means "any version" (ZOOKEEPER-4743).
     """
     if expected not in (-1, current):
         raise BadVersionError(path)

@@ -1,7 +1,7 @@
-"""Txns in flight: their zxids, the requests that they came from, and what znodes will look like when they are applied.
+"""Proposed but uncommitted txns: their zxids, their requests, and their pending effects on znodes.
 
-(1) zxids rise by one per proposal. The payloads for the log have the same zxids in the same order.
-(2) A connection that sent a write waits for its proposal: replies leave in the order of the requests.
+* Each proposal gets the next zxid. The payloads for the log have the same zxids, in the same order.
+* A connection that sent a write waits for its proposal to commit, so replies keep the request order.
 """
 
 from collections import Counter, deque
@@ -19,34 +19,34 @@ from coordination.wire.records import Acl
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """A txn that is not committed yet, with the request that it came from."""
+    """An uncommitted txn, together with the client request that produced it."""
 
     header: TxnHeader
     body: TxnBody
     connection: Connection | None
     xid: int
     request_opcode: int
-    """It differs from the txn's type if the request was rejected."""
+    """The request's opcode, which differs from the txn's type if the request was rejected."""
     received_ms: int
 
 
 class Proposals:
-    """Gives each decided txn the next zxid, and keeps it until it is committed.
+    """Assigns the next zxid to each new txn, and holds the txn until it is committed.
 
-    ZooKeeper counterpart: ProposalRequestProcessor, and ZooKeeperServer.getNextZxid.
+    ZooKeeper counterparts: ProposalRequestProcessor and ZooKeeperServer.getNextZxid.
     """
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.changes = OutstandingChanges(context.tree)
         self.last_zxid = 0
-        """The zxid of the newest proposal, or of the newest txn that was recovered."""
+        """The zxid of the latest proposal or, if there is none yet, of the last recovered txn."""
         self.outstanding: deque[Proposal] = deque()
-        """Proposals that are not committed, the oldest first."""
+        """The uncommitted proposals, oldest first."""
         self._payloads: list[bytes] = []
 
     def add(self, connection: Connection | None, session_id: int, xid: int, request_opcode: int, body: TxnBody) -> None:
-        """Add a txn. `connection` gets the reply; None: the server itself wants this change."""
+        """Propose a txn with the next zxid. `connection` receives the reply; it is None if no local client waits."""
         context = self._context
         zxid = self.last_zxid = self.last_zxid + 1
         type_ = opcodes.ERROR if type(body) is ErrorTxn else request_opcode
@@ -61,25 +61,25 @@ class Proposals:
             connection.waiting.append(proposal)
 
     def clear(self) -> None:
-        """Forget all proposals, also those that were not taken. Their txns are in the tree, or never will be."""
+        """Discard all proposals, including those not yet taken for the log. Called when the server's role ends."""
         self.changes.clear()
         self.outstanding.clear()
         self._payloads.clear()
 
     @property
     def has_payloads(self) -> bool:
-        """Whether `take` returns anything."""
+        """True if there are new txns for `take` to return."""
         return bool(self._payloads)
 
     def take(self) -> list[bytes]:
-        """Return the payloads of the proposals since the last call, to be written to the log."""
+        """Return the payloads of the txns proposed since the previous call, for writing to the log."""
         payloads, self._payloads = self._payloads, []
         return payloads
 
 
 @dataclass(slots=True, init=False, eq=False, repr=False)
 class ChangeRecord:
-    """A znode after a txn that is in flight; it has the fields of a `Node` that decisions depend on."""
+    """The state of a znode after an uncommitted txn. It has only the `Node` fields that validation needs."""
 
     zxid: int
     path: str
@@ -93,7 +93,7 @@ class ChangeRecord:
     acl: tuple[Acl, ...]
 
     def __init__(self, zxid: int, path: str, before: "Node | ChangeRecord | None") -> None:
-        """Copy the znode `before` the txn; None: the znode does not exist after it."""
+        """Copy the fields of `before`, the znode's previous state. If it is None, record that the znode is absent."""
         self.zxid = zxid
         self.path = path
         self.exists = before is not None
@@ -108,12 +108,12 @@ class ChangeRecord:
 
 
 class OutstandingChanges:
-    """What znodes will look like when all txns in flight are applied.
+    """The pending effects of uncommitted txns, as an overlay on the data tree.
 
-    ZooKeeper counterpart: ZooKeeperServer.outstandingChanges and ChangeRecord.
+    * `find` sees every proposed txn, committed or not: it checks the outstanding changes first, then the tree.
+    * After `applied(zxid)`, no change with that zxid or a lower one remains.
 
-    (1) `find` sees every txn that was decided, committed or not: outstanding changes first, then the tree.
-    (2) After `applied(zxid)` no change of that zxid or an older one is left.
+    ZooKeeper counterparts: ZooKeeperServer.outstandingChanges and ChangeRecord.
     """
 
     def __init__(self, tree: DataTree) -> None:
@@ -121,24 +121,24 @@ class OutstandingChanges:
         self._by_path: dict[str, ChangeRecord] = {}
         self._queue: deque[ChangeRecord] = deque()
         self._created: dict[int, dict[str, ChangeRecord]] = {}
-        """By owner: znodes that txns in flight create, including those that a later txn deletes again."""
+        """The owned znodes that uncommitted txns create, by owner. Includes znodes that a later txn deletes again."""
         self._closed_sessions: deque[tuple[ChangeRecord, list[str]]] = deque()
-        """The ephemerals of sessions that are closing. One record stands for all znodes of a session."""
+        """The ephemeral paths of each closing session. All paths of a session share one deletion record."""
         self._before_multi: dict[str, ChangeRecord | None] | None = None
-        """While a multi is decided: the records that its parts replaced in `_by_path`."""
+        """During a multi, the records that its operations replaced in `_by_path`, kept for a rollback."""
 
     def __len__(self) -> int:
         return len(self._queue) + len(self._closed_sessions)
 
     def find(self, path: str) -> Node | ChangeRecord | None:
-        """The znode at `path` as it will be; None if it will not exist."""
+        """Return the znode's state after all uncommitted txns, or None if it will not exist."""
         change = self._by_path.get(path)
         if change is not None:
             return change if change.exists else None
         return self._tree.nodes.get(path)
 
     def get(self, path: str) -> Node | ChangeRecord:
-        """As `find`; raises `NoNodeError` instead of returning None."""
+        """Return the znode's state after all uncommitted txns. Raises `NoNodeError` if it will not exist."""
         found = self.find(path)
         if found is None:
             raise NoNodeError(path)
@@ -147,7 +147,7 @@ class OutstandingChanges:
     # --- adding changes
 
     def add(self, zxid: int, path: str, before: Node | ChangeRecord | None) -> ChangeRecord:
-        """Add a record that the caller goes on to change. `before` None: the txn deletes the znode."""
+        """Add and return a copy of `before` for the caller to modify. If `before` is None, record a deletion."""
         change = ChangeRecord(zxid, path, before)
         if self._before_multi is not None:
             self._before_multi.setdefault(path, self._by_path.get(path))
@@ -156,7 +156,7 @@ class OutstandingChanges:
         return change
 
     def create(self, zxid: int, path: str, owner: int, acl: tuple[Acl, ...], data_length: int) -> None:
-        """Add the record of a new znode."""
+        """Record the creation of a znode."""
         new = self.add(zxid, path, None)
         new.exists = True
         new.version = new.creations = new.aversion = new.child_count = 0
@@ -167,7 +167,7 @@ class OutstandingChanges:
             self._add_created(new)
 
     def delete_ephemerals(self, zxid: int, session_id: int) -> list[str]:
-        """Add the deletion of all ephemerals of a session, also of those in flight; return their paths."""
+        """Record the deletion of all of a session's ephemerals, including uncommitted ones, and return their paths."""
         by_path = self._by_path
         candidates = self._tree.ephemerals.get(session_id, {}) | dict.fromkeys(self._created.get(session_id, ()))
         # An ephemeral without an outstanding change is in the tree, and belongs to this session.
@@ -187,7 +187,7 @@ class OutstandingChanges:
     # --- removing changes
 
     def applied(self, zxid: int) -> None:
-        """Forget the changes of all txns up to `zxid`: the tree has them now."""
+        """Discard the changes of all txns up to `zxid`, which have now been applied to the tree."""
         queue, closed_sessions, by_path = self._queue, self._closed_sessions, self._by_path
         while queue and queue[0].zxid <= zxid:
             change = queue.popleft()
@@ -202,7 +202,7 @@ class OutstandingChanges:
                     del by_path[path]
 
     def clear(self) -> None:
-        """Forget all changes."""
+        """Discard all outstanding changes."""
         self._queue.clear()
         self._closed_sessions.clear()
         self._by_path.clear()
@@ -212,11 +212,11 @@ class OutstandingChanges:
         self._before_multi = {}
 
     def end_multi(self) -> None:
-        """Keep the changes of the multi."""
+        """Finish a successful multi, keeping its changes."""
         self._before_multi = None
 
     def roll_back_multi(self, zxid: int) -> None:
-        """Remove the changes of the multi, which has this zxid, and restore the records that they replaced."""
+        """Undo the changes of the failed multi with this zxid, restoring the records that they replaced."""
         assert self._before_multi is not None
         replaced, self._before_multi = self._before_multi, None
         queue = self._queue

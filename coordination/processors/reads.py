@@ -1,10 +1,10 @@
-"""Reads: replies from the tree, and the requests that set, check and remove watches.
+"""Handlers for read requests, and for the requests that set, check and remove watches.
 
-ZooKeeper counterpart: the reads in FinalRequestProcessor, and DataTree.setWatches.
+* `HANDLERS` has one function per request type, which returns the reply's body or raises a `KeeperError`.
+* As in ZooKeeper's DataTree.nodes, the empty path means the root.
+* A read sets its watch only if the client may read the znode. `exists` also sets a watch on a missing znode.
 
-(1) `HANDLERS` has one function per request type. It returns the body of the reply, or raises a `KeeperError`.
-(2) The empty path is the root, too, as in ZooKeeper's DataTree.nodes.
-(3) A read sets its watch only if the client may read the znode. `exists` sets a watch for a missing znode, too.
+ZooKeeper counterparts: the reads in FinalRequestProcessor, and DataTree.setWatches.
 """
 
 from collections.abc import Callable
@@ -40,7 +40,7 @@ MISSED_EVENT_ZXID = -1
 """The zxid of watch events that a client missed while it was disconnected."""
 CACHED_CHILDREN_MIN = 1000
 MULTI_READ_BYTES_MAX = 16 << 20
-"""The largest reply to a multi read. A request of 1 MB can ask for a znode of 1 MB thirty thousand times."""
+"""The maximum size of a multi-read reply. A 1 MB request could otherwise fetch a 1 MB znode 30,000 times."""
 
 
 def get_data(context: Context, connection: Connection, request: requests.GetData) -> bytes:
@@ -88,10 +88,11 @@ def get_children(
 
 @lru_cache(maxsize=8)
 def _long_list(node: Node, pzxid: int, child_count: int) -> bytes:
-    """The encoded names of many children. A new or deleted child changes the pzxid or the number of children.
+    """Return the encoded child names of a znode with many children, cached so that many clients share one encoding.
 
-    ZooKeeper counterpart: ResponseCache. When a hundred clients list a large znode after a change, the list is encoded
-    once.
+    `pzxid` and `child_count` serve as the cache key: creating or deleting a child changes at least one of them.
+
+    ZooKeeper counterpart: ResponseCache.
     """
     return put_strings(tuple(node.children or ()))
 
@@ -120,7 +121,7 @@ def get_ephemerals(context: Context, connection: Connection, request: requests.G
 
 
 def sync(context: Context, connection: Connection, request: requests.Sync) -> bytes:
-    # A standalone server is always up to date. The reply comes after those to all earlier writes of this client.
+    # A leader or standalone server is always up to date. The reply follows those to the client's earlier writes.
     return put_string(request.path)
 
 
@@ -137,7 +138,7 @@ def who_am_i(context: Context, connection: Connection, request: requests.WhoAmI)
 
 
 def multi_read(context: Context, connection: Connection, request: requests.MultiRead) -> bytes:
-    """Raises `MarshallingError` if the reply would be larger than MULTI_READ_BYTES_MAX."""
+    """Run the reads of a multi. Raises `MarshallingError` if the reply would exceed MULTI_READ_BYTES_MAX."""
     parts: list[bytes] = []
     bytes_left = MULTI_READ_BYTES_MAX
     for operation in request.operations:
@@ -162,9 +163,9 @@ def multi_read(context: Context, connection: Connection, request: requests.Multi
 def set_watches(context: Context, connection: Connection, request: requests.SetWatches) -> bytes:
     """Restore the watches of a client that has reconnected.
 
-    The client gets the events that it missed since `relative_zxid` at once; for the other znodes watches are set.
-    About a znode that the client may not read it gets no event now (CVE-2026-59739). That watch is set, too, because
-    permissions are checked again when an event is sent.
+    If a watched znode has changed since `relative_zxid`, the missed event is sent immediately. Otherwise the watch is
+    set again. No event is sent for a znode that the client may not read (CVE-2026-59739). Its watch is still set,
+    because permissions are checked again when it fires.
     """
     nodes, since = context.tree.nodes, request.relative_zxid
 
@@ -206,7 +207,7 @@ def set_watches(context: Context, connection: Connection, request: requests.SetW
 
 
 def add_watch(context: Context, connection: Connection, request: requests.AddWatch) -> bytes:
-    # Any string can be watched, even if it is not a valid path (source: DataTree.addWatch).
+    # As in DataTree.addWatch, any string can be watched, even an invalid path.
     if request.mode == opcodes.MODE_PERSISTENT:
         context.watches.data.add(request.path, connection, PERSISTENT)
         context.watches.children.add(request.path, connection, PERSISTENT)
@@ -218,7 +219,7 @@ def add_watch(context: Context, connection: Connection, request: requests.AddWat
 
 
 _ALL = ONE_SHOT | PERSISTENT | RECURSIVE
-# watcher type -> modes in the data watches, modes in the child watches (source: DataTree.containsWatcher)
+# For each watcher type, the modes that it matches among data and child watches (see DataTree.containsWatcher).
 _WATCHER_TYPES: dict[int, tuple[int, int]] = {
     opcodes.WATCHES_CHILDREN: (0, ONE_SHOT),
     opcodes.WATCHES_DATA: (ONE_SHOT, 0),
@@ -270,11 +271,11 @@ HANDLERS: dict[type, Callable[[Context, Connection, Any], bytes]] = {
     requests.RemoveWatches: remove_watches,
 }
 LEARNER_HANDLERS = {type_: handler for type_, handler in HANDLERS.items() if type_ is not requests.Sync}
-"""On a learner, `sync` is no read: the leader answers it."""
+"""The read handlers of a learner. They exclude `sync`, which is forwarded to the leader."""
 SEARCHES: dict[type, Callable[[Context, Connection], int]] = {
     requests.GetAllChildrenNumber: lambda context, connection: len(context.tree.nodes),
     requests.GetEphemerals: lambda context, connection: len(context.tree.ephemerals.get(connection.session_id, ())),
 }
-"""Reads that look at many znodes for a short reply, with the largest number of znodes that they look at."""
+"""Reads that scan many znodes for a short reply, each with a function that bounds the number of znodes scanned."""
 SEARCH_COST_BYTES = 32
-"""Looking at one znode takes as long as sending this many bytes."""
+"""The cost of scanning one znode, expressed as the number of reply bytes that take as long to send."""

@@ -1,6 +1,6 @@
-"""Session manager: creates, resumes, expires and closes sessions, and limits how many clients connect at once.
+"""The session lifecycle (create, resume, expire, close) and the throttling of new connections.
 
-The ephemerals of a session are deleted when its closeSession txn is applied (`tree/data_tree.py`).
+A session's ephemerals are deleted when its closeSession txn is applied (`tree/data_tree.py`).
 """
 
 from collections import deque
@@ -21,10 +21,11 @@ from coordination.wire.replies import frame, reply
 
 
 class ConnectionThrottle:
-    """A bucket of tokens. Each ConnectRequest takes one, so that a storm of clients is spread in time.
+    """A token bucket that spreads out connection storms. Each ConnectRequest takes one token.
 
-    `tokens` is the size of the bucket, 0 for no limit. `fill_count` tokens come back in each `fill_ms`. ZooKeeper
-    counterpart: BlueThrottle, without its random rejections and weights.
+    `tokens` is the size of the bucket; 0 disables throttling. `fill_count` tokens are added every `fill_ms`.
+
+    ZooKeeper counterpart: BlueThrottle, without its random drops and weights.
     """
 
     def __init__(self, tokens: int, fill_ms: int, fill_count: int, now_ms: int) -> None:
@@ -35,7 +36,7 @@ class ConnectionThrottle:
 
     @property
     def deficit(self) -> int:
-        """How many tokens are missing."""
+        """The number of tokens that are missing from a full bucket."""
         return self._size - self._tokens
 
     def admits(self, now_ms: int) -> bool:
@@ -54,14 +55,14 @@ class ConnectionThrottle:
 class SessionManager:
     """Creates, resumes, expires and closes sessions.
 
-    ZooKeeper counterpart: ZooKeeperServer.processConnectRequest, finishSessionInit and expire.
+    A ConnectRequest without a session id is answered after its createSession txn commits. One with an id and a password
+    resumes that session, or is rejected if the session does not exist.
 
-        ConnectRequest without a session id:  proposal, commit, ConnectResponse
-        ConnectRequest with id and password: ConnectResponse at once; rejected if the session does not exist
+    * A connection has at most one session, and a session at most one connection.
+    * A session ends only when its closeSession txn commits, but it accepts no requests once that txn is proposed.
+    * A client whose session has ended is told that it expired. It never gets a new session without asking for one.
 
-    (1) A connection has at most one session, and a session at most one connection.
-    (2) A session ends only when its closeSession txn is committed. From the proposal on it accepts no request.
-    (3) A client whose session has ended is told so. It never gets a new session without asking for one.
+    ZooKeeper counterparts: ZooKeeperServer.processConnectRequest, finishSessionInit and expire.
     """
 
     def __init__(self, context: Context, prep: Prep, forwarding: Forwarding) -> None:
@@ -76,11 +77,11 @@ class SessionManager:
             settings.connect_tokens, settings.connect_fill_ms, settings.connect_fill_count, context.now_ms
         )
         self._local_ids: list[int] = []
-        """Sessions of the read-only mode, which end with it."""
+        """The ids of the local sessions created in read-only mode. They end when that mode ends."""
         self._reported_ms: dict[int, int] = {}
-        """On a leader, by learner: when it last said which clients it has heard."""
+        """On a leader, the time at which each learner last reported its active sessions."""
         self._revalidating: deque[tuple[Connection, int, int]] = deque()
-        """On a learner: clients that came from another member, with session id and timeout."""
+        """On a learner, the reconnecting clients that await revalidation, as (connection, session id, timeout)."""
 
     # --- connecting
 
@@ -93,7 +94,7 @@ class SessionManager:
             or (role is READ_ONLY and not request.read_only)
             or (role is LEADER and not settings.leader_serves)
         ):
-            self._responses.close(connection)  # the client goes on to the next server
+            self._responses.close(connection)  # the client will try the next server
             return
         if not self._throttle.admits(self._context.now_ms):
             self._counters.connections_throttled += 1
@@ -127,7 +128,7 @@ class SessionManager:
         if self._context.role is LEARNER:
             self._forwarding.send(connection, session.id, 0, opcodes.CREATE_SESSION, pack_int(timeout_ms))
             return
-        # ZooKeeper's log has the protocol version as the cxid: it is the first int of the request's record.
+        # ZooKeeper logs the protocol version as the cxid, because it is the first int of the request.
         body = CreateSessionTxn(timeout_ms)
         self._prep.proposals.add(connection, session.id, protocol_version, opcodes.CREATE_SESSION, body)
 
@@ -141,7 +142,7 @@ class SessionManager:
             self._revalidating.append((connection, request.session_id, timeout_ms))
             return
         if self._context.role is READ_ONLY:
-            self._responses.close(connection)  # the session may live: only a leader knows
+            self._responses.close(connection)  # only a leader can tell whether the session is still valid
             return
         if session is None or session.closing or request.password != password_of(request.session_id):
             self._reject(connection)
@@ -152,7 +153,7 @@ class SessionManager:
         self.send_connect_response(connection)
 
     def revalidated(self, session_id: int, *, valid: bool) -> None:
-        """The leader has answered the oldest revalidation: whether the session lives."""
+        """Handle the leader's reply to the oldest pending revalidation: resume the session, or report it as expired."""
         if not self._revalidating or self._revalidating[0][1] != session_id:
             self._responses.log("revalidation_unasked", session_id=session_id)
             return
@@ -166,7 +167,7 @@ class SessionManager:
         self.send_connect_response(connection)
 
     def _attach(self, connection: Connection, session: Session) -> None:
-        """From now on this connection serves the session, and no other one does."""
+        """Bind the session to `connection`, and close its previous connection, if any."""
         if isinstance(session.connection, Connection):
             self._responses.close(session.connection)
         session.connection = connection
@@ -175,7 +176,7 @@ class SessionManager:
         connection.session_id = session.id
 
     def send_connect_response(self, connection: Connection) -> None:
-        """Tell the client that its session exists, or that it has expired if it is closing already."""
+        """Send the ConnectResponse for the connection's session, or report it as expired if it is already closing."""
         session = connection.session
         assert session is not None
         if session.closing:
@@ -209,7 +210,7 @@ class SessionManager:
             self.propose_close(connection, session.id, request.xid)
 
     def expire(self) -> None:
-        """End the sessions whose timeout is over."""
+        """Propose a closeSession txn for each session that has timed out."""
         ephemerals = self._context.tree.ephemerals
 
         def extra_cost(session: Session) -> int:
@@ -227,15 +228,17 @@ class SessionManager:
     # --- sessions whose clients are connected to learners
 
     def give(self, session: Session, learner: int) -> None:
-        """The client of this session was heard by a learner. Only that learner's reports can tell that it is silent,
-        so a pause of the learner ends no session.
+        """Touch a session, and record that its client is connected to `learner`.
+
+        From now on the session can expire only on the basis of that learner's reports, so pausing the learner does not
+        expire it.
         """
         session.learner = learner
         session.touched_ms = self._context.now_ms
         self._reported_ms.setdefault(learner, self._context.now_ms)
 
     def reported(self, learner: int, sessions: Iterable[tuple[int, int]]) -> None:
-        """A learner has heard the clients of these sessions (id, timeout) since its last report, and no others."""
+        """Touch the sessions that a learner reports as active since its previous report, as (id, timeout) pairs."""
         self._reported_ms[learner] = self._context.now_ms
         for session_id, _ in sessions:
             if (session := self._sessions.get(session_id)) is not None:
@@ -244,7 +247,7 @@ class SessionManager:
                     session.learner = learner
 
     def keep_learners(self, connected: Container[int]) -> None:
-        """These learners are connected. Clients of all others have their full timeout to find another member."""
+        """Drop the learners that are not in `connected`, and give their clients a full timeout to reconnect."""
         gone = {learner for learner in self._reported_ms if learner not in connected}
         if gone:
             for learner in gone:
@@ -255,14 +258,14 @@ class SessionManager:
                     session.touched_ms = self._context.now_ms
 
     def propose_close(self, connection: Connection | None, session_id: int, xid: int) -> None:
-        """Propose the end of a session; `connection` gets the reply."""
+        """Propose a session's closeSession txn. `connection`, if given, receives the reply."""
         if (session := self._sessions.get(session_id)) is not None:
             session.closing = True
         body = self._prep.close_session(session_id)
         self._prep.proposals.add(connection, session_id, xid, opcodes.CLOSE_SESSION, body)
 
     def stop(self) -> None:
-        """The server's role in its ensemble has ended: sessions wait for their clients, wherever they come back."""
+        """Detach all sessions when the server's role ends, and drop the local sessions of read-only mode."""
         self._revalidating.clear()
         self._reported_ms.clear()
         for session_id in self._local_ids:
@@ -273,7 +276,7 @@ class SessionManager:
             session.connection = session.learner = None
 
     def closed(self, proposal: Proposal) -> None:
-        """A closeSession is committed: forget the session, and disconnect a client that did not ask for it."""
+        """Remove a session whose closeSession has committed. Disconnect its client, unless that requested the close."""
         session = self._sessions.forget(proposal.header.client_id)
         if session is None:
             return

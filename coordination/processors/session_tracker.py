@@ -1,15 +1,16 @@
-"""Session tracker: the table of sessions and when they expire.
+"""The table of sessions and their expiry times.
 
-ZooKeeper counterpart: SessionTrackerImpl and ExpiryQueue.
+Sessions are kept in time buckets of EXPIRY_BUCKET_MS. Touching a session only records the time. When its bucket comes
+due, a session that was touched meanwhile moves to a later bucket. Stale entries in a session's earlier buckets are
+ignored.
 
-Sessions are kept in buckets of EXPIRY_BUCKET_MS. Touching a session only stores the time. When its bucket is due and
-the session has been touched since, it moves to a later bucket. Entries in buckets that a session has left are ignored.
+* A session expires at the first bucket boundary after its timeout, never earlier.
+* Session ids are never reused, even after a restart: they start from the wall clock and above every id in the log.
+* A closing session is tracked until its closeSession txn is applied.
+* One call of `expire` does a bounded amount of work. Any further sessions expire in the next call.
+* Only the leader expires sessions. On a learner, the buckets are empty.
 
-(1) A session expires at the first end of a bucket after its timeout, never earlier.
-(2) A session id is never used twice, also after a restart: ids start at the wall clock, and above each id in the log.
-(3) A closing session is tracked until its closeSession txn is applied.
-(4) One call of `expire` takes a limited time. If more sessions are due, they expire in the next call.
-(5) Only a leader judges sessions. On a learner they are in no bucket.
+ZooKeeper counterparts: SessionTrackerImpl and ExpiryQueue.
 """
 
 import heapq
@@ -17,13 +18,15 @@ from collections.abc import Callable
 
 EXPIRY_BUCKET_MS = 20
 EXPIRED_MAX = 500
-"""At most this many sessions are looked at in one call of `expire`. Ending a session takes 30 us, and 15 us for
-each of its ephemerals. No client is served meanwhile."""
+"""The maximum number of sessions that one call of `expire` checks.
+
+Closing a session takes 30 us plus 15 us per ephemeral, and no client is served meanwhile.
+"""
 RECHECK_MS = EXPIRY_BUCKET_MS
-"""When a session is looked at again whose learner has not said yet whether the client was heard."""
+"""The delay before an overdue session is checked again, while the leader waits for its learner's next report."""
 _MASK48 = (1 << 48) - 1
 _JAVA_MULTIPLIER = 0x5DEECE66D
-# ZooKeeper's constant. With another one, clients could not resume their sessions after a change of the server.
+# Must equal ZooKeeper's constant, or clients could not resume sessions after moving between the two servers.
 _PASSWORD_SEED = 0xB3415C00
 
 
@@ -34,13 +37,15 @@ class Session:
         self.id = id_
         self.timeout_ms = timeout_ms
         self.touched_ms = now_ms
-        """When the client last sent something."""
+        """The time at which the client last sent a request or a ping."""
         self.bucket_ms = -1
-        """The end of its bucket, when the tracker looks at it next."""
+        """The end time of the session's expiry bucket, when the tracker will next check it."""
         self.connection: object | None = None
-        """The connection that serves this session now."""
+        """The connection that currently serves this session, or None."""
         self.learner: int | None = None
-        """On the leader of an ensemble: the learner whose client has this session; None: it is not known."""
+        """On the leader, the learner that this session's client is connected to, or None if there is none or
+        unknown.
+        """
         self.closing = False
 
     def __repr__(self) -> str:
@@ -67,27 +72,28 @@ class SessionTracker:
         return id_
 
     def track(self, id_: int, timeout_ms: int, now_ms: int) -> Session:
-        """Add a session, or give an existing one a new timeout that begins now."""
-        if id_ >= self._next_id and id_ >> 56 == self._next_id >> 56:  # else another member gave it
+        """Add a session, or restart an existing one with a new timeout. Return the session."""
+        # ids with another top byte belong to other members
+        if id_ >= self._next_id and id_ >> 56 == self._next_id >> 56:
             self._next_id = id_ + 1
         session = self.by_id.get(id_)
         if session is None:
             session = self.by_id[id_] = Session(id_, timeout_ms, now_ms)
         session.timeout_ms = timeout_ms
         session.touched_ms = now_ms
-        self._move_to_bucket(session)  # now, because a shorter timeout may end before the present bucket
+        self._move_to_bucket(session)  # a shorter timeout may end before the current bucket
         return session
 
     def clear(self) -> None:
-        """Forget all sessions."""
+        """Remove all sessions."""
         self.by_id.clear()
 
     def forget(self, id_: int) -> Session | None:
-        """Remove a session and return it; None if there is none."""
+        """Remove and return a session, or return None if it is unknown."""
         return self.by_id.pop(id_, None)
 
     def next_deadline(self) -> int | None:
-        """When `expire` has something to do, in ms of the same clock."""
+        """Return the time at which `expire` must next be called, or None if no session can expire."""
         return self._bucket_ends[0] if self._bucket_ends else None
 
     def expire(
@@ -96,12 +102,12 @@ class SessionTracker:
         extra_cost: Callable[[Session], int] = lambda session: 0,
         known_until_ms: Callable[[Session], int] | None = None,
     ) -> list[Session]:
-        """Return the sessions that have expired, in the order of their deadlines, and mark them as closing.
+        """Mark the expired sessions as closing, and return them in deadline order.
 
-        `known_until_ms`: up to when it is known whether the client was heard; None: up to now.
+        `known_until_ms` returns the time up to which a session's activity is known; the default is `now_ms`.
 
-        At most EXPIRED_MAX sessions are looked at. `extra_cost` says as how many further sessions an expired one
-        counts for this limit. If more sessions are due, `next_deadline` stays in the past.
+        At most EXPIRED_MAX sessions are checked, and each expired session counts `extra_cost(session)` more towards
+        that limit. If more sessions are due, `next_deadline` stays in the past.
         """
         expired: list[Session] = []
         left = EXPIRED_MAX
@@ -126,7 +132,7 @@ class SessionTracker:
         return expired
 
     def stop_expiring(self) -> None:
-        """From now on another member judges the sessions, until `touch_all`."""
+        """Stop expiring sessions until `touch_all` is called, because another member is the leader."""
         self._expires = False
         self._buckets.clear()
         self._bucket_ends.clear()
@@ -134,14 +140,14 @@ class SessionTracker:
             session.bucket_ms = -1
 
     def touch_all(self, now_ms: int) -> None:
-        """Give all sessions their full timeout again, after the time that the server was down."""
+        """Restart the timeout of every session and resume expiry, after recovery or on becoming the leader."""
         self._expires = True
         for session in self.by_id.values():
             session.touched_ms = now_ms
             self._move_to_bucket(session)
 
     def _move_to_bucket(self, session: Session, looked_at_ms: int = -RECHECK_MS) -> None:
-        """`looked_at_ms`: when it was in a bucket that was due."""
+        """Move the session to the bucket of its expiry time, but at least RECHECK_MS after `looked_at_ms`."""
         key = max(expiry_ms(session), _bucket_end(looked_at_ms + RECHECK_MS))
         if session.bucket_ms == key or not self._expires:
             return
@@ -155,7 +161,7 @@ class SessionTracker:
 
 
 def expiry_ms(session: Session) -> int:
-    """When a session expires if its client sends nothing more: the end of the bucket in which its timeout ends."""
+    """Return the time at which an idle session expires: its timeout, rounded up to a bucket boundary."""
     return _bucket_end(session.touched_ms + session.timeout_ms)
 
 
@@ -164,13 +170,13 @@ def _bucket_end(time_ms: int) -> int:
 
 
 def first_session_id(wall_ms: int, server_id: int = 0) -> int:
-    """The first session id after a start: server id in the top byte, then the time (source: SessionTrackerImpl)."""
+    """Return the first session id after startup: the server id in the top byte, then the time (SessionTrackerImpl)."""
     id_ = ((wall_ms << 24) & ((1 << 64) - 1)) >> 8 | ((server_id & 0xFF) << 56)
-    return id_ - (1 << 64) if id_ >> 63 else id_  # a Java long has a sign
+    return id_ - (1 << 64) if id_ >> 63 else id_  # a Java long is signed
 
 
 def password_of(session_id: int) -> bytes:
-    """The password of a session: 16 bytes of java.util.Random, seeded with the id (source: ZooKeeperServer)."""
+    """Return a session's password as ZooKeeperServer derives it: 16 bytes of java.util.Random, seeded with the id."""
     state = ((session_id ^ _PASSWORD_SEED) ^ _JAVA_MULTIPLIER) & _MASK48
     out = bytearray()
     for _ in range(4):

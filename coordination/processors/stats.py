@@ -1,18 +1,18 @@
-"""Counters of the pipeline, for `srvr`, `mntr` and /metrics.
+"""The pipeline's counters and histograms, for `srvr`, `mntr` and /metrics.
 
-ZooKeeper counterpart: ServerStats and ServerMetrics.
+ZooKeeper counterparts: ServerStats and ServerMetrics.
 """
 
 from dataclasses import dataclass, field, fields
 
 
 class Histogram:
-    """Count, sum, minimum, maximum and percentiles of whole numbers, such as milliseconds or bytes, in little memory.
+    """A compact histogram of integers, such as milliseconds or bytes, with count, sum, min, max and percentiles.
 
-    ZooKeeper counterpart: AvgMinMaxCounter and AvgMinMaxPercentileCounter.
+    Values below 128 are recorded exactly, and larger values are rounded down by at most 1/64. A percentile is always
+    one of these rounded values.
 
-    Values below 128 are counted exactly; larger values are rounded down by at most 1/64. A percentile is always one of
-    the measured values, rounded in this way.
+    ZooKeeper counterparts: AvgMinMaxCounter and AvgMinMaxPercentileCounter.
     """
 
     __slots__ = ("_buckets", "count", "max", "min", "total")
@@ -25,7 +25,7 @@ class Histogram:
         self._buckets: dict[int, int] = {}
 
     def observe(self, value: int, times: int = 1) -> None:
-        """Add `value`, measured `times` times."""
+        """Record `times` samples of `value`."""
         if not self.count or value < self.min:
             self.min = value
         if value > self.max:
@@ -46,11 +46,11 @@ class Histogram:
 
     @property
     def average(self) -> float:
-        """Rounded to four places, as ZooKeeper does; 0.0 without measurements."""
+        """The mean, rounded to four decimal places as in ZooKeeper, or 0.0 if there are no samples."""
         return round(self.total / self.count, 4) if self.count else 0.0
 
     def percentile(self, share: float) -> int:
-        """The smallest value that at least `share` (0 to 1) of the measurements do not exceed; 0 without any."""
+        """Return the smallest value that at least `share` (0 to 1) of the samples do not exceed, or 0 if empty."""
         left = share * self.count
         for value in sorted(self._buckets):
             left -= self._buckets[value]
@@ -62,35 +62,35 @@ class Histogram:
 @dataclass(slots=True)
 class Counters:
     received: int = 0
-    """Requests received."""
+    """The number of requests received."""
     reads: int = 0
-    """Reads answered."""
+    """The number of reads answered."""
     slow_read_latency_ms: Histogram = field(default_factory=Histogram)
     """Latencies of the reads that took a millisecond or more. The others count as 0 ms."""
     update_latency_ms: Histogram = field(default_factory=Histogram)
     connect_requests: int = 0
     connections_throttled: int = 0
     token_deficit: Histogram = field(default_factory=Histogram)
-    """How many tokens of the connection throttle were missing when a client had taken one."""
+    """The connection throttle's token deficit, sampled after each admitted client."""
     revalidations: int = 0
-    """ConnectRequests for an existing session."""
+    """The number of ConnectRequests that resumed an existing session."""
     sessions_expired: int = 0
     auth_failed: int = 0
     quota_exceeded: dict[str, int] = field(default_factory=dict)
-    """Writes that a hard quota rejected, by the first part of the path."""
+    """The number of writes rejected by a hard quota, by top-level znode."""
     protocol_violations: int = 0
     events_sent: int = 0
-    """Watch events."""
+    """The number of watch events sent."""
     watch_bytes: int = 0
-    """The size of all watch events."""
+    """The total size of the watch events sent."""
     created_watchers: Histogram = field(default_factory=Histogram)
-    """How many clients each creation of a watched znode was reported to; the next three likewise."""
+    """The number of watchers triggered per creation of a watched znode. The next fields cover the other events."""
     deleted_watchers: Histogram = field(default_factory=Histogram)
     changed_watchers: Histogram = field(default_factory=Histogram)
     children_watchers: Histogram = field(default_factory=Histogram)
 
     def read_latency_ms(self) -> Histogram:
-        """The latencies of all reads."""
+        """Return a histogram of the latencies of all reads, including those under a millisecond."""
         slow = self.slow_read_latency_ms
         latencies = slow.copy()
         if self.reads > slow.count:
@@ -98,7 +98,7 @@ class Counters:
         return latencies
 
     def reset(self) -> None:
-        """Set everything to zero, as `srst` does."""
+        """Reset all counters and histograms, for the `srst` command."""
         fresh = Counters()
         for each in fields(self):
             setattr(self, each.name, getattr(fresh, each.name))

@@ -1,6 +1,6 @@
-"""Watch manager: which clients watch which znodes, and the events that they get.
+"""Tracks which clients watch which znodes, and sends the watch events.
 
-ZooKeeper counterpart: WatchManager, and the calls of triggerWatch in DataTree.
+ZooKeeper counterparts: WatchManager, and the calls of triggerWatch in DataTree.
 """
 
 from collections.abc import KeysView
@@ -21,7 +21,7 @@ from coordination.wire.replies import event
 
 
 class Watcher(Protocol):
-    """A client's connection."""
+    """The part of a client connection that the watch manager uses."""
 
     identities: Identities
     out: list[bytes]
@@ -36,11 +36,11 @@ RECURSIVE = 4
 
 
 class WatchTable(Generic[W]):
-    """Watches by path and by watcher.
+    """A set of watches, indexed by path and by watcher.
 
-    (1) A one-shot watch is removed when it is triggered.
-    (2) `trigger` returns a watcher once, however many of its watches match, and in the order of registration.
-    (3) A recursive watch covers its path and everything below it. Other watches cover exactly their path.
+    * A one-shot watch is removed when it is triggered.
+    * `trigger` returns each watcher once, even if several of its watches match, in order of registration.
+    * A recursive watch covers its path and all descendants. Other watches cover only their own path.
     """
 
     __slots__ = ("_by_path", "_by_watcher", "recursive", "watched")
@@ -49,9 +49,9 @@ class WatchTable(Generic[W]):
         self._by_path: dict[str, dict[W, int]] = {}
         self._by_watcher: dict[W, dict[str, None]] = {}
         self.watched: KeysView[str] = self._by_path.keys()
-        """Paths with at least one watch."""
+        """The paths that have at least one watch."""
         self.recursive = 0
-        """The number of recursive watches. Without any, `trigger` does not look at the parents of a path."""
+        """The number of recursive watches. If it is 0, `trigger` does not check a path's ancestors."""
 
     def __len__(self) -> int:
         return sum(len(watchers) for watchers in self._by_path.values())
@@ -78,16 +78,16 @@ class WatchTable(Generic[W]):
         paths[path] = None
 
     def is_watched(self, path: str) -> bool:
-        """False if `trigger` would return no watcher. This is the cheaper question."""
+        """Return False if `trigger` would certainly find no watcher. This is a cheap pre-check."""
         return path in self._by_path or self.recursive > 0
 
     def modes(self, path: str, watcher: W) -> int:
-        """The modes of the watches that `watcher` has on exactly `path`, combined with `|`; 0 for none."""
+        """Return the modes of the watches that `watcher` has on exactly `path`, as a bit mask; 0 if it has none."""
         watchers = self._by_path.get(path)
         return watchers.get(watcher, 0) if watchers else 0
 
     def remove(self, path: str, watcher: W, modes: int) -> bool:
-        """Remove the watches with these modes; return whether there was any."""
+        """Remove the watcher's watches on `path` that match the bit mask `modes`. Return True if there were any."""
         before = self.modes(path, watcher)
         if not before & modes:
             return False
@@ -111,7 +111,7 @@ class WatchTable(Generic[W]):
         return found
 
     def _remove_one_shots(self, path: str, watchers: dict[W, int]) -> None:
-        """Remove them in one pass, because there may be thousands."""
+        """Remove all one-shot watches on `path` in a single pass, since there may be thousands."""
         by_watcher = self._by_watcher
         kept: dict[W, int] = {}
         for watcher, modes in watchers.items():
@@ -161,16 +161,18 @@ class WatchTable(Generic[W]):
 
 
 REPORT_EVERY = 64
-"""A connection is reported in `to_send` again after this many events. So the server notices that the events pile up for
-a client that does not read."""
+"""A connection is added to `to_send` again after this many queued events.
+
+This lets the server notice when events pile up for a client that does not read.
+"""
 
 
 class WatchManager(Generic[W]):
-    """All watches of a server: `data` for data and existence of znodes, `children` for their lists of children.
+    """All watches of a server: `data` holds the data and exists watches, and `children` holds the child watches.
 
-    (1) A client that watches both the data and the children of a znode gets one event when the znode is deleted.
-    (2) An event is encoded once, however many clients get it.
-    (3) A client gets no event about a znode that it may not read (CVE-2024-23944).
+    * A client with both a data watch and a child watch on a znode gets one event when the znode is deleted.
+    * Each event is encoded once, regardless of the number of recipients.
+    * A client gets no event for a znode that it may not read (CVE-2024-23944).
     """
 
     def __init__(self, access: AccessControl, counters: Counters) -> None:
@@ -188,16 +190,16 @@ class WatchManager(Generic[W]):
         self.children.forget(watcher)
 
     def fire(self, change: Change, zxid: int, to_send: list[W]) -> None:
-        """Put the events of one change into the output of the watchers, and add these to `to_send`.
+        """Trigger the watches for one change: append the events to the watchers' output, and add them to `to_send`.
 
-        Changes must come in the order in which a txn made them.
+        Changes must be passed in the order in which the txn made them.
         """
         type_, path, acl, parent_acl = change
         data, children = self.data, self.children
         parent = path[: path.rfind("/")] or "/"
         watched = children.watched
         if not (data.recursive or path in data.watched or path in watched or parent in watched):
-            return  # the usual case, and a session may end with 100,000 ephemerals
+            return  # fast path, since closing a session may delete 100,000 ephemerals
         watchers = data.trigger(path)
         counters = self._counters
         if watchers:

@@ -1,7 +1,7 @@
-"""A lock that lets one server at a time use a data directory.
+"""A lock that prevents two servers from using the same data directory.
 
-It is a lock of the kernel (flock) and not a pid file, so that the end of the process releases it in any case. ZooKeeper
-has no such lock: two of its servers on one directory overwrite each other's logs.
+It uses flock instead of a pid file, so the kernel releases it however the process exits. ZooKeeper has no such lock:
+two ZooKeeper servers on one directory overwrite each other's logs.
 """
 
 import errno
@@ -16,10 +16,10 @@ LOCK_FILE = "coordination.lock"
 
 
 class DirectoryLock:
-    """An exclusive lock, held until `release` or the end of the process.
+    """An exclusive lock on a directory, held until `release` is called or the process exits.
 
-    DirectoryLockedError: another process holds it, or another object in this one. StorageError: the directory cannot be
-    used.
+    The constructor raises `DirectoryLockedError` if the lock is already held, even within this process, and
+    `StorageError` if the directory cannot be used.
     """
 
     def __init__(self, directory: Path, name: str = LOCK_FILE) -> None:
@@ -47,14 +47,14 @@ class DirectoryLock:
                 f"stop {who} first, or give this one its own directory with --data.",
                 holder,
             ) from error
-        with suppress(OSError):  # on a full disk the lock works, but the file does not name the process
+        with suppress(OSError):  # on a full disk the lock still works, but the file lacks the pid
             os.ftruncate(self._fd, 0)
             os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
     def release(self) -> None:
         """Release the lock.
 
-        The file stays, because without it two processes could lock two different files of the same name.
+        The lock file is not deleted, because two processes could then lock different files of the same name.
         """
         if self._fd >= 0:
             os.close(self._fd)

@@ -1,4 +1,4 @@
-"""Errors of the storage. Their messages say what happened, and what an operator can do."""
+"""Storage errors. Each message says what happened and what the operator can do about it."""
 
 import shlex
 from pathlib import Path
@@ -9,11 +9,9 @@ class StorageError(Exception):
 
 
 class LogWriteError(StorageError):
-    """A write or a sync of the log failed, and the log rejects every later write.
+    """A write or sync of the txn log failed. The log rejects all later writes, and the server must stop.
 
-    The server must stop acknowledging writes.
-
-    `errno` is the error number of the operating system.
+    `errno` is the operating system's error number.
     """
 
     def __init__(self, message: str, errno: int | None) -> None:
@@ -22,10 +20,10 @@ class LogWriteError(StorageError):
 
 
 class LogDamagedError(StorageError):
-    """A log file is damaged in the middle: after the damage are records that may have been acknowledged.
+    """A log file is corrupt in the middle, so the records after the damage may have been acknowledged.
 
-    `path` and `offset` are the place of the damage. `zxid_before` is the last good txn before it, and `zxid_after` the
-    first good one after it; 0 if there is none.
+    `path` and `offset` locate the damage. `zxid_before` is the last valid txn before it, and `zxid_after` is the first
+    valid txn after it. Either is 0 if there is no such txn.
     """
 
     def __init__(self, message: str, path: Path, offset: int, zxid_before: int, zxid_after: int) -> None:
@@ -37,7 +35,7 @@ class LogDamagedError(StorageError):
 
 
 class SnapshotDamagedError(StorageError):
-    """A snapshot file is incomplete, or its checksum does not match. An older snapshot may still be good."""
+    """A snapshot file is incomplete or fails its checksum. An older snapshot may still be usable."""
 
     def __init__(self, message: str, path: Path) -> None:
         super().__init__(message)
@@ -45,7 +43,7 @@ class SnapshotDamagedError(StorageError):
 
 
 class NewerFormatError(StorageError):
-    """A later release has written this file, in a format that this one does not know."""
+    """The file was written by a later release, in a format that this release cannot read."""
 
     def __init__(self, path: Path | str, found: int, known: int) -> None:
         super().__init__(
@@ -55,13 +53,13 @@ class NewerFormatError(StorageError):
 
 
 def check_version(path: Path | str, found: int, known: int) -> None:
-    """Raise NewerFormatError for a version above `known`."""
+    """Raise `NewerFormatError` if the format version `found` is higher than `known`."""
     if found > known:
         raise NewerFormatError(path, found, known)
 
 
 class DirectoryLockedError(StorageError):
-    """Another process uses this directory. `pid` is None if it is unknown."""
+    """Another process holds the lock on the data directory. `pid` is its process id, or None if unknown."""
 
     def __init__(self, message: str, pid: int | None) -> None:
         super().__init__(message)
@@ -69,6 +67,6 @@ class DirectoryLockedError(StorageError):
 
 
 def repair_command(after_zxid: int, data_dir: Path, log_dir: Path) -> str:
-    """Return the command that removes all txns after a zxid."""
+    """Return the shell command that truncates the txn log after `after_zxid`, for use in error messages."""
     apart = f"--log-dir {shlex.quote(str(log_dir))} " if log_dir.absolute() != data_dir.absolute() else ""
     return f"coordination log truncate --after 0x{after_zxid:x} {apart}{shlex.quote(str(data_dir))}"

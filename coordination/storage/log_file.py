@@ -1,18 +1,17 @@
-"""A log file: its bytes, its name, how it is read, and how its end is judged.
+"""The format of a txn log file: how to parse it, and how to tell a torn tail from corruption.
 
     file   = header record* (zeros | end of file)
     header = "ZKLG" version:int(2) dbid:long(0)
     record = adler32(payload):long length:int payload "B"
 
+A payload consists of a TxnHeader, the txn's record and, optionally, a TxnDigest. The checksum covers the digest.
+
+* zxids increase from record to record, with one exception (`may_follow`): ZooKeeper 3.9 logs a request that it could
+  not decode as an error txn with the zxid of the previous txn.
+* The newest file may end with a partial record, left by a crash during the write. An older file may end that way only
+  if the next file continues with the next zxid.
+
 ZooKeeper counterparts: FileTxnLog, FileTxnIterator.
-
-A payload is a TxnHeader, the txn's record, and for ZooKeeper's own files a TxnDigest. The digest is covered by the
-checksum, and readers of txns ignore it.
-
-(1) zxids rise from record to record, with one exception (`may_follow`): ZooKeeper 3.9 logs a request that it could not
-    decode as an error txn with the zxid of the txn before it.
-(2) The newest file may end in the middle of a record, because the crash came while it was written. An older file may
-    end so only if the next file continues exactly there.
 """
 
 import os
@@ -42,26 +41,26 @@ _ERROR_TYPE = b"\xff\xff\xff\xff"
 
 _SECTOR_BYTES = 512
 _RECORD_OVERHEAD = RECORD_HEAD.size + 1
-# The checksum's upper half is always zero, and its lower half never (Adler-32 starts at 1): a record can begin only
-# just before the end of a run of zeros.
+# The upper half of the checksum field is always zero, and the lower half never is (Adler-32 starts at 1). A record can
+# therefore start only shortly before the end of a run of zeros.
 _ZERO_RUN = re.compile(rb"\0{4,}(?=[^\0])")
 
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """The end of a file's records."""
+    """The position in a log file where its valid records end."""
 
     offset: int
     last_zxid: int
     fault: str | None
-    """Why the next bytes are not a record. None if only zeros or the end of the file follow."""
+    """Why the bytes at `offset` are not a valid record, or None if only zeros or the end of the file follow."""
 
 
 def records(buffer: Buffer, start: int, size: int, end: list[End]) -> Iterator[tuple[int, bytes, int]]:
-    """Yield (zxid, payload, offset after it) for each good record from `start` on, then append one `End` to `end`.
+    """Yield (zxid, payload, end offset) for each valid record from `start` on, then append an `End` to `end`.
 
-    `end` is a parameter and not a return value, because this is the inner loop of recovery: a `for` loop over a
-    generator has no access to its return value.
+    `end` is an output parameter because a `for` loop cannot access a generator's return value, and this is the inner
+    loop of recovery.
     """
     offset, zxid = start, 0
     fault: str | None = None
@@ -100,20 +99,20 @@ def records(buffer: Buffer, start: int, size: int, end: list[End]) -> Iterator[t
 
 
 def may_follow(zxid: int, following: int, payload: bytes) -> bool:
-    """Tell whether a record with zxid `following` may stand after one with `zxid`.
+    """Return True if a record with the zxid `following` may come after a record with `zxid`.
 
-    It may if its zxid is higher, or if it is an error txn that repeats the zxid (source:
-    PrepRequestProcessor.pRequestHelper, where the request has no header yet).
+    Its zxid must be higher, unless it is an error txn that repeats the zxid. ZooKeeper writes those in
+    PrepRequestProcessor.pRequestHelper, when the request has no header yet.
     """
     return following > zxid or (following == zxid and payload[_TYPE] == _ERROR_TYPE)
 
 
 def was_whole(buffer: Buffer, start: int, stop: int) -> bool:
-    """Tell whether a bad record at `start` was complete when it was written, with only zeros from `stop` on.
+    """Return True if the invalid record at `start` was written completely and corrupted later.
 
-    Then it is not the result of a crash but was changed later. A crash leaves zeros in place of what did not reach the
-    disk: from some byte on if the process was killed, and in whole sectors if the power failed. A record without such
-    zeros was complete, and so was one with only its length or its end byte wrong.
+    Only zeros may follow `stop`. A crash leaves zeros in place of the data that did not reach the disk: from some byte
+    onwards if the process was killed, or in whole sectors after a power failure. A record without such zeros was
+    therefore complete, and so was a record in which only the length or the end byte is wrong.
     """
     if stop - start < _RECORD_OVERHEAD + TXN_HEADER_BYTES:
         return False
@@ -128,12 +127,14 @@ def was_whole(buffer: Buffer, start: int, stop: int) -> bool:
 
 
 def find_record(buffer: Buffer, start: int, stop: int, above_zxid: int) -> tuple[int, int] | None:
-    """Return (offset, zxid) of the first good record after `start` with a zxid above the given one, or at `start` with
-    any.
+    """Search for a valid record from `start` on, and return its (offset, zxid), or None.
 
-    This tells a torn tail, with nothing good after it, from damage in the middle. The search looks at every byte, also
-    inside a bad record, because the length of that record may be what is damaged. A client's value that contains a
-    whole log record can therefore make a torn tail look like damage, which is the safer mistake.
+    Its zxid must exceed `above_zxid`, unless the record is exactly at `start`. This distinguishes a torn tail, which no
+    valid record follows, from corruption in the middle of the file.
+
+    The search also covers the inside of the invalid record, because its length field may be the corrupt part. Znode
+    data that contains a complete log record can therefore make a torn tail look like corruption, which is the safer
+    mistake.
     """
     for run in _ZERO_RUN.finditer(buffer, start, stop):
         for offset in range(max(run.start(), run.end() - 7), run.end() - 3):
@@ -149,7 +150,7 @@ def find_record(buffer: Buffer, start: int, stop: int, above_zxid: int) -> tuple
     return None
 
 
-# The names of log files: `log.<zxid in hex>`, the zxid of the first record.
+# Log files are named `log.<zxid in hex>`, after the zxid of their first record.
 #
 # ZooKeeper counterparts: Util.getZxidFromName, FileTxnLog.getLogFiles.
 
@@ -157,31 +158,31 @@ _NAME = re.compile(r"log\.([0-9a-f]{1,16})")
 
 
 def zxid_in_name(path: Path) -> int | None:
-    """Return the zxid in the name of a log file, or None if the name is not one."""
+    """Return the zxid in a log file's name, or None if `path` is not named like a log file."""
     match = _NAME.fullmatch(path.name)
     return None if match is None else int(match[1], 16)
 
 
 def log_files(directory: Path) -> list[tuple[int, Path]]:
-    """Return (zxid in the name, path) of every log file, the oldest first."""
+    """Return (first zxid, path) for every log file in `directory`, oldest first."""
     named = ((zxid_in_name(path), path) for path in directory.iterdir())
     return sorted((zxid, path) for zxid, path in named if zxid is not None)
 
 
 def sound_to(path: Path, last_zxid: int) -> int:
-    """Return the zxid up to which the log is good, if `path` is bad after `last_zxid` (0: from its first record on).
+    """Return the last zxid that can be trusted, given that `path` is corrupt after `last_zxid`.
 
-    The files before it contain everything older than its name.
+    `last_zxid` is 0 if the first record is corrupt. The earlier files then cover all zxids below the file's name.
     """
     return last_zxid or max(0, (zxid_in_name(path) or 0) - 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Missing zxids inside a log file, after the snapshot that the log is read from.
+    """A range of zxids that is missing inside a log file and is not covered by the loaded snapshot.
 
-    This is a warning and not an error. A follower that its leader brought up to date with a snapshot continues in the
-    same file. And before version 3.9 a multi with a null path used up a zxid without a record.
+    This is only a warning, because ZooKeeper can leave such gaps: a follower that was synchronised with a snapshot
+    continues in the same file, and before version 3.9 a multi with a null path consumed a zxid without a record.
     """
 
     path: Path
@@ -198,17 +199,17 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """A change that opening the log has made.
+    """A repair that was made while opening the txn log, to be reported in the server log.
 
-    It never concerns an acknowledged txn, and belongs in the server log.
+    A repair never removes an acknowledged txn.
     """
 
     path: Path
     offset: int
     removed_bytes: int
-    """Without the zeros of the preallocation."""
+    """The number of bytes removed, not counting preallocated zeros."""
     last_zxid: int
-    """The last txn before the change, or 0."""
+    """The zxid of the last txn before the removed bytes, or 0."""
     what: str
 
     def __str__(self) -> str:
@@ -218,7 +219,7 @@ class Repair:
 
 @contextmanager
 def mapped(path: Path) -> Iterator[Buffer]:
-    """Map a file into memory. Most of a preallocated file is zeros that need not be copied."""
+    """Memory-map a file for reading. This avoids copying the zeros that make up most of a preallocated file."""
     with path.open("rb") as file:
         if os.fstat(file.fileno()).st_size == 0:
             yield b""
@@ -228,7 +229,7 @@ def mapped(path: Path) -> Iterator[Buffer]:
 
 
 def has_header(buffer: Buffer, path: Path) -> bool:
-    """NewerFormatError: a later release has written the file."""
+    """Return True if `buffer` starts with a log file header. Raises `NewerFormatError` for a later format version."""
     if len(buffer) < HEADER.size:
         return False
     magic, version, _ = HEADER.unpack_from(buffer)
@@ -239,7 +240,7 @@ def has_header(buffer: Buffer, path: Path) -> bool:
 
 
 def newest_end(buffer: Buffer, path: Path) -> End:
-    """Return the end of the newest file's records. If the header never reached the disk, that is offset 0."""
+    """Return where the valid records of the newest log file end: offset 0 if its header never reached the disk."""
     if not has_header(buffer, path):
         if any(buffer[: HEADER.size]) and not HEADER_BYTES.startswith(buffer[: HEADER.size].rstrip(b"\0")):
             raise not_a_log(path, buffer, 0)
@@ -251,10 +252,10 @@ def newest_end(buffer: Buffer, path: Path) -> End:
 
 
 def last_used(path: Path, buffer: Buffer, start: int) -> int:
-    """Return the offset after the last byte from `start` on that is not zero, or `start`.
+    """Return the offset just past the last non-zero byte, or `start` if only zeros follow `start`.
 
-    The file system is asked which parts of the file were ever written. Reading 64 MiB of preallocated zeros would take
-    most of a cold start.
+    Only the extents that the file system reports as written are scanned. Reading 64 MiB of preallocated zeros would
+    dominate a cold start.
     """
     used = start
     for begin, stop in _written_extents(path, start, len(buffer)):
@@ -295,10 +296,11 @@ def first_zxid(path: Path) -> int | None:
 def check_inner_end(
     buffer: Buffer, path: Path, end: End, following: int | None, after_zxid: int, data_dir: Path
 ) -> None:
-    """Check the end of a file that is not the newest.
+    """Validate the end of a log file other than the newest. `following` is the first zxid of the next file.
 
-    LogDamagedError: the file ends in the middle of a record, and the next one does not continue there, nor cover
-    everything after `after_zxid`. ZooKeeper leaves such an end in place after a crash, whereas `txn_log` cuts it.
+    A partial last record is accepted if the next file continues without a gap, or covers everything after `after_zxid`.
+    ZooKeeper leaves such a record in place after a crash, whereas `txn_log` truncates it. Otherwise raises
+    `LogDamagedError`.
     """
     if end.fault is None or (following is not None and following <= max(end.last_zxid, after_zxid) + 1):
         return
@@ -307,21 +309,18 @@ def check_inner_end(
 
 
 def zxid_missing(zxid: int, following: int) -> bool:
-    """Tell whether a zxid is missing between two records.
-
-    A new epoch may begin at any zxid, so both must be of one epoch.
-    """
+    """Return True if there is a gap between two consecutive records' zxids. A change of epoch is not a gap."""
     return zxid > 0 and zxid >> 32 == following >> 32 and following > zxid + 1
 
 
-# --- damage
+# --- errors for corrupt files
 
 
 def damaged(path: Path, end: End, next_good: tuple[int, int] | None, data_dir: Path) -> LogDamagedError:
-    """The error for a damaged log file.
+    """Return the error for a corrupt log file.
 
-    `next_good`: offset and zxid of the next good record, with offset 0 if it is in the next file. None: there is none,
-    but the bad record was complete when it was written.
+    `next_good` is the (offset, zxid) of the next valid record, with offset 0 if that is in the next file. It is None if
+    no valid record follows, but the invalid one had been written completely.
     """
     offset, zxid = next_good or (0, 0)
     last_zxid = sound_to(path, end.last_zxid)
@@ -346,7 +345,7 @@ def damaged(path: Path, end: End, next_good: tuple[int, int] | None, data_dir: P
 
 
 def backwards(path: Path, zxid: int, last_zxid: int) -> LogDamagedError:
-    """The error for a log file that begins with an older zxid than the end of the file before it."""
+    """Return the error for a log file whose first zxid is not above the last zxid of the previous file."""
     return LogDamagedError(
         f"{path} begins with zxid 0x{zxid:x}, but the file before it ends with 0x{last_zxid:x}: "
         "the files do not belong to one history. Move the ones that came from elsewhere out of the directory.",
@@ -358,7 +357,7 @@ def backwards(path: Path, zxid: int, last_zxid: int) -> LogDamagedError:
 
 
 def missing_file(path: Path, last_zxid: int, zxid: int) -> LogDamagedError:
-    """The error for missing zxids between two log files."""
+    """Return the error for a gap in the zxids between two log files."""
     return LogDamagedError(
         f"{path} begins with zxid 0x{zxid:x}, but the file before it ends with 0x{last_zxid:x}: the log file in "
         "between is missing. Put it back from a copy; "
@@ -371,7 +370,7 @@ def missing_file(path: Path, last_zxid: int, zxid: int) -> LogDamagedError:
 
 
 def not_a_log(path: Path, buffer: Buffer, last_zxid: int) -> LogDamagedError:
-    """The error for a file without the header of a log."""
+    """Return the error for a file that lacks the txn log header."""
     return LogDamagedError(
         f"{path} is not a transaction log: it begins with {bytes(buffer[:4])!r}, not b'ZKLG'. "
         "If it is not yours, move it out of the directory; if it is, restore it from a copy.",

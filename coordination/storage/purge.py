@@ -1,4 +1,4 @@
-"""Purge: removes old snapshots, and log files that no snapshot needs.
+"""Deletes old snapshots, and the log files that the remaining snapshots do not need.
 
 ZooKeeper counterpart: PurgeTxnLog.
 """
@@ -10,11 +10,11 @@ from coordination.storage.txn_snap_log import TxnSnapLog
 
 
 def purge(store: TxnSnapLog) -> list[Path]:
-    """Keep the newest `retain_count` complete snapshots and the logs after them; return the paths of what is removed.
+    """Delete all but the newest `retain_count` complete snapshots and their logs. Return the deleted paths.
 
-    Snapshots that `restore` has skipped do not count, because otherwise the one that the server started from could be
-    removed. Older snapshots are judged by their names and last bytes and not read in full, as in ZooKeeper. A damaged
-    one may therefore count, which is why at least three are kept.
+    Snapshots that `restore` skipped do not count, or the snapshot that the server started from could be deleted. As in
+    ZooKeeper, the other snapshots are checked only by name and last bytes. A corrupt one may therefore count, which is
+    why at least three are kept.
     """
     snapshots = snapshot_files(store.directory)
     whole = [zxid for zxid, path in snapshots if path not in store.passed_over and _looks_whole(path)]

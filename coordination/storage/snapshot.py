@@ -1,4 +1,4 @@
-"""Snapshots: `version-2/snapshot.<zxid in hex>`, written while the server serves.
+"""Reads and writes snapshots (`version-2/snapshot.<zxid in hex>`). They are written while the server keeps serving.
 
     file     = "ZKSN" version:int(2) dbid:long(-1)  sessions  acls  znode* "/"  seal  (more seal)*
     sessions = count:int (id:long timeout_ms:int)*
@@ -6,18 +6,18 @@
     znode    = path:string data:buffer acl_id:long stat            the root's path is written as ""
     seal     = adler32 of everything before it:long  "/":string
 
+After the first seal, ZooKeeper may write the tree digest (zxid:long version:int digest:long) and the last processed
+zxid, each followed by another seal. The last seal covers the whole file, so only that one is verified. This module
+writes both extras or neither, because some servers reject a file that has only one.
+
+* A file gets its final name only once it is complete and durable. A crash leaves the older snapshots and a temporary
+  file, which is deleted at the next start.
+* A snapshot is fuzzy: it is named after the last zxid applied before it began, and may contain any subset of the later
+  changes. Replaying all txns above its zxid yields the correct tree. Those txns are always in the log, because a txn is
+  applied only after it has been synced.
+* A reader verifies the checksum of the whole file before it uses any of the contents.
+
 ZooKeeper counterparts: FileSnap, SnapStream, SerializeUtils, DataTree.serialize, ReferenceCountedACLCache.
-
-Behind the first seal ZooKeeper may write the digest of the tree (zxid:long version:int digest:long) and the last
-processed zxid, each followed by another seal. The last seal covers the whole file, so it is enough to check that one.
-This module writes both or neither, because some servers would reject one without the other.
-
-(1) A file gets its final name only when it is complete and durable. A crash leaves the older snapshots and a temporary
-    file, which the next start removes.
-(2) A snapshot is fuzzy: it is named for the last zxid applied before it began, and may contain any part of the later
-    changes. Replaying every txn above its zxid gives the correct tree. These txns are in the log, because only logged
-    and synced txns are applied.
-(3) A reader verifies the checksum of the whole file before it uses any of it.
 """
 
 import gzip
@@ -41,21 +41,21 @@ from coordination.storage.errors import SnapshotDamagedError, StorageError, chec
 
 Buffer: TypeAlias = bytes | mmap
 AclEntry: TypeAlias = tuple[int, str, str]
-"""(permission bits, scheme, id)"""
+"""One ACL entry: (permission bits, scheme, id)."""
 PersistedStat: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
-"""(czxid, mzxid, ctime ms, mtime ms, version, cversion, aversion, ephemeral owner, pzxid).
+"""A znode's Stat as stored: (czxid, mzxid, ctime, mtime, version, cversion, aversion, ephemeral owner, pzxid).
 
-This cversion counts the children ever created. The cversion in a client's Stat counts creates and deletes: created * 2
-- number of children.
+Times are in ms. The stored cversion counts only the children ever created. The cversion that clients see counts creates
+and deletes, and equals `2 * created - number of children`.
 """
 SnapshotNode: TypeAlias = tuple[str, bytes | None, int, PersistedStat]
-"""(path, data, ACL id, stat). The root is "/"."""
+"""A znode as stored in a snapshot: (path, data, ACL id, stat). The root's path is "/"."""
 
 ZxidDigest: TypeAlias = tuple[int, int, int]
-"""(zxid, unsigned digest of the tree after this txn, version of the method)."""
+"""A tree digest in a snapshot: (zxid, unsigned digest after that txn, version of the digest algorithm)."""
 
 OPEN_ACL_ID = -1
-"""The id of the open ACL, world:anyone with every permission, which is not in the table."""
+"""The reserved id of the open ACL (world:anyone with all permissions), which is not stored in the ACL table."""
 
 VERSION = 2
 HEADER_BYTES = b"ZKSN" + VERSION.to_bytes(4, "big") + (-1).to_bytes(8, "big", signed=True)
@@ -67,16 +67,16 @@ _ACL_HEAD = Struct(">qi")
 _NODE_TAIL = Struct(">qqqqqiiiqq")
 END_OF_NODES = b"\0\0\0\1/"
 _ZXID_DIGEST = Struct(">qiQ")
-# The bytes that may follow the first seal: the digest, with or without the last processed zxid.
+# The possible sizes of the data after the first seal: the digest, with or without the last processed zxid.
 _DIGEST_TAILS = (_ZXID_DIGEST.size + SEAL_BYTES, _ZXID_DIGEST.size + SEAL_BYTES + _LONG.size + SEAL_BYTES)
 _OLDEST_DIGEST = 2  # version 1 was written as text
 
 
 def encode_head(sessions: Mapping[int, int], acls: Mapping[int, Sequence[AclEntry]]) -> tuple[bytes, int]:
-    """Return header, sessions and ACL table, and the id of an added ACL that grants nothing.
+    """Encode the header, the sessions and the ACL table. Return the bytes and the id of an extra deny-all ACL.
 
-    The table is written before the znodes. If a znode gets a new ACL while they are written, the table lacks it. The
-    snapshot then contains the ACL that grants nothing, until the replay of the txn sets the right one.
+    The table is written before the znodes, so it lacks any ACL that is first used while the snapshot is being written.
+    Such a znode is stored with the deny-all ACL, and replaying the log restores the real one.
     """
     closed_id = max([0, *acls]) + 1
     parts = [HEADER_BYTES, _INT.pack(len(sessions))]
@@ -91,7 +91,7 @@ def encode_head(sessions: Mapping[int, int], acls: Mapping[int, Sequence[AclEntr
 
 
 def encode_nodes(nodes: Iterable[SnapshotNode], known_acls: set[int], closed_id: int) -> bytes:
-    """Encode a slice of znodes."""
+    """Encode a slice of znodes. An ACL id that is not in `known_acls` is replaced by `closed_id`."""
     parts: list[bytes] = []
     add, integer, tail = parts.append, _INT.pack, _NODE_TAIL.pack
     for path, data, acl_id, stat in nodes:
@@ -108,9 +108,9 @@ def encode_nodes(nodes: Iterable[SnapshotNode], known_acls: set[int], closed_id:
 
 
 def encode_end(checksum_so_far: int, digest: ZxidDigest | None = None) -> bytes:
-    """Encode the end of the znodes, the digest if there is one, and the seals.
+    """Encode the end-of-znodes marker, the optional digest, and their seals.
 
-    `checksum_so_far` covers all bytes before.
+    `checksum_so_far` is the Adler-32 of all preceding bytes.
     """
     parts = [END_OF_NODES]
     if digest is not None:
@@ -126,7 +126,7 @@ def encode_end(checksum_so_far: int, digest: ZxidDigest | None = None) -> bytes:
 
 
 def fault_of(buffer: Buffer) -> str | None:
-    """Return why these bytes are not a complete snapshot, or None. Reads every byte."""
+    """Verify a snapshot's framing and checksum. Return a description of the problem, or None if it is valid."""
     if len(buffer) < len(HEADER_BYTES) + SEAL_BYTES:
         return f"it is {len(buffer)} bytes long, too short for a snapshot"
     if buffer[:4] != b"ZKSN":
@@ -141,7 +141,7 @@ def fault_of(buffer: Buffer) -> str | None:
 
 
 def decode_head(buffer: Buffer) -> tuple[dict[int, int], dict[int, list[AclEntry]], int]:
-    """Return the sessions, the ACL table, and the offset of the first znode. ValueError: malformed."""
+    """Return the sessions, the ACL table and the offset of the first znode. Raises `ValueError` if malformed."""
     try:
         offset = len(HEADER_BYTES)
         (count,) = _INT.unpack_from(buffer, offset)
@@ -168,12 +168,12 @@ def decode_head(buffer: Buffer) -> tuple[dict[int, int], dict[int, list[AclEntry
 
 
 def decode_nodes(buffer: Buffer, offset: int) -> Generator[SnapshotNode, None, int]:
-    """Yield every znode, parents first, and return the offset of the first seal. ValueError: malformed."""
+    """Yield every znode, parents first, and return the offset of the first seal. Raises `ValueError` if malformed."""
     integer, tail, tail_size = _INT.unpack_from, _NODE_TAIL.unpack_from, _NODE_TAIL.size
     try:
         while True:
             (length,) = integer(buffer, offset)
-            if length < 0:  # would move backwards and never end
+            if length < 0:  # a negative length would make this loop run forever
                 raise ValueError(f"malformed at offset {offset}: a path of {length} bytes")
             offset += 4
             path = buffer[offset : offset + length].decode()
@@ -194,7 +194,7 @@ def decode_nodes(buffer: Buffer, offset: int) -> Generator[SnapshotNode, None, i
 
 
 def decode_digest(buffer: Buffer, seal_at: int) -> ZxidDigest | None:
-    """Return the digest after the first seal, or None if there is none of a known method."""
+    """Return the tree digest that follows the first seal, or None if it is absent or has an obsolete format."""
     offset = seal_at + SEAL_BYTES
     if len(buffer) - offset not in _DIGEST_TAILS:
         return None
@@ -217,20 +217,21 @@ def _get_string(buffer: Buffer, offset: int) -> tuple[str, int]:
 
 _NAME = re.compile(r"snapshot\.([0-9a-f]{1,16})(\.gz|\.snappy)?")
 _TEMPORARY = re.compile(r"\.snapshot\.[0-9a-f]{1,16}\.tmp")
-# The file is synced bit by bit, because one sync of hundreds of MiB at the end would delay the syncs of the log.
+# Sync incrementally, because one sync of hundreds of MiB at the end would delay the txn log's syncs.
 _SYNC_EVERY_BYTES = 8 << 20
 
 COMPRESSIONS = ("", "gz")
-"""The compressions of new snapshots. Snappy can only be read."""
+"""The compression methods for new snapshots. Snappy is supported for reading only."""
 _GZIP_WINDOW = 31  # the largest window, and a gzip header
 _GZIP_LEVEL = 1  # three times as fast as the default level, and 10 % larger
 
 
 class SnapshotWriter:
-    """Writes one snapshot: `next_slice` and `write` until `next_slice` returns None, then `finish`; or `write_all`.
+    """Writes one snapshot incrementally.
 
-    The task that owns the tree calls `next_slice`. Any thread may call `write` and `finish`, which wait for the disk.
-    So serving never pauses for longer than a slice takes.
+    Call `next_slice` and `write` until `next_slice` returns None, then call `finish`. `write_all` does all of this.
+    Only the task that owns the tree may call `next_slice`. `write` and `finish` block on the disk and may run in any
+    thread, so serving never pauses for longer than one slice.
     """
 
     def __init__(
@@ -243,11 +244,11 @@ class SnapshotWriter:
         digest: Callable[[], ZxidDigest | None] = lambda: None,
         compression: str = "",
     ) -> None:
-        """Create the temporary file. StorageError: that failed.
+        """Create the temporary file. Raises `StorageError` on failure.
 
-        `directory` is the version-2 directory. `zxid`, `sessions` and `acls` belong to this moment. `nodes` may be an
-        iterator that is used up over time; it yields each znode once, parents before children. `digest` is called when
-        the last znode was taken. `compression` is one of COMPRESSIONS.
+        `directory` is the version-2 directory. `zxid`, `sessions` and `acls` describe the current state. `nodes` may be
+        a lazy iterator, and must yield each znode once, parents before children. `digest` is called after the last
+        znode has been read. `compression` is one of COMPRESSIONS.
         """
         assert compression in COMPRESSIONS
         self.path = directory / (f"snapshot.{zxid:x}.{compression}" if compression else f"snapshot.{zxid:x}")
@@ -268,7 +269,7 @@ class SnapshotWriter:
             raise self._failed(error) from error
 
     def next_slice(self, nodes: int = 500) -> bytes | None:
-        """Return the next slice with at most `nodes` znodes, or None at the end. Call this where the tree is owned."""
+        """Encode and return the next slice of at most `nodes` znodes, or None at the end. Reads the live tree."""
         if self._head is not None:
             head, self._head = self._head, None
             return head
@@ -278,7 +279,7 @@ class SnapshotWriter:
         return chunk or None
 
     def write(self, chunk: bytes) -> None:
-        """Write a slice to the file. StorageError: that failed, and the file was removed."""
+        """Write a slice to the file. On failure, delete the file and raise `StorageError`."""
         try:
             self._checksum = adler32(chunk, self._checksum)
             self._put(chunk if self._gzip is None else self._gzip.compress(chunk))
@@ -302,13 +303,13 @@ class SnapshotWriter:
         return self.path
 
     def write_all(self) -> Path:
-        """Write the whole snapshot at once, if no client is served meanwhile."""
+        """Write the whole snapshot in one blocking call. Use this only while no clients are being served."""
         while (chunk := self.next_slice(5000)) is not None:
             self.write(chunk)
         return self.finish()
 
     def abort(self) -> None:
-        """Give up and remove the temporary file. After `finish` this does nothing."""
+        """Abandon the snapshot and delete its temporary file. Does nothing after `finish`."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -335,10 +336,10 @@ class Snapshot:
     """A verified snapshot file. Close it, or use it as a context manager."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file and verify it, which reads every byte once.
+        """Open the file and verify its checksum, which reads the whole file once.
 
-        SnapshotDamagedError: it is incomplete, altered, or not a snapshot. NewerFormatError: a later release has
-        written it.
+        Raises `SnapshotDamagedError` if the file is incomplete, corrupt or not a snapshot, and `NewerFormatError` if a
+        later release wrote it.
         """
         match = _NAME.fullmatch(path.name)
         assert match, path
@@ -358,17 +359,17 @@ class Snapshot:
         raise SnapshotDamagedError(f"the snapshot {path} cannot be used: {fault}.", path)
 
     sessions: dict[int, int]
-    """Session id -> timeout in ms."""
+    """The timeout in ms of each session, by session id."""
     acls: dict[int, list[AclEntry]]
-    """ACL id -> entries, without OPEN_ACL_ID."""
+    """The entries of each ACL, by ACL id. OPEN_ACL_ID is not included."""
     digest: ZxidDigest | None = None
-    """Known once every znode has been read."""
+    """The tree digest, if the snapshot has one. It is set once `nodes` has been read to the end."""
 
     def nodes(self) -> Iterator[SnapshotNode]:
         """Yield every znode, parents before children.
 
-        SnapshotDamagedError: a znode is malformed although the checksum is right, which is a bug of the program that
-        wrote the file.
+        Raises `SnapshotDamagedError` if a znode is malformed despite a valid checksum, which indicates a bug in the
+        program that wrote the file.
         """
         try:
             seal_at = yield from decode_nodes(self._buffer, self._nodes_at)
@@ -377,7 +378,7 @@ class Snapshot:
             raise SnapshotDamagedError(f"the snapshot {self.path} cannot be used: {error}.", self.path) from error
 
     def content(self) -> bytes:
-        """The whole file, uncompressed."""
+        """Return the whole file, uncompressed."""
         return self._buffer[:]
 
     def close(self) -> None:
@@ -392,7 +393,7 @@ class Snapshot:
 
 
 def snapshot_files(directory: Path) -> list[tuple[int, Path]]:
-    """Return (zxid in the name, path) of every snapshot file, the newest first."""
+    """Return (zxid, path) for every snapshot file in `directory`, newest first."""
     named = ((_NAME.fullmatch(path.name), path) for path in directory.iterdir())
     return sorted(((int(match[1], 16), path) for match, path in named if match), reverse=True)
 
@@ -406,7 +407,7 @@ def remove_temporaries(directory: Path) -> list[Path]:
 
 
 def _decompress_snappy(path: Path) -> bytes:
-    """Undo snappy-java's SnappyOutputStream: a header of 16 bytes, then blocks with their lengths in front."""
+    """Decompress a file in snappy-java's SnappyOutputStream format: a 16-byte header, then length-prefixed blocks."""
     data = path.read_bytes()
     plain, at = bytearray(), 16
     try:

@@ -1,22 +1,22 @@
 """The transaction log: `version-2/log.<first zxid in hex>`.
 
+* `append` is one write, and `sync` is one fdatasync. Once `sync` has returned, the txns survive any crash.
+* A file's directory entry is durable before its first record is written.
+* After `open`, every record is durable and only zeros follow the last one. Records that a killed process left in the
+  page cache are synced before they are read. A torn tail is truncated, because ZooKeeper rejects a log that ends with a
+  bad checksum.
+* A tail counts as torn only if it was never written completely and no valid record follows it. Anything else is
+  corruption, which raises `LogDamagedError` and leaves the file unchanged.
+* After a failed write or sync, the log rejects all later writes. The kernel may mark unwritten pages as clean after a
+  failed fsync, so a retry could succeed without writing them.
+* Within an epoch, no zxid may be missing between two files, so a lost file never goes unnoticed. A zxid may be missing
+  inside a file; `gaps` reports that.
+
+Unlike etcd, this log is not truncated automatically at a hole of zeros in the last batch. After a power failure, later
+pages may have reached the disk before earlier ones, which looks the same as a lost sector in acknowledged records. The
+error message leaves the decision to the operator.
+
 ZooKeeper counterparts: FileTxnLog, FilePadding.
-
-(1) A batch is one write, and `sync` is one fdatasync. A txn survives any crash once `sync` has returned.
-(2) The name of a file is durable before its first record is written.
-(3) Whatever `open` accepts is durable, and only zeros follow it. Records that a killed process left in the page cache
-    are synced before a reader sees them, and a torn tail is cut off the file, because ZooKeeper rejects a log that ends
-    with a bad checksum.
-(4) A tail is torn only if it was never complete and no good record follows. Anything else is damage: LogDamagedError,
-    and the file stays as it is.
-(5) After a failed write or sync the log rejects every later write. After a failed fsync the kernel may treat the
-    unwritten pages as clean, so that a second fsync would succeed without writing them.
-(6) Between two files of one epoch no zxid may be missing, so that a lost file is never skipped unnoticed. Inside a file
-    one may be missing, which `gaps` reports.
-
-Rejected: cutting the log at a hole of zeros in the last batch, as etcd does. After a power failure later pages may have
-reached the disk before earlier ones, which looks the same as a lost sector under acknowledged records. The operator
-decides, with the help of the error message.
 """
 
 import errno
@@ -58,26 +58,26 @@ from coordination.storage.log_file import (
 
 VERSION_DIRECTORY = "version-2"
 DEFAULT_PREALLOC_BYTES = 64 << 20
-# The file grows when less than this is left (source: FilePadding).
+# The file is extended when less than this remains preallocated, as in ZooKeeper's FilePadding.
 _PADDING_RESERVE_BYTES = 4096
-# The next file, preallocated and synced ahead of time, because that takes 8 ms.
+# The next log file, which is preallocated and synced in advance because that takes 8 ms.
 _PREPARED_NAME = ".log.next.tmp"
 
 
 class TxnLog:
-    """The log of one server. Use `open`, then `read`, then `append` and `sync`."""
+    """The transaction log of one server. Call `open`, then `read`, then `append` and `sync`."""
 
     def __init__(self, directory: Path, prealloc_bytes: int, file_bytes_max: int, data_dir: Path) -> None:
-        """Only for `open`."""
+        """Initialise the fields only. Use `TxnLog.open` to create a usable log."""
         self.directory = directory
         self._data_dir = data_dir
         self.appended_bytes = 0
-        """Since the log was opened."""
+        """The number of bytes appended since the log was opened."""
         self._file_bytes_max = file_bytes_max
         self.last_zxid = 0
         self.repairs: list[Repair] = []
         self.gaps: list[Gap] = []
-        """Found by the last `read`."""
+        """The zxid gaps found by the last `read`."""
         self._prealloc_bytes = prealloc_bytes
         self._fd = -1
         self._path = directory
@@ -96,14 +96,14 @@ class TxnLog:
         file_bytes_max: int = 0,
         data_dir: Path | None = None,
     ) -> "TxnLog":
-        """Open the log in `log_dir`/version-2, and create the directory if necessary.
+        """Open the log in `log_dir`/version-2, creating the directory if necessary.
 
-        A torn tail is cut off, and an empty newest file is removed; `repairs` lists both. Only the newest file is
-        checked here, and `read` checks what it reads. `file_bytes_max` (txnLogSizeLimitInKb; 0: no limit): a larger
-        file is finished at the next sync. `data_dir`: the directory of the snapshots, if it is another one, for the
-        messages of errors.
+        A torn tail is truncated and an empty newest file is deleted; `repairs` lists both. Only the newest file is
+        checked here; `read` checks the others. A file that exceeds `file_bytes_max` (txnLogSizeLimitInKb; 0 means
+        unlimited) is rolled at the next sync. `data_dir` is the snapshot directory, if it differs, and is used only in
+        error messages.
 
-        LogDamagedError: good records follow a bad one. StorageError: the directory cannot be used.
+        Raises `LogDamagedError` if the newest file is corrupt, and `StorageError` if the directory cannot be used.
         """
         assert prealloc_bytes >= 0
         log = cls(log_dir / VERSION_DIRECTORY, prealloc_bytes, file_bytes_max, data_dir or log_dir)
@@ -116,14 +116,15 @@ class TxnLog:
     # --- reading
 
     def files(self) -> list[tuple[int, Path]]:
-        """Return (zxid in the name, path) of every log file, the oldest first."""
+        """Return (first zxid, path) for every log file, oldest first."""
         return log_files(self.directory)
 
     def read(self, after_zxid: int = 0) -> Iterator[tuple[int, bytes]]:
-        """Yield (zxid, payload) of every record after `after_zxid`, in order.
+        """Yield (zxid, payload) for every record after `after_zxid`, in order.
 
-        Reading begins with the newest file whose name is not above `after_zxid`. LogDamagedError: the next record
-        cannot be trusted; those before it are good. Zxids missing inside a file are listed in `gaps`.
+        Reading starts at the newest file whose first zxid is at most `after_zxid`. Raises `LogDamagedError` at the
+        first record that cannot be trusted; the records yielded until then are valid. zxids that are missing inside a
+        file are added to `gaps`.
         """
         self.gaps.clear()
         files = self.files()
@@ -137,7 +138,7 @@ class TxnLog:
                 size = self._position if newest and path == self._path else len(buffer)
                 end: list[End] = []
                 found = records(buffer, HEADER.size, size, end)
-                for zxid, payload, _ in found:  # only the first one: `records` checks the others
+                for zxid, payload, _ in found:  # only the file's first record; `records` checks the order of the rest
                     if not may_follow(last_zxid, zxid, payload):
                         raise backwards(path, zxid, last_zxid)
                     if last_zxid >= after_zxid and zxid_missing(last_zxid, zxid):
@@ -160,12 +161,15 @@ class TxnLog:
     # --- writing
 
     def append(self, payloads: Sequence[bytes]) -> None:
-        """Write a batch with one write. It is durable after the next `sync`. LogWriteError: see invariant 5."""
+        """Write a batch of txns with one system call. They are durable after the next `sync`.
+
+        Raises `LogWriteError` on failure, after which the log rejects all writes.
+        """
         if not payloads:
             return
         self._check_usable()
         if self._fd >= 0 and 0 < self._file_bytes_max < self._position:
-            self.roll()  # with forceSync=no there is no `sync` that would do it
+            self.roll()  # with forceSync=no, `sync` is never called to roll the file
         parts: list[bytes] = []
         add, head, zxid_of = parts.append, RECORD_HEAD.pack, ZXID.unpack_from
         last = self.last_zxid
@@ -186,7 +190,7 @@ class TxnLog:
             self._dirty = True
             written = os.pwrite(self._fd, batch, self._position)
             while written < len(batch):
-                # A nearly full disk or a signal causes a short write, and the next write shows which it was.
+                # A short write means a nearly full disk or a signal. In the first case the next write fails.
                 written += os.pwrite(self._fd, batch[written:], self._position + written)
         except OSError as error:
             raise self._fail("write to", error) from error
@@ -195,9 +199,9 @@ class TxnLog:
         self.last_zxid = last
 
     def sync(self) -> None:
-        """Make everything appended durable.
+        """Make all appended txns durable.
 
-        LogWriteError: it may not be durable, and the log rejects every later write.
+        Raises `LogWriteError` if they may not be durable, after which the log rejects all writes.
         """
         self._check_usable()
         if not self._dirty:
@@ -218,7 +222,7 @@ class TxnLog:
             self.roll()
 
     def roll(self) -> None:
-        """Finish this file: sync it and give back its unused preallocation. The next record begins a new file."""
+        """Sync the current file and trim its unused preallocation. The next record starts a new file."""
         self.sync()
         if self._fd >= 0:
             try:
@@ -229,10 +233,10 @@ class TxnLog:
             self._release()
 
     def prepare(self) -> None:
-        """Create and preallocate the next file ahead of time.
+        """Create and preallocate the next log file in advance.
 
-        Another thread may do this while the log is used, except during `close`. Errors are ignored here: they come back
-        when the file is needed.
+        This may run in another thread while the log is in use, except during `close`. Errors are ignored, because they
+        recur when the file is needed.
         """
         if self._prepared is not None or self._failed is not None:
             return
@@ -255,13 +259,13 @@ class TxnLog:
         self._prepared = fd, allocated
 
     def advance(self, zxid: int) -> None:
-        """Begin a new file, and reject zxids up to `zxid`, because a snapshot contains them (ZOOKEEPER-582)."""
+        """Start a new file and set `last_zxid` to `zxid`, the zxid of a snapshot that is ahead (ZOOKEEPER-582)."""
         assert zxid >= self.last_zxid
         self.roll()
         self.last_zxid = zxid
 
     def truncate(self, after_zxid: int) -> None:
-        """Remove every record after `after_zxid`, durably. A crash in between leaves too many records, but no hole."""
+        """Durably remove all records after `after_zxid`. A crash midway may leave extra records, but never a gap."""
         self.sync()
         self._release()
         with _wrapped("truncate the transaction log in", self.directory):
@@ -276,9 +280,9 @@ class TxnLog:
             self._recover()
 
     def close(self) -> None:
-        """Sync, give back the unused preallocation, and close the file.
+        """Sync the log, trim its unused preallocation, and close the file.
 
-        After a failure or a second time this does nothing.
+        After a write failure, only close the file. A second call does nothing.
         """
         if self._failed is None:
             self.roll()
@@ -288,7 +292,7 @@ class TxnLog:
             self._prepared = None
             (self.directory / _PREPARED_NAME).unlink(missing_ok=True)
 
-    # --- inside
+    # --- internals
 
     def _check_usable(self) -> None:
         if self._failed is not None:
@@ -309,15 +313,16 @@ class TxnLog:
     def _create(self, zxid: int) -> None:
         self._path = self.directory / f"log.{zxid:x}"
         if self._prepared is not None:
-            # The same check as O_EXCL below: a rename would replace the file, and not every file system has links.
+            # Emulate O_EXCL: a rename would overwrite the file, and not every file system supports hard links.
             if os.path.lexists(self._path):
                 raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(self._path))
             rename(self.directory / _PREPARED_NAME, self._path)
             self._position = HEADER.size
-            # Not before the rename: `prepare`, in its thread, would empty the file that still had the temporary name.
+            # Clear `_prepared` only after the rename. Otherwise `prepare`, in its thread, could truncate the file under
+            # its temporary name.
             (self._fd, self._allocated), self._prepared = self._prepared, None
             return
-        # O_EXCL: a file of this name would contain a record with this zxid, which can only be a bug.
+        # O_EXCL: an existing file would already contain this zxid, which could only be a bug.
         self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
         os.pwrite(self._fd, HEADER_BYTES, 0)
         self._position = self._allocated = HEADER.size
@@ -335,13 +340,13 @@ class TxnLog:
         try:
             os.posix_fallocate(self._fd, self._allocated, target - self._allocated)
         except OSError:
-            # The disk has no room for the preallocation, or the file system does not support it. Go on without:
-            # if the disk is really full, the write fails.
+            # The disk has no room for the preallocation, or the file system does not support it. Continue without it:
+            # if the disk is really full, the write will fail.
             return
         self._allocated = target
 
     def _recover(self) -> None:
-        """Find the last good record, cut off a torn tail after it, and continue there."""
+        """Find the last valid record, truncate a torn tail after it, and position the log there."""
         for _, path in reversed(self.files()):
             with mapped(path) as buffer:
                 end = newest_end(buffer, path)
@@ -354,7 +359,7 @@ class TxnLog:
                     self.repairs.append(Repair(path, end.offset, left - end.offset, end.last_zxid, what))
                 whole = len(buffer)
             if not end.last_zxid:
-                # The crash came before the first record was durable. A new file could not have the same name.
+                # The crash came before the first record was durable. Delete the file, so that its name can be reused.
                 if left <= end.offset:
                     self.repairs.append(Repair(path, 0, 0, 0, "log file without a record removed"))
                 path.unlink()
@@ -397,10 +402,9 @@ def _wrapped(doing: str, path: Path) -> Iterator[None]:
 
 
 class MemoryLog:
-    """The log of a server without durability (`--in-memory`).
+    """The txn log of a server that persists nothing (`--in-memory`).
 
-    It checks the order of the zxids like the real log and then drops the payloads, because nothing could read them
-    after a restart.
+    It checks the zxid order like the real log, and discards the payloads.
     """
 
     def __init__(self) -> None:

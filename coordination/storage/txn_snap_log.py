@@ -1,6 +1,4 @@
-"""Transaction log and snapshots together: what a server starts from, and which files it may remove.
-
-ZooKeeper counterpart: FileTxnSnapLog.
+"""The txn log and the snapshots of one server, combined: opening, locking and recovery.
 
     store = TxnSnapLog.open(data_dir)
     with store.restore() as restored:
@@ -10,11 +8,13 @@ ZooKeeper counterpart: FileTxnSnapLog.
             ...
     store.log.append(...)
 
-(1) No zxid is used twice: after `restore`, log.last_zxid is at least the snapshot's zxid, also if the log ends before
-    it (ZOOKEEPER-582).
-(2) A damaged snapshot is skipped for an older one and listed in `passed_over`. The log must then reach back to the
-    older one; missing txns are an error.
-(3) One server at a time uses a directory.
+* No zxid is reused: after `restore`, `log.last_zxid` is at least the snapshot's zxid, even if the log ends before it
+  (ZOOKEEPER-582).
+* A corrupt snapshot is skipped in favour of an older one, and listed in `passed_over`. The log must then reach back to
+  the older snapshot; missing txns are an error.
+* Only one server at a time can use a directory.
+
+ZooKeeper counterpart: FileTxnSnapLog.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -43,24 +43,24 @@ MIN_RETAIN_COUNT = 3
 
 
 class Restored:
-    """What a server starts from. `snapshot` is None if there is none."""
+    """The state to recover from: the newest valid snapshot (None if there is none) and the txns after it."""
 
     def __init__(self, snapshot: Snapshot | None, log: TxnLog, passed_over: list[SnapshotDamagedError]) -> None:
         self.snapshot = snapshot
         self.passed_over = passed_over
-        """The damaged snapshots, the newest first. They belong into the server log as warnings."""
+        """The errors of the corrupt snapshots that were skipped, newest first. The caller should log them."""
         self.zxid = snapshot.zxid if snapshot else 0
         self._log = log
 
     @property
     def fresh(self) -> bool:
-        """Whether the directory has never been used."""
+        """True if there is neither a snapshot nor a txn, as in a new data directory."""
         return self.snapshot is None and self._log.last_zxid == 0
 
     def txns(self) -> Iterator[tuple[int, bytes]]:
-        """Yield (zxid, payload) of every txn after the snapshot.
+        """Yield (zxid, payload) for every txn after the snapshot.
 
-        LogDamagedError: the log is damaged, or begins too late.
+        Raises `LogDamagedError` if the log is corrupt, or if txns are missing between the snapshot and the log.
         """
         found = self._log.read(self.zxid)
         for zxid, payload in found:
@@ -95,9 +95,9 @@ class Restored:
 
 
 class TxnSnapLog:
-    """The durable state of one server.
+    """The durable state of one server: its txn log and its snapshots.
 
-    One thread at a time may use it. Only a SnapshotWriter's `write` and `finish` may run beside it.
+    Only one thread may use it at a time, except that a `SnapshotWriter`'s `write` and `finish` may run concurrently.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class TxnSnapLog:
         repairs: list[Repair],
         compression: str,
     ) -> None:
-        """Only for `open`."""
+        """Initialise the fields only. Use `TxnSnapLog.open` to create a usable store."""
         self.directory = directory
         self.log = log
         self.repairs = repairs
@@ -117,7 +117,7 @@ class TxnSnapLog:
         self.retain_count = retain_count
         self._compression = compression
         self.passed_over: set[Path] = set()
-        """The damaged snapshots that `restore` has skipped."""
+        """The corrupt snapshots that `restore` skipped."""
 
     @classmethod
     def open(
@@ -130,10 +130,12 @@ class TxnSnapLog:
         log_bytes_max: int = 0,
         compression: str = "",
     ) -> "TxnSnapLog":
-        """Lock and open the directories: `dataDir`, and `dataLogDir` if the logs are in another one.
+        """Lock and open `data_dir` (dataDir) and, if it is separate, `log_dir` (dataLogDir).
 
-        `retain_count` is autopurge.snapRetainCount, at least 3 as in ZooKeeper. `log_bytes_max` is `file_bytes_max` of
-        TxnLog.open. `compression`: of new snapshots. Raises DirectoryLockedError, LogDamagedError, StorageError.
+        `retain_count` is autopurge.snapRetainCount, with a minimum of 3 as in ZooKeeper. `log_bytes_max` is passed to
+        `TxnLog.open` as `file_bytes_max`. `compression` applies to new snapshots.
+
+        Raises `DirectoryLockedError`, `LogDamagedError` or another `StorageError`.
         """
         log_dir = log_dir or data_dir
         with ExitStack() as locks:
@@ -155,7 +157,7 @@ class TxnSnapLog:
             return cls(snap_directory, log, locks.pop_all(), retain_count, log.repairs, compression)
 
     def restore(self) -> Restored:
-        """Find the newest good snapshot, and the txns after it. Raises log.last_zxid to the snapshot's zxid."""
+        """Open the newest valid snapshot for recovery, and advance `log.last_zxid` to at least its zxid."""
         passed_over: list[SnapshotDamagedError] = []
         snapshot = None
         for _, path in snapshot_files(self.directory):
@@ -165,8 +167,7 @@ class TxnSnapLog:
             except SnapshotDamagedError as error:
                 passed_over.append(error)
                 self.passed_over.add(path)
-        # The name of a damaged snapshot still tells which zxids were used. Unless the log has these txns, they are
-        # lost.
+        # A corrupt snapshot's name still shows which zxids were used. If the log lacks those txns, they are lost.
         restored = Restored(snapshot, self.log, passed_over)
         lost = [zxid for zxid, _ in snapshot_files(self.directory) if zxid > max(restored.zxid, self.log.last_zxid)]
         if lost:
@@ -192,21 +193,22 @@ class TxnSnapLog:
         nodes: Iterable[SnapshotNode],
         digest: Callable[[], ZxidDigest | None] = lambda: None,
     ) -> SnapshotWriter:
-        """Begin a snapshot named for `zxid`, the last txn applied to `sessions`, `acls` and `nodes` at this moment.
+        """Start writing a snapshot. `zxid` is the last txn that has been applied to `sessions`, `acls` and `nodes`.
 
-        `digest` is called when the last znode was taken. Call `log.roll` at about the same time, so that retention can
-        remove whole files.
+        `digest` is called after the last znode has been read. Call `log.roll` at about the same time, so that purging
+        can delete whole log files.
         """
         writer = SnapshotWriter(self.directory, zxid, sessions, acls, nodes, digest, self._compression)
         self.passed_over.discard(writer.path)  # the new file replaces it
         return writer
 
     def install_snapshot(self, zxid: int, content: bytes) -> None:
-        """Replace everything by a snapshot from the leader of an ensemble: sessions, ACLs, znodes and their end.
+        """Replace all stored state with a snapshot received from the leader. Raises `StorageError`.
 
-        The log goes only when the snapshot is durable. No record of it may be replayed again: what it holds beyond the
-        leader's history was never committed (ZOOKEEPER-1154). The same is true of snapshots with a higher zxid, from a
-        leader that died before a quorum had its history. StorageError.
+        `content` holds the sessions, the ACLs and the znodes, with their end marker. The log is deleted only after the
+        snapshot is durable. It must never be replayed, because any txn in it that the leader lacks was never committed
+        (ZOOKEEPER-1154). Snapshots with a higher zxid are deleted for the same reason: they came from a leader that
+        died before a quorum had its history.
         """
         writer = SnapshotWriter(self.directory, zxid, {}, {}, ())
         writer.write(HEADER_BYTES + content.removesuffix(END_OF_NODES))
@@ -245,16 +247,16 @@ def _check_kinds(snap_directory: Path, log_directory: Path) -> None:
             )
 
 
-# The two epochs that a member of an ensemble keeps: the files `acceptedEpoch` and `currentEpoch`.
+# The epoch files of an ensemble member: `acceptedEpoch` and `currentEpoch`.
 #
-# Each holds a decimal number without a newline, in the directory of the snapshots. A server that runs alone has
-# neither. ZooKeeper counterpart: QuorumPeer.readLongFromFile and writeLongToFile.
+# Both are in the snapshot directory, and hold a decimal number without a newline. A standalone server has neither.
+# ZooKeeper counterparts: QuorumPeer.readLongFromFile and writeLongToFile.
 
 ACCEPTED_EPOCH, CURRENT_EPOCH = "acceptedEpoch", "currentEpoch"
 
 
 def read_epoch(directory: Path, name: str) -> int | None:
-    """None: there is no such file. StorageError: it cannot be read, or holds no number."""
+    """Return the epoch in the file `name`, or None if it does not exist. Raises `StorageError` if it is invalid."""
     path = directory / name
     try:
         text = path.read_text().strip()
@@ -271,7 +273,7 @@ def read_epoch(directory: Path, name: str) -> int | None:
 
 
 def write_epoch(directory: Path, name: str, epoch: int) -> None:
-    """Replace the file durably. StorageError: that failed."""
+    """Write `epoch` to the file `name`, atomically and durably. Raises `StorageError` on failure."""
     path = directory / name
     try:
         replace_file(path, str(epoch), mode=0o644)

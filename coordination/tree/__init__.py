@@ -1,4 +1,4 @@
 """The replicated state: the tree of znodes, and the txns that change it.
 
-ZooKeeper counterpart: DataTree and what belongs to it.
+ZooKeeper counterpart: DataTree and its helper classes.
 """

@@ -1,14 +1,17 @@
-"""The data tree: all znodes by path. Txns change it, in the order of their zxids.
+"""The data tree: all znodes, indexed by path. Txns are applied to it in zxid order.
+
+A txn has already been validated, so `apply` checks neither permissions nor versions. Applying a txn twice is harmless,
+because a fuzzy snapshot may already contain its effect. After recovery, a txn that cannot be applied is a bug.
+
+Invariants:
+
+* A path is in `nodes` if and only if its name is among its parent's children. The root always exists.
+* `ephemerals`, `containers` and `ttls` list exactly the znodes of those kinds.
+* Any change to a znode or to its list of children invalidates its cached Stat.
+* `acls` holds the number of znodes that use each ACL.
+* After each txn, the usage of every subtree with a quota is up to date.
 
 ZooKeeper counterpart: DataTree.
-
-(1) A txn is already decided, so `apply` checks no permission and no version. Applying a txn twice does no harm,
-    because a fuzzy snapshot may contain its effect. After recovery, a txn that does not fit the tree is a bug.
-(2) A path is in `nodes` exactly if its name is in the children of its parent. The root always exists.
-(3) `ephemerals`, `containers` and `ttls` hold exactly the znodes with such an owner.
-(4) A change of a znode, or of its children, removes its encoded Stat.
-(5) `acls` counts the znodes of each ACL.
-(6) After each txn, the usage of every subtree with a quota is up to date.
 """
 
 from collections import Counter
@@ -58,25 +61,25 @@ SPECIAL_PATHS = frozenset(("/", "/zookeeper", QUOTA_ROOT, CONFIG_PATH))
 
 
 class Change(NamedTuple):
-    """A change that watches can be triggered by."""
+    """A change to a znode, which may trigger watches."""
 
     type: int
     """EVENT_CREATED, EVENT_DELETED or EVENT_DATA_CHANGED."""
     path: str
     acl: tuple[Acl, ...]
     parent_acl: tuple[Acl, ...]
-    """Decides which watchers of the parent may be told."""
+    """The parent's ACL, which determines which of the parent's watchers may be notified."""
 
 
 class PartResult(NamedTuple):
-    """The result of a txn, or of one part of a multi."""
+    """The result of applying a txn, or one operation of a multi."""
 
     type: int
     code: int
-    """0, or the code of an error."""
+    """The error code, or 0 on success."""
     path: str
     stat: bytes
-    """The encoded Stat; empty if the reply needs none."""
+    """The encoded Stat, or empty if the reply does not include one."""
 
 
 _NOTHING = b""
@@ -90,7 +93,7 @@ class DataTree:
         self.ephemerals, self.containers, self.ttls = owned.ephemerals, owned.containers, owned.ttls
         self.last_zxid = 0
         self.data_bytes = sum(map(len, SPECIAL_PATHS))
-        """The size of all paths and data, approximately, as in ZooKeeper."""
+        """The approximate total size of all paths and data, as ZooKeeper reports it."""
         self.quota_usage = QuotaUsage(self.nodes)
         self.limited = self.quota_usage.limited
         self.acls = AclTable()
@@ -110,14 +113,14 @@ class DataTree:
     # --- reading
 
     def get(self, path: str) -> Node:
-        """The znode at `path`; the empty path is the root, too, as in ZooKeeper. Raises `NoNodeError`."""
+        """Return the znode at `path`, or raise `NoNodeError`. As in ZooKeeper, the empty path means the root."""
         node = self.nodes.get(path or "/")
         if node is None:
             raise NoNodeError(path)
         return node
 
     def descendants(self, path: str) -> int:
-        """The number of znodes below `path` (source: DataTree.getAllChildrenNumber)."""
+        """Return the number of descendants of `path`, like ZooKeeper's DataTree.getAllChildrenNumber."""
         if path in ("", "/"):  # ZooKeeper counts the root itself for the empty path
             return len(self.nodes) - (path == "/")
         count, todo = 0, [path]
@@ -133,9 +136,9 @@ class DataTree:
     # --- applying
 
     def apply(self, header: TxnHeader, body: TxnBody, changes: list[Change]) -> PartResult | list[PartResult]:
-        """Apply a txn, and append its changes to `changes`. A multi returns a list with one result per part.
+        """Apply a txn, append its changes to `changes`, and return its result. A multi has one result per operation.
 
-        For speed, `Final.commit` applies a single setData directly, without this method.
+        For speed, `Final.commit` bypasses this method for a plain setData.
         """
         result: PartResult | list[PartResult]
         if type(body) is MultiTxn:
@@ -153,7 +156,8 @@ class DataTree:
     def replay(self, header: TxnHeader, body: TxnBody) -> None:
         """Apply a txn from the log during recovery.
 
-        A txn that does not fit is ignored. Its effect is in the fuzzy snapshot already, or a later txn undoes it.
+        A txn that cannot be applied is ignored: either the fuzzy snapshot already contains its effect, or a later txn
+        undoes it.
         """
         kind = type(body)
         if kind is SetDataTxn:
@@ -185,7 +189,7 @@ class DataTree:
                 return PartResult(type_, 0, body.path, stat)
             return self._apply_other(header, type_, body, changes)
         except (NoNodeError, NodeExistsError) as error:
-            # This happens in recovery only. In a running server `Final` treats such a code as a bug.
+            # This can happen only during recovery. In a running server, `Final` treats such a code as a bug.
             return PartResult(type_, error.code, error.path, _NOTHING)
 
     def _apply_other(self, header: TxnHeader, type_: int, body: TxnBody, changes: list[Change]) -> PartResult:
@@ -228,10 +232,10 @@ class DataTree:
         *,
         with_stat: bool = True,
     ) -> bytes:
-        """Create a znode; return its Stat, or nothing if `with_stat` is false.
+        """Create a znode and return its encoded Stat, or b"" if `with_stat` is False.
 
-        The Stat is taken before the quota usage is updated, because this znode may be the one that holds the usage.
-        With `changes` None, as in recovery, no change is reported.
+        The Stat is taken before the quota usage is updated, because the new znode may be the one that stores the usage.
+        Recovery passes None for `changes`, because no watches need to be triggered.
         """
         slash = path.rfind("/")
         parent_path = path[:slash] or "/"
@@ -240,7 +244,7 @@ class DataTree:
             raise NoNodeError(parent_path)
         if parent_cversion == -1:
             parent_cversion = wrap32(parent.creations + 1)
-        # The number of creations never decreases: a fuzzy snapshot may already count this creation and later ones.
+        # The creation count never decreases: a fuzzy snapshot may already include this creation and later ones.
         if parent_cversion > parent.creations:
             parent.creations = parent_cversion
             parent.pzxid = header.zxid
@@ -283,8 +287,8 @@ class DataTree:
         if node is None:
             raise NoNodeError(path)
         if node.children:
-            # This happens in recovery only: the fuzzy snapshot has a later znode of this name. Its children were
-            # created after this deletion, and the txns that create them follow.
+            # Only during recovery: the fuzzy snapshot holds a later znode with the same path. Its children were created
+            # after this deletion, and will be recreated by later txns.
             self._delete_below(path, node)
         self.data_bytes -= len(path) + (len(node.data) if node.data else 0)
         if node.owner:
@@ -297,7 +301,7 @@ class DataTree:
 
     def _delete_below(self, path: str, node: Node) -> None:
         todo = [f"{path}/{name}" for name in node.children or ()]
-        while todo:  # without recursion, because clients decide how deep a tree is
+        while todo:  # iterative, because clients control the depth of the tree
             below = todo.pop()
             child = self.nodes.pop(below)
             todo += [f"{below}/{name}" for name in child.children or ()]
@@ -308,7 +312,7 @@ class DataTree:
                 self._owned.discard(below, child.owner)
 
     def set_data(self, header: TxnHeader, txn: SetDataTxn) -> Node:
-        """Apply a setData, the most frequent txn; return the znode. The caller reports the change to the watches."""
+        """Apply a setData txn and return the znode. The caller must trigger the watches."""
         node = self.nodes.get(txn.path)
         if node is None:
             raise NoNodeError(txn.path)
@@ -325,23 +329,24 @@ class DataTree:
         return node
 
     def _close_session(self, header: TxnHeader, paths: list[str] | None, changes: list[Change]) -> None:
-        """Delete the paths that the txn names, then any other ephemeral of the session.
+        """Delete the paths listed in a closeSession txn, then any remaining ephemerals of the session.
 
-        This does for each path what `_delete` does, but faster. There may be 100,000, and all clients wait.
+        This is a faster equivalent of calling `_delete` for each path. A session may own 100,000 ephemerals, and all
+        clients wait meanwhile.
         """
         zxid, session_id = header.zxid, header.client_id
         nodes, acls, limited = self.nodes, self.acls, self.limited
         parent_path: str | None = None
-        parent = nodes["/"]  # usually the parent of the path before
+        parent = nodes["/"]  # cached, since consecutive paths usually share a parent
         for path in dict.fromkeys(paths or ()) | self.ephemerals.pop(session_id, {}):
             node = nodes.get(path)
             if node is None or node.owner != session_id or node.children or limited:
-                # A named path is deleted even if its owner is another one by now (source: DataTree.deleteNodes). That
-                # can be a later znode in a fuzzy snapshot; the txn that creates it follows.
+                # As in DataTree.deleteNodes, a listed path is deleted even if it now has another owner. It can only be
+                # a later znode from a fuzzy snapshot, which a later txn recreates.
                 try:
                     self._delete(path, zxid, changes)
                 except NoNodeError:
-                    pass  # the fuzzy snapshot does not have it
+                    pass  # not in the fuzzy snapshot
                 continue
             slash = path.rfind("/")
             above = path[:slash]
@@ -364,17 +369,17 @@ class DataTree:
     # --- snapshots
 
     def acl_table(self) -> dict[int, Sequence[Acl]]:
-        """The ACLs of a snapshot, by their numbers."""
+        """Return the ACL table for a snapshot, keyed by ACL number."""
         return self.acls.by_number()
 
     def dump(self) -> Iterator[StoredNode]:
-        """All znodes for a fuzzy snapshot. Txns may be applied while the caller iterates."""
+        """Iterate over all znodes for a fuzzy snapshot. Txns may be applied during the iteration."""
         return dump_nodes(self.nodes, self.acls)
 
     def load(
         self, acls: Mapping[int, Sequence[tuple[int, str, str]]], nodes: Iterable[StoredNode], last_zxid: int
     ) -> None:
-        """Replace everything by the content of a snapshot."""
+        """Replace the whole tree with the contents of a snapshot."""
         self.nodes.clear()
         self._owned.clear()
         self.acls = AclTable()
@@ -387,7 +392,7 @@ class DataTree:
         self.data_bytes += self.quota_usage.loaded()
 
     def check_invariants(self) -> None:
-        """Assert (2), (3) and (5) for all znodes."""
+        """Assert that the child lists, the owner tables and the ACL reference counts match the znodes."""
         for path, node in self.nodes.items():
             if path != "/":
                 slash = path.rfind("/")

@@ -1,16 +1,16 @@
-"""Quotas: the format of limits and usage, and which limit applies to a path.
-
-ZooKeeper counterpart: Quotas, StatsTrack, PathTrie, ZooKeeperServer.checkQuota and DataTree.updateQuotaForPath.
+"""Quotas: how limits and usage are stored, and which limit applies to a path.
 
     /zookeeper/quota/a/b/zookeeper_limits   count=10,bytes=1000=;byteHardLimit=2000;countHardLimit=20
-    /zookeeper/quota/a/b/zookeeper_stats    count=3,bytes=120    the usage: /a/b and everything below it
+    /zookeeper/quota/a/b/zookeeper_stats    count=3,bytes=120    the usage of /a/b and its descendants
 
-(1) Only the nearest limit at or above a path applies, and only its usage is counted.
-(2) -1 and a missing key mean no limit. A write beyond a soft limit is only logged. A write beyond a hard limit is
-    rejected where quotas are enforced (zookeeper.enforceQuota).
-(3) Limits that cannot be parsed reject every write, as in ZooKeeper.
-(4) No txn changes the usage. Each server derives it from the other txns, so it is the same on every server. After
-    each txn the usage is that of the subtree.
+* Only the nearest quota at or above a path applies, and only that quota's usage is updated.
+* -1 or a missing key means unlimited. Exceeding a soft limit is only logged. A write that exceeds a hard limit is
+  rejected if quotas are enforced (zookeeper.enforceQuota).
+* As in ZooKeeper, limits that cannot be parsed cause every write under them to be rejected.
+* Usage is not written by txns of its own. Each server updates it while applying txns, so it is the same on every server
+  and matches the subtree after each txn.
+
+ZooKeeper counterparts: Quotas, StatsTrack, PathTrie, ZooKeeperServer.checkQuota and DataTree.updateQuotaForPath.
 """
 
 import re
@@ -26,27 +26,27 @@ USAGE_NAME = "zookeeper_stats"
 COUNT, BYTES, COUNT_HARD, BYTES_HARD = "count", "bytes", "countHardLimit", "byteHardLimit"
 
 _SEPARATOR = re.compile("[,;]+")
-_NUMBER = re.compile(r"([+-]?)0*([0-9]{1,19})")  # at most the digits of Java's long; `int` rejects very long texts
+_NUMBER = re.compile(r"([+-]?)0*([0-9]{1,19})")  # at most 19 digits, like a Java long; `int` rejects very long strings
 _LONGS = range(-(1 << 63), 1 << 63)
 
 
 def limits_path(path: str) -> str:
-    """The znode with the limits of `path`."""
+    """Return the path of the znode that stores the quota limits of `path`."""
     return f"{QUOTA_ROOT}{path}/{LIMITS_NAME}"
 
 
 def usage_path(path: str) -> str:
-    """The znode with the usage of `path`."""
+    """Return the path of the znode that stores the quota usage of `path`."""
     return f"{QUOTA_ROOT}{path}/{USAGE_NAME}"
 
 
 def path_of_limits(znode: str) -> str | None:
-    """The path whose limits this znode holds; None for another znode."""
+    """Return the path whose quota limits are stored in `znode`, or None if it is not a zookeeper_limits znode."""
     return _limited_path(znode, "/" + LIMITS_NAME)
 
 
 def path_of_usage(znode: str) -> str | None:
-    """The path whose usage this znode holds; None for another znode."""
+    """Return the path whose quota usage is stored in `znode`, or None if it is not a zookeeper_stats znode."""
     return _limited_path(znode, "/" + USAGE_NAME)
 
 
@@ -57,7 +57,7 @@ def _limited_path(znode: str, suffix: str) -> str | None:
 
 
 def parse(data: bytes | None) -> dict[str, int]:
-    """Parse limits or usage into numbers by key. Raises `MarshallingError` (source: StatsTrack)."""
+    """Parse quota limits or usage in the format of ZooKeeper's StatsTrack. Raises `MarshallingError` if invalid."""
     if data is None:
         raise MarshallingError(message="the data of a quota is null")
     text = data.decode("utf-8", "replace")
@@ -73,9 +73,9 @@ def parse(data: bytes | None) -> dict[str, int]:
 
 
 def encode(numbers: Mapping[str, int]) -> bytes:
-    """Limits or usage as StatsTrack writes them.
+    """Encode quota limits or usage in the format of ZooKeeper's StatsTrack.
 
-    count and bytes come first. The `=` before the other keys makes clients older than 3.5 stop reading there.
+    `count` and `bytes` come first. The extra `=` after them makes clients older than 3.5 ignore the other keys.
     """
     text = f"{COUNT}={numbers.get(COUNT, -1)},{BYTES}={numbers.get(BYTES, -1)}"
     others = sorted(numbers.keys() - {COUNT, BYTES})
@@ -83,21 +83,21 @@ def encode(numbers: Mapping[str, int]) -> bytes:
 
 
 class Exceeded(NamedTuple):
-    """A limit that a write would exceed."""
+    """A quota limit that a write would exceed."""
 
     path: str
     what: str
-    """COUNT or BYTES."""
+    """The kind of limit: COUNT or BYTES."""
     limit: int
     would_be: int
     hard: bool
 
 
 def exceeded(path: str, limits: bytes | None, usage: bytes | None, count: int, size: int) -> list[Exceeded]:
-    """The limits of `path` that `count` more znodes with `size` more bytes would exceed.
+    """Return the limits of `path` that would be exceeded by adding `count` znodes and `size` bytes.
 
-    If there is a hard limit, the soft limit of the same kind is ignored. A number that does not change is not checked
-    (source: ZooKeeperServer.checkQuota). Raises `MarshallingError` if limits or usage cannot be parsed.
+    As in ZooKeeperServer.checkQuota, a hard limit overrides the soft limit of the same kind, and a quantity that does
+    not change is not checked. Raises `MarshallingError` if the limits or the usage cannot be parsed.
     """
     allowed = parse(limits)
     found: list[Exceeded] = []
@@ -113,27 +113,27 @@ def exceeded(path: str, limits: bytes | None, usage: bytes | None, count: int, s
 
 
 def nearest(limited: Collection[str], path: str) -> str | None:
-    """The limited path at or above `path`; None if there is none."""
+    """Return the nearest path in `limited` that is `path` or one of its ancestors, or None."""
     while path and path not in limited:
         path = path[: path.rfind("/")]
     return path or None
 
 
 class QuotaUsage:
-    """The usage of all subtrees with limits.
+    """Maintains the usage of every subtree that has a quota.
 
-    The methods that change it return by how many bytes the data of the usage znodes grew.
+    The methods that update a usage znode return the change in its data size, in bytes.
     """
 
     def __init__(self, nodes: dict[str, Node]) -> None:
         self._nodes = nodes
         self.limited: set[str] = set()
-        """The paths that have limits. While there is none, no other method needs to be called."""
+        """The paths that have a quota. While it is empty, callers can skip `exceeded`, `deleted` and `grow`."""
 
     def exceeded(self, path: str, count: int, size: int) -> list[Exceeded]:
-        """The limits that `count` more znodes with `size` more bytes at `path` would exceed.
+        """Return the limits that would be exceeded by adding `count` znodes and `size` bytes at `path`.
 
-        As in ZooKeeper, the usage is that of committed txns. Writes in flight are not counted.
+        As in ZooKeeper, the usage includes only committed txns, not writes in flight.
         """
         limited = nearest(self.limited, path)
         limits = None if limited is None else self._nodes.get(limits_path(limited))
@@ -141,12 +141,12 @@ class QuotaUsage:
             return []
         usage = self._nodes.get(usage_path(limited))
         if usage is None:
-            parse(limits.data)  # limits that cannot be read reject the write in any case
+            parse(limits.data)  # unparsable limits reject the write even without a usage znode
             return []
         return exceeded(limited, limits.data, usage.data, count, size)
 
     def created(self, path: str) -> int:
-        """A znode below /zookeeper/quota was created: it may hold limits, or the usage of a subtree."""
+        """Handle a new znode under /zookeeper/quota: register a limit, or compute a subtree's initial usage."""
         limited = path_of_limits(path)
         if limited:  # ZooKeeper stores limits of the root, but ignores them
             self.limited.add(limited)
@@ -154,13 +154,13 @@ class QuotaUsage:
         return 0 if counted is None else self._count(counted)
 
     def deleted(self, path: str) -> None:
-        """A znode was deleted: it may have held limits."""
+        """Unregister a quota if the deleted znode `path` stored its limits."""
         limited = path_of_limits(path)
         if limited is not None:
             self.limited.discard(limited)
 
     def grow(self, path: str, count: int, size: int) -> int:
-        """Add `count` znodes and `size` bytes at `path` to the usage that they belong to. Both may be negative."""
+        """Add `count` znodes and `size` bytes to the usage of the quota that covers `path`. Both may be negative."""
         limited = nearest(self.limited, path)
         node = None if limited is None else self._nodes.get(usage_path(limited))
         if limited is None or node is None:
@@ -174,7 +174,7 @@ class QuotaUsage:
         return self._store(node, usage)
 
     def loaded(self) -> int:
-        """A snapshot was loaded: find all limits, and count their subtrees."""
+        """Find all quotas and recompute their usage, after a snapshot has been loaded."""
         self.limited.clear()
         grown = 0
         for path in self._below(QUOTA_ROOT):
@@ -186,7 +186,7 @@ class QuotaUsage:
         return grown
 
     def _count(self, limited: str) -> int:
-        """Count the whole subtree."""
+        """Recompute and store the usage of the subtree at `limited`."""
         node = self._nodes.get(usage_path(limited))
         if node is None:
             return 0
@@ -204,7 +204,7 @@ class QuotaUsage:
         return grown
 
     def _below(self, path: str) -> list[str]:
-        """Every path below `path`."""
+        """Return the paths of all descendants of `path`."""
         found: list[str] = []
         todo = [path]
         while todo:

@@ -1,20 +1,19 @@
-"""Tree digest: a checksum of all znodes, written after each txn to detect corruption.
-
-ZooKeeper counterpart: DigestCalculator, AdHash, and the digests that PrepRequestProcessor calculates in advance.
+"""The tree digest: a checksum of all znodes, logged with each txn to detect corruption.
 
     digest of the tree   the sum of the digests of its znodes, as a long
     digest of a znode    crc32(path + data + czxid mzxid pzxid ctime mtime version creations aversion owner)
 
-Znodes below /zookeeper/ are left out, because each server maintains them itself.
+Znodes under /zookeeper/ are excluded, because each server maintains them locally.
 
-The log needs the digest before the txn is applied, so `precalculate` computes what the txn will do to the Stats of its
-znodes. `_recent` holds the znodes as the txns in flight leave them. The tree itself does not know about digests.
-Without them, which is the default, a write costs nothing more.
+The digest must be logged before the txn is applied, so `precalculate` predicts the txn's effect on the Stats of its
+znodes. `_recent` holds the predicted state of the znodes that txns in flight have changed. The tree itself knows
+nothing about digests, so they cost nothing while they are disabled (the default).
 
-(1) `precalculate` and `DataTree.apply` must agree: the digest always equals `digest_of` the tree.
-(2) During recovery from a fuzzy snapshot, digests are compared only after the txn that the snapshot's digest belongs
-    to.
-(3) A mismatch is counted and logged. As in ZooKeeper, the server goes on.
+* `precalculate` must agree with `DataTree.apply`: the digest always equals `digest_of` the resulting tree.
+* During recovery from a fuzzy snapshot, comparisons start at the txn that the snapshot's digest refers to.
+* A mismatch is counted and logged. As in ZooKeeper, the server keeps running.
+
+ZooKeeper counterparts: DigestCalculator, AdHash, and the digests that PrepRequestProcessor precalculates.
 """
 
 from collections import deque
@@ -44,7 +43,7 @@ from coordination.tree.znode import CONTAINER_OWNER, Node, StoredStat, owner_of_
 
 DIGEST_VERSION = 2
 HISTORY_EVERY, HISTORY_MAX = 128, 1024
-"""For the four letter word `hash`, the digest of every 128th zxid is kept, 1024 of them."""
+"""The four letter word `hash` reports the digest of every 128th zxid, for the last 1024 such zxids."""
 
 _LEFT_OUT = "/zookeeper/"
 _LONG = (1 << 64) - 1
@@ -52,10 +51,12 @@ _RECENT_MAX = 4096
 _STAT = Struct(">qqqqqiiiq")
 
 DigestStat: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
-"""czxid, mzxid, pzxid, ctime, mtime, version, creations, aversion, owner"""
+"""A Stat in digest order: (czxid, mzxid, pzxid, ctime, mtime, version, creations, aversion, owner)."""
 ZnodeState: TypeAlias = tuple[int, int, int | None, bytes | None, DigestStat | None]
-"""A znode after a change: zxid of the change, digest of the znode, crc32 of its path (None: left out), data, and Stat
-(None: the znode does not exist)."""
+"""A znode's state after a txn: (zxid, znode digest, crc32 of the path, data, Stat).
+
+The crc32 is None if the znode is excluded from the digest, and the Stat is None if the znode does not exist.
+"""
 
 assert QUOTA_ROOT.startswith(_LEFT_OUT)
 
@@ -69,12 +70,12 @@ class ZxidDigest(NamedTuple):
 
     @property
     def signed(self) -> int:
-        """The digest as Java prints it."""
+        """The digest as a signed 64-bit number, as Java prints it."""
         return self.digest - (1 << 64) if self.digest >> 63 else self.digest
 
 
 class Mismatch(NamedTuple):
-    """After the txn `zxid` the tree had the digest `found`, and the log or snapshot says `expected`."""
+    """A digest mismatch: after txn `zxid` the tree had the digest `found`, but the stored digest is `expected`."""
 
     zxid: int
     expected: int
@@ -112,13 +113,13 @@ def stat_of(node: Node) -> DigestStat:
 
 
 def digest_stat(stored: StoredStat) -> DigestStat:
-    """The Stat of a snapshot, in the order that digests need."""
+    """Reorder the fields of a snapshot's Stat into the order used for digests."""
     czxid, mzxid, ctime_ms, mtime_ms, version, creations, aversion, owner, pzxid = stored
     return czxid, mzxid, pzxid, ctime_ms, mtime_ms, version, creations, aversion, owner
 
 
 def digest_of(nodes: Iterable[tuple[str, Node]]) -> int:
-    """The digest of these znodes, computed from scratch."""
+    """Compute the digest of these znodes from scratch."""
     return sum(znode_digest(path, node.data, stat_of(node)) for path, node in nodes) & _LONG
 
 
@@ -128,9 +129,9 @@ class TreeDigest:
         self._recent: dict[str, ZnodeState] = {}
         self._in_flight: deque[tuple[int, int]] = deque()  # zxid, digest
         self._digest: int | None = None
-        """After all txns in flight. None: not computed yet."""
+        """The tree's digest after all txns in flight, or None if it has not been computed yet."""
         self._expected: ZxidDigest | None = None
-        """The digest in a fuzzy snapshot, for a txn that is not replayed yet."""
+        """The digest stored in a fuzzy snapshot, kept until the txn that it refers to has been replayed."""
         self._applied = 0, 0
         self._history: deque[tuple[int, int]] = deque(maxlen=HISTORY_MAX)
         self.mismatches = 0
@@ -139,19 +140,19 @@ class TreeDigest:
     # --- recovery
 
     def snapshot_loaded(self, zxid: int, expected: ZxidDigest | None) -> None:
-        """A snapshot named for `zxid` was loaded, which has the digest `expected`."""
+        """Reset the digest after loading the snapshot for `zxid`. `expected` is the digest stored in it, if any."""
         self._forget()
         if expected is not None and expected.zxid and expected.zxid >= zxid:
             self._expected = expected
             self._check_snapshot(zxid)
 
     def before_replay(self, header: TxnHeader, body: TxnBody) -> None:
-        """Call this before a txn from the log is applied."""
+        """Update the digest for a txn from the log. Call this before the txn is applied to the tree."""
         if self._digest is not None:
             self.precalculate(header, body)
 
     def after_replay(self, zxid: int, logged: TxnDigest | None) -> None:
-        """Call this after a txn from the log was applied. `logged` is the digest after the txn in the log."""
+        """Verify the digest after a txn from the log was applied. `logged` is the digest stored with that txn."""
         if self._expected is not None:
             self._check_snapshot(zxid)
             if self._expected is not None:
@@ -161,7 +162,7 @@ class TreeDigest:
         self.compare(zxid, logged)
 
     def finish_recovery(self) -> list[tuple[str, dict[str, Any]]]:
-        """Snapshot and log have been read. Return log events, as names with fields, about what did not match."""
+        """Finish recovery, and return a (name, fields) log event for each kind of mismatch that was found."""
         found: list[tuple[str, dict[str, Any]]] = []
         if self.first_mismatch is not None:
             found.append(("digest_mismatch", {**self.first_mismatch._asdict(), "mismatches": self.mismatches}))
@@ -172,12 +173,12 @@ class TreeDigest:
         return found
 
     def restart(self) -> None:
-        """Compute the digest again: the tree has changed in another way than by txns that were announced here."""
+        """Recompute the digest from scratch, after the tree was changed without going through `precalculate`."""
         self._forget()
         self._applied = self._tree.last_zxid, self._current()
 
     def _check_snapshot(self, zxid: int) -> None:
-        """Compare the tree with the digest of the snapshot if `zxid` is the txn that it belongs to."""
+        """Compare the tree with the snapshot's digest, once replay has reached the zxid of that digest."""
         expected = self._expected
         if expected is None or zxid < expected.zxid:
             return
@@ -186,7 +187,7 @@ class TreeDigest:
             self._differs(zxid, expected.digest)
 
     def compare(self, zxid: int, logged: TxnDigest | None) -> bool:
-        """Whether the digest after the txn `zxid`, the newest one, differs from the one that came with it."""
+        """Return True, and count a mismatch, if the current digest differs from the one logged with txn `zxid`."""
         return logged is not None and logged.version == DIGEST_VERSION and self._differs(zxid, logged.digest)
 
     def _differs(self, zxid: int, expected: int) -> bool:
@@ -211,7 +212,10 @@ class TreeDigest:
     # --- serving
 
     def precalculate(self, header: TxnHeader, body: TxnBody) -> bytes:
-        """Return the TxnDigest to write after this txn. An error txn has none, as in ZooKeeper."""
+        """Update the digest for a new txn, and return the encoded TxnDigest to append to it.
+
+        As in ZooKeeper, an error txn has no digest, so the result is empty.
+        """
         kind = type(body)
         if kind is SetDataTxn:
             self._set_data(header, body)  # type: ignore[arg-type]
@@ -224,7 +228,7 @@ class TreeDigest:
         return b"" if kind is ErrorTxn else TXN_DIGEST.pack(DIGEST_VERSION, digest)
 
     def applied(self, zxid: int) -> None:
-        """The tree has all txns up to `zxid`."""
+        """Record that all txns up to `zxid` have been applied to the tree."""
         in_flight = self._in_flight
         while in_flight and in_flight[0][0] <= zxid:
             self._applied = in_flight.popleft()
@@ -232,11 +236,11 @@ class TreeDigest:
             self._recent = {path: each for path, each in self._recent.items() if each[0] > zxid}
 
     def latest(self) -> ZxidDigest:
-        """The digest after the last txn that was applied."""
+        """Return the digest after the last applied txn."""
         return ZxidDigest(*self._applied)
 
     def history(self) -> list[ZxidDigest]:
-        """The digest of every HISTORY_EVERYth zxid that is applied, the oldest first."""
+        """Return the recorded digests (one per HISTORY_EVERY zxids) of applied txns, oldest first."""
         return [ZxidDigest(*each) for each in self._history if each[0] <= self._applied[0]]
 
     # --- the effect of a txn on digests
@@ -305,7 +309,7 @@ class TreeDigest:
             self._change(zxid, path, found, None, None)
 
     def _find(self, path: str) -> ZnodeState:
-        """A znode after all txns in flight."""
+        """Return the state that the znode will have after all txns in flight."""
         recent = self._recent.get(path)
         if recent is not None:
             return recent

@@ -1,14 +1,14 @@
-"""Txns: encodes and decodes the entries of the txn log.
+"""Encodes and decodes txns, the entries of the transaction log.
 
-ZooKeeper counterpart: TxnHeader, the records of org.apache.zookeeper.txn, and SerializeUtils.
+An entry's payload consists of a header, a body and, optionally, a TxnDigest: the digest of the tree after this txn (see
+`tree_digest`).
 
-An entry's payload is a header, a body, and sometimes a TxnDigest: the digest of the tree after this txn
-(`tree_digest`).
+* `payload[12:20]` is the zxid, big-endian. The storage layer relies on this position.
+* `decode_entry` is the inverse of `encode` for every type of body.
+* A rejected request also produces a txn, which has the type ERROR and holds the error code. A rejected multi has the
+  type MULTI, and all its parts have the type ERROR.
 
-(1) payload[12:20] is the zxid, big-endian. The storage reads nothing else of it.
-(2) `decode_entry` reverts `encode` for every type of body.
-(3) A rejected request is a txn, too. It has the type ERROR and holds an error code. A rejected multi has the type
-    MULTI, and all its parts have the type ERROR.
+ZooKeeper counterparts: TxnHeader, the records of org.apache.zookeeper.txn, and SerializeUtils.
 """
 
 from collections.abc import Callable
@@ -46,19 +46,19 @@ TXN_DIGEST_BYTES = TXN_DIGEST.size
 
 class TxnHeader(NamedTuple):
     client_id: int
-    """The session that sent the request."""
+    """The id of the session that sent the request."""
     cxid: int
     """The xid of the request."""
     zxid: int
     time_ms: int
-    """Since 1970."""
+    """The time of the txn, as Unix time in ms."""
     type: int
-    """An opcode."""
+    """The type of the txn, as an opcode."""
 
 
 class TxnDigest(NamedTuple):
     version: int
-    """The version of the algorithm."""
+    """The version of the digest algorithm."""
     digest: int
     """The digest of the tree, as an unsigned number."""
 
@@ -155,7 +155,7 @@ class CreateSessionTxn:
 @dataclass(slots=True)
 class CloseSessionTxn:
     paths: list[str] | None
-    """The ephemerals of the session. None: the txn has no body, as from servers older than 3.6."""
+    """The session's ephemerals, or None if the txn does not list them, as with servers older than 3.6."""
 
     def encode(self) -> bytes:
         return b"" if self.paths is None else put_strings(self.paths)
@@ -172,7 +172,7 @@ class ErrorTxn:
 @dataclass(slots=True)
 class MultiTxn:
     parts: list[tuple[int, "TxnBody"]]
-    """The type and body of each part."""
+    """The (opcode, body) pair of each operation in the multi."""
 
     def encode(self) -> bytes:
         out = [pack_int(len(self.parts))]
@@ -205,9 +205,9 @@ _CREATE_TAIL = Struct(">?i")
 
 
 def encode(header: TxnHeader, body: TxnBody) -> bytes:
-    """The payload of one log entry.
+    """Encode a txn as the payload of a log entry.
 
-    The most frequent txns, setData and create with data, are written out flat for speed.
+    The most frequent txns, setData and create, are encoded inline for speed.
     """
     if type(body) is SetDataTxn and body.data is not None:
         path, data = body.path.encode(), body.data
@@ -222,14 +222,14 @@ def encode(header: TxnHeader, body: TxnBody) -> bytes:
 
 
 def decode_entry(payload: bytes) -> tuple[TxnHeader, TxnBody, TxnDigest | None]:
-    """Decode the payload of a log entry; the digest is None if there is none after the body.
+    """Decode the payload of a log entry into header, body and digest (None if absent).
 
-    Raises `RemoteProtocolError` (source: SerializeUtils).
+    Raises `RemoteProtocolError` if the payload is malformed. ZooKeeper counterpart: SerializeUtils.
     """
     end = len(payload)
     if end < HEADER_BYTES:
         raise truncated("a txn header")
-    header = tuple.__new__(TxnHeader, HEADER.unpack_from(payload, 0))  # three times as fast as by its constructor
+    header = tuple.__new__(TxnHeader, HEADER.unpack_from(payload, 0))  # three times as fast as the constructor
     body, pos = _DECODERS[header.type](payload, HEADER_BYTES, end)
     return header, body, TxnDigest(*TXN_DIGEST.unpack_from(payload, pos)) if end - pos >= TXN_DIGEST_BYTES else None
 
@@ -245,7 +245,7 @@ def _create(buf: bytes, pos: int, end: int) -> tuple[CreateTxn, int]:
 
 
 def _fields(record: Callable[..., TxnBody], *getters: Callable[[bytes, int, int], tuple[Any, int]]) -> Decoder:
-    """The decoder of a body with these fields, for txns that are rare."""
+    """Return a generic decoder that reads one field per getter and passes them to `record`. For rare txn types."""
 
     def decode(buf: bytes, pos: int, end: int) -> tuple[TxnBody, int]:
         values: list[Any] = []
@@ -270,8 +270,8 @@ def _set_data(buf: bytes, pos: int, end: int) -> tuple[SetDataTxn, int]:
 
 
 def _close_session(buf: bytes, pos: int, end: int) -> tuple[CloseSessionTxn, int]:
-    # If closeSession has no body (zookeeper.closeSessionTxn.enabled=false), a digest of 12 bytes may follow at once.
-    # Its version, 2, would be the length of a list of paths; but two paths take more than 12 bytes.
+    # If closeSession has no body (zookeeper.closeSessionTxn.enabled=false), a 12-byte digest may follow directly. Its
+    # version, 2, looks like the length of a path list, but a list of two paths needs more than 12 bytes.
     if pos == end or (end - pos == TXN_DIGEST_BYTES and TXN_DIGEST.unpack_from(buf, pos)[0] == 2):
         return CloseSessionTxn(None), pos
     paths, pos = get_strings(buf, pos, end)

@@ -1,9 +1,9 @@
-"""Znodes: the data, ACL, Stat and children of each, the tables of their owners and ACLs, and how snapshots hold them.
+"""The znode class, the tables of znode owners and ACLs, and conversion to and from snapshots.
 
-ZooKeeper counterpart: DataNode, StatPersisted and EphemeralType.
+A server may hold a million znodes, so each one must be small. A znode does not store its own path, and encodes its Stat
+only when a client requests it.
 
-A server may hold a million znodes, so each one must be small. It does not know its own path, and it encodes its Stat
-only when a client asks for it.
+ZooKeeper counterparts: DataNode, StatPersisted and EphemeralType.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -19,11 +19,11 @@ _TTL_VALUE = (1 << 40) - 1
 TTL_MS_MAX = _TTL_VALUE
 
 PLAIN, EPHEMERAL, CONTAINER, TTL = "plain", "ephemeral", "container", "ttl"
-"""Kinds of znodes."""
+"""The kinds of znodes, as returned by `kind_of`."""
 
 
 def kind_of(owner: int) -> str:
-    """The kind of a znode, which its owner field encodes (source: EphemeralType)."""
+    """Return the kind of znode that an ephemeralOwner value encodes, like ZooKeeper's EphemeralType."""
     if owner == 0:
         return PLAIN
     if owner == CONTAINER_OWNER:
@@ -32,13 +32,13 @@ def kind_of(owner: int) -> str:
 
 
 def owner_of_ttl(ttl_ms: int) -> int:
-    """The owner field of a TTL znode: 0xff in the top byte and the TTL in the lower 40 bits, as a signed number."""
+    """Return the ephemeralOwner value of a TTL znode: 0xff in the top byte and the TTL in the low 40 bits, signed."""
     assert 0 < ttl_ms <= _TTL_VALUE
     return ((_TTL_TOP << 56) | ttl_ms) - (1 << 64)
 
 
 def ttl_of_owner(owner: int) -> int:
-    """The TTL in ms that the owner field of a TTL znode holds."""
+    """Return the TTL in ms that is encoded in a TTL znode's ephemeralOwner value."""
     return owner & _TTL_VALUE
 
 
@@ -66,11 +66,11 @@ class Node:
         self.ctime_ms = self.mtime_ms = time_ms
         self.version = self.aversion = 0
         self.creations = 0
-        """How many children were ever created. ZooKeeper's snapshots have this number as the cversion."""
+        """The number of children ever created. ZooKeeper's snapshots store this number as the cversion."""
         self.owner = owner
         self.children: dict[str, None] | None = None
         self.encoded_stat: bytes | None = None
-        """The result of `stat`. Code that changes a field must set this to None."""
+        """The cached result of `stat`. Code that changes a field must reset it to None."""
 
     @property
     def data_length(self) -> int:
@@ -82,9 +82,9 @@ class Node:
 
     @property
     def stat(self) -> bytes:
-        """The Stat as clients get it, 68 bytes.
+        """The znode's Stat in wire format (68 bytes).
 
-        Its cversion counts creations and deletions of children: 2 * creations - children (source: DataNode.copyStat).
+        As in DataNode.copyStat, its cversion counts child creations and deletions: 2 * creations - children.
         """
         encoded = self.encoded_stat
         if encoded is None:
@@ -106,32 +106,32 @@ class Node:
 
 
 StoredStat: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
-"""The Stat in a snapshot: czxid, mzxid, ctime, mtime, version, creations, aversion, owner, pzxid."""
+"""A Stat as stored in a snapshot: (czxid, mzxid, ctime, mtime, version, creations, aversion, owner, pzxid)."""
 StoredNode: TypeAlias = tuple[str, bytes | None, int, StoredStat]
-"""A znode in a snapshot: path, data, number of its ACL, Stat."""
+"""A znode as stored in a snapshot: (path, data, ACL number, Stat)."""
 
 
 def wrap32(number: int) -> int:
-    """Wrap a number around as a Java int does."""
+    """Wrap a number to a signed 32-bit integer, as Java's int overflow does."""
     return number if -0x80000000 <= number <= 0x7FFFFFFF else (number + 0x80000000) % (1 << 32) - 0x80000000
 
 
 class OwnedNodes:
-    """The paths of the ephemerals of each session, of all containers, and of all TTL znodes, in the order of creation.
+    """Indexes of the ephemeral (by session), container and TTL znodes, each in creation order.
 
-    ZooKeeper counterpart: the maps `ephemerals`, `containers` and `ttls` of DataTree.
+    ZooKeeper counterparts: the maps `ephemerals`, `containers` and `ttls` of DataTree.
     """
 
     __slots__ = ("containers", "ephemerals", "ttls")
 
     def __init__(self) -> None:
         self.ephemerals: dict[int, dict[str, None]] = {}
-        """By session id. A session without ephemerals has no entry."""
+        """The ephemeral paths of each session, by session id. A session without ephemerals has no entry."""
         self.containers: dict[str, None] = {}
         self.ttls: dict[str, None] = {}
 
     def add(self, path: str, owner: int) -> None:
-        """Add a znode to the table that its owner field names (`znode.kind_of`). `owner` must not be 0."""
+        """Add a znode to the index for its kind (see `kind_of`). `owner` must not be 0."""
         kind = kind_of(owner)
         if kind == EPHEMERAL:
             self.ephemerals.setdefault(owner, {})[path] = None
@@ -139,7 +139,7 @@ class OwnedNodes:
             (self.containers if kind == CONTAINER else self.ttls)[path] = None
 
     def discard(self, path: str, owner: int) -> None:
-        """Remove a znode that is deleted."""
+        """Remove a deleted znode from its index, if it is there."""
         kind = kind_of(owner)
         if kind == EPHEMERAL:
             owned = self.ephemerals.get(owner)
@@ -169,13 +169,13 @@ class _AclUse:
 
 
 class AclTable:
-    """ACL table: one object and one number for each ACL that znodes use.
+    """A reference-counted table of the ACLs in use, so that znodes with equal ACLs share one object and one number.
+
+    * The open ACL is always the object OPEN_ACL. It is neither counted nor stored in the table.
+    * Every other ACL stays in the table as long as a znode uses it.
+    * Numbers are never reused, because a fuzzy snapshot may combine an older table with a newer znode.
 
     ZooKeeper counterpart: ReferenceCountedACLCache.
-
-    (1) The open ACL is always the object OPEN_ACL. It is not counted and not in the table.
-    (2) Every other ACL is in the table while a znode uses it.
-    (3) A number is never used twice. A fuzzy snapshot may hold the table of one moment and a znode of a later one.
     """
 
     def __init__(self) -> None:
@@ -186,7 +186,7 @@ class AclTable:
         return len(self._entries)
 
     def use(self, acl: AclList) -> AclList:
-        """Count one more znode with this ACL; return the object that the znode should keep."""
+        """Increment the reference count of `acl`, and return the shared object that the znode should store."""
         if acl is OPEN_ACL or acl == OPEN_ACL:
             return OPEN_ACL
         entry = self._entries.get(acl)
@@ -197,7 +197,7 @@ class AclTable:
         return entry.acl
 
     def release(self, acl: AclList) -> None:
-        """Count one znode less."""
+        """Decrement the reference count of `acl`, and remove it from the table at zero."""
         if acl is OPEN_ACL:
             return
         entry = self._entries[acl]
@@ -206,29 +206,31 @@ class AclTable:
             del self._entries[acl]
 
     def number(self, acl: AclList) -> int:
-        """The number of an ACL that is in use."""
+        """Return the number of an ACL that is in use."""
         return OPEN_ACL_NUMBER if acl is OPEN_ACL else self._entries[acl].number
 
     def by_number(self) -> dict[int, Sequence[Acl]]:
-        """Every ACL in use but the open one."""
+        """Return all ACLs in use except the open ACL, keyed by number."""
         return {entry.number: entry.acl for entry in self._entries.values()}
 
     def uses(self) -> dict[AclList, int]:
-        """How many znodes have each ACL."""
+        """Return the number of znodes that use each ACL."""
         return {entry.acl: entry.uses for entry in self._entries.values()}
 
 
 UNKNOWN_ACL = (Acl(0, "world", "anyone"),)
-"""The ACL of a znode whose own ACL is missing in a fuzzy snapshot. It permits nothing. The txn that set the
-znode's own ACL follows in the log."""
+"""A deny-all placeholder for an ACL that is missing from a fuzzy snapshot's table.
+
+Replaying the log restores the znode's real ACL.
+"""
 
 
 def dump_nodes(nodes: Mapping[str, Node], acls: AclTable) -> Iterator[StoredNode]:
-    """Yield all znodes, each after its parent.
+    """Yield all znodes in snapshot form, parents before children.
 
-    Txns may change the tree meanwhile. The result is then a fuzzy snapshot: znodes that are created or deleted may be
-    in it or not, which replaying the txn log from the snapshot's zxid on corrects. A step takes as long as one znode
-    does, except for a copy of the names of its children (10 ms for a million).
+    Txns may change the tree during the iteration. The result is then a fuzzy snapshot, which may or may not include the
+    znodes that were created or deleted meanwhile; replaying the txn log from the snapshot's zxid corrects that. Each
+    step handles one znode, but must copy the names of its children (10 ms for a million).
     """
     yield _stored("/", nodes["/"], acls)
     open_parents = [("/", iter(list(nodes["/"].children or ())))]
@@ -269,20 +271,20 @@ def load_nodes(
     acls: AclTable,
     owned: OwnedNodes,
 ) -> int:
-    """Fill three empty tables from a snapshot; return the size of all paths and data.
+    """Load a snapshot into the empty tables `nodes`, `acls` and `owned`. Return the total size of paths and data.
 
-    An ACL may be missing in `stored_acls`: ZooKeeper writes the ACL table first, and the znodes as they are later
-    (source: ReferenceCountedACLCache.addUsage).
+    An ACL may be missing from `stored_acls`, because ZooKeeper writes the ACL table before the znodes (see
+    ReferenceCountedACLCache.addUsage).
     """
     by_number = {number: tuple(Acl(*entry) for entry in entries) for number, entries in stored_acls.items()}
     by_number[OPEN_ACL_NUMBER] = OPEN_ACL
     use, open_acl = acls.use, OPEN_ACL
     time_ms = data_bytes = 0
     parent_path: str | None = None
-    siblings: dict[str, None] = {}  # usually those of the znode before
+    siblings: dict[str, None] = {}  # cached, since consecutive znodes usually share a parent
     for path, data, acl_number, stat in stored:
         zxid, mzxid, ctime_ms, mtime_ms, version, creations, aversion, owner, pzxid = stat
-        # Equal numbers share one object, as in a tree that was built by txns. It saves 100 bytes per znode.
+        # Share one int object between equal fields, as a tree built from txns does. This saves 100 bytes per znode.
         if ctime_ms == time_ms:
             ctime_ms = time_ms
         time_ms = ctime_ms
@@ -308,7 +310,7 @@ def load_nodes(
 
 
 def children_of(nodes: Mapping[str, Node], path: str) -> dict[str, None]:
-    """The names of the children of a znode, as its own dict. Raises `NoNodeError`."""
+    """Return the znode's mutable dict of child names, creating it if necessary. Raises `NoNodeError`."""
     node = nodes.get(path)
     if node is None:
         raise NoNodeError(path)
