@@ -164,7 +164,7 @@ class Prep:
         if with_ttl and not self._settings.extended_types:
             raise UnimplementedError(path, "TTL znodes need extendedTypesEnabled")
         if with_ttl != (request.opcode == opcodes.CREATE_TTL) or (with_ttl and not 0 < request.ttl_ms <= TTL_MS_MAX):
-            raise BadArgumentsError(path, "a TTL belongs to the modes with TTL, and is 1 ms to 34 years long")
+            raise BadArgumentsError(path, "a TTL needs a TTL create mode, and must be from 1 ms to 34 years")
         slash = path.rfind("/")
         if slash == -1 or "\0" in path:
             raise BadArgumentsError(path)

@@ -74,7 +74,7 @@ def admin_settings(reader: ConfigReader) -> AdminSettings | None:
     for key in ("admin.forceHttps", "admin.portUnification", "admin.needClientAuth"):
         if reader.flag(key, False) and enabled:
             raise ConfigError(
-                f"{key}=true, and the admin server speaks plain HTTP. Remove the line, or put a TLS proxy."
+                f"{key}=true, but the admin server supports only plain HTTP. Remove the line, and use a TLS proxy."
             )
     token_file, url = reader.text("admin.tokenFile", ""), reader.text("admin.commandURL", "/commands").rstrip("/")
     settings = AdminSettings(
@@ -88,7 +88,7 @@ def admin_settings(reader: ConfigReader) -> AdminSettings | None:
         snapshot_every_us=reader.integer("admin.rateLimiterIntervalInMS", 300_000, at_least=0),
     )
     if enabled and not url.startswith("/"):
-        raise ConfigError(f"admin.commandURL={url or '/'} must begin with / and name something, as /commands does.")
+        raise ConfigError(f"admin.commandURL={url or '/'} must begin with / and a name, such as /commands.")
     return settings if enabled else None
 
 
@@ -110,13 +110,13 @@ def metrics_settings(reader: ConfigReader, default_host: str = "127.0.0.1") -> M
     if provider == PROMETHEUS:
         if https:
             raise ConfigError(
-                "metricsProvider.httpsPort is set, and metrics are served over plain HTTP. "
-                "Set metricsProvider.httpPort, and put a TLS proxy if it must be."
+                "metricsProvider.httpsPort is set, but metrics are served only over plain HTTP. "
+                "Set metricsProvider.httpPort, and use a TLS proxy if you need HTTPS."
             )
         return settings
     if provider not in _OTHER_PROVIDERS:
         known = ", ".join((PROMETHEUS, *_OTHER_PROVIDERS))
-        raise ConfigError(f"metricsProvider.className={provider}: this server loads no classes. It has {known}.")
+        raise ConfigError(f"metricsProvider.className={provider}: this server loads no classes. Use one of {known}.")
     return None
 
 
@@ -151,7 +151,7 @@ def audit_settings(reader: ConfigReader) -> AuditSettings | None:
     enabled = reader.flag("audit.enable", False)
     logger = reader.text("audit.impl.class", AUDIT_LOGGER)
     if enabled and logger != AUDIT_LOGGER:
-        raise ConfigError(f"audit.impl.class={logger}: this server loads no classes. It has {AUDIT_LOGGER}.")
+        raise ConfigError(f"audit.impl.class={logger}: this server loads no classes. Use {AUDIT_LOGGER}.")
     settings = AuditSettings(
         file=_log_file(reader, "auditlog.file", "zookeeper_audit.log"),
         file_bytes_max=reader.size("auditlog.maxfilesize", "10MB"),

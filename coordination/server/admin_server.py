@@ -101,12 +101,12 @@ class Guard:
         hosts = [value.decode("latin-1").lower() for name, value in headers if name.lower() == b"host"]
         if len(hosts) != 1 or not self._is_us(hosts[0], scope.get("server")):
             return 421, (
-                "This server is not known by the name in the Host header. "
-                "Ask it by its address or as localhost, or add the name to admin.allowedHosts "
+                "The Host header does not name this server. "
+                "Use its IP address or localhost, or add the name to admin.allowedHosts "
                 "(metricsProvider.allowedHosts for metrics).\n"
             )
         if any(name.lower() == b"origin" for name, _ in headers):
-            return 403, "Requests that web pages make are not answered.\n"
+            return 403, "Requests from web pages (with an Origin header) are rejected.\n"
         return None
 
     def _is_us(self, host: str, server: tuple[str, int | None] | None) -> bool:
@@ -149,7 +149,7 @@ def start_admin_ports(
         host, port = listener.getsockname()[:2]
         server_log.write(f"serving_{name}", host=host, port=port)
         if not is_loopback(host):
-            server_log.write("exposed", name=name, host=host, what="everyone who reaches this address can read it")
+            server_log.write("exposed", name=name, host=host, what="anyone who can reach this address can read it")
 
         def failed(error: BaseException, name: str = name) -> None:
             server_log.write("http_request_failed", name=name, what=repr(error))
@@ -230,12 +230,12 @@ class _Pages:
             return _json({"command": asked, "error": f"Unknown command: {asked}"})
         if all(names[0] != name for names in ACTIONS):
             if request.method == "POST":
-                return _rejection(name, 405, "ask with GET", {"Allow": "GET"})
+                return _rejection(name, 405, "use GET for this command", {"Allow": "GET"})
             return _json(four_letter_words.query(self._stats, name))
         if self._token is None:
-            return _rejection(name, 403, "not offered: it changes something, and no admin.tokenFile is configured")
+            return _rejection(name, 403, "disabled: this command changes state, so it needs admin.tokenFile")
         if request.method != "POST":
-            return _rejection(name, 405, "changes something: ask with POST and the token", {"Allow": "POST"})
+            return _rejection(name, 405, "this command changes state: use POST with the token", {"Allow": "POST"})
         if not self._is_authorized(request):
             headers = {"WWW-Authenticate": "Bearer"}
             return _rejection(name, 401, "send `Authorization: Bearer` with the token of admin.tokenFile", headers)
@@ -253,7 +253,7 @@ class _Pages:
             return _rejection(SNAPSHOT, 503, "snapshots are off (admin.snapshot.enabled), or this server is in memory")
         now = trio.current_time()
         if now < self._next_snapshot_at:
-            return _rejection(SNAPSHOT, 429, "too soon after the one before it (admin.rateLimiterIntervalInMS)")
+            return _rejection(SNAPSHOT, 429, "too soon after the previous snapshot (admin.rateLimiterIntervalInMS)")
         self._next_snapshot_at = now + self._settings.snapshot_every_us / 1e6
         path = await self._take_snapshot()
         if path is None:

@@ -111,8 +111,8 @@ def report_reach(listeners: Sequence[Listener], config: Config, server_log: Serv
                 "client_port_open",
                 host=host,
                 port=port,
-                what="everyone who reaches this port can read and change all that no ACL protects, because it asks for "
-                "neither TLS nor authentication (secureClientPort, enforce.auth.enabled)",
+                what="anyone who can reach this port can read and change every znode that no ACL protects, because it "
+                "requires neither TLS nor authentication (secureClientPort, enforce.auth.enabled)",
             )
 
 

@@ -35,7 +35,7 @@ _JAVA_LONG_MAX = (1 << 63) - 1
 _JAVA_NUMBER = re.compile(r"[+-]?\d{1,40}")
 _JAVA_HEXADECIMAL = re.compile(r"[+-]?[0-9a-fA-F]{1,16}")
 _FORM = "server.N=host:port:port, host:port:port:participant, or either of them and ;clientPort or ;host:clientPort"
-_WHAT_TO_DO = "Correct it, or leave the line out: a server that runs alone needs none."
+_WHAT_TO_DO = "Correct it, or leave the line out: a standalone server does not need it."
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,10 +224,10 @@ def _check_groups(lines: Mapping[str, str], members: Mapping[int, _Member]) -> N
             grouped[member] = key
     voters = {number for number, member in members.items() if not member.observes}
     for number in sorted(voters - grouped.keys()):
-        raise ConfigError(f"server.{number} is in no group, and there are groups or weights. {_WHAT_TO_DO}")
+        raise ConfigError(f"server.{number} is in no group, but groups or weights are set. {_WHAT_TO_DO}")
     for number in sorted(grouped.keys() - voters - weighed):
         key = grouped[number]
-        raise _rejection(key, lines[key], f"names member {number}, and there is neither such a voter nor its weight")
+        raise _rejection(key, lines[key], f"names member {number}, which is not a voter and has no weight")
 
 
 def _check_client_port(static: Mapping[str, str], client: Address, key: str) -> None:
@@ -305,9 +305,9 @@ def _reject_sasl_between_members(reader: ConfigReader) -> None:
     for key in ("quorum.auth.enableSasl", "quorum.auth.serverRequireSasl", "quorum.auth.learnerRequireSasl"):
         if reader.flag(key, False):
             raise ConfigError(
-                f"{key}=true, and this server does not authenticate members with SASL: everyone who reaches its quorum "
-                "port could join. Let members show certificates instead (sslQuorum=true and ssl.quorum.*), or remove "
-                "the line if the network between them is closed."
+                f"{key}=true, but this server does not authenticate members with SASL: anyone who can reach its quorum "
+                "port could join. Use TLS certificates instead (sslQuorum=true and ssl.quorum.*), or remove the line "
+                "if the network between the members is trusted."
             )
 
 
@@ -348,7 +348,7 @@ def _port(key: str, value: str, text: str) -> int:
 def _number(text: str, most: int, key: str, value: str, what: str) -> int:
     number = int(text) if _JAVA_NUMBER.fullmatch(text) else None
     if number is None or not -most - 1 <= number <= most:
-        raise _rejection(key, value, f"cannot be: {what} ({text!r}) is not a whole number")
+        raise _rejection(key, value, f"is invalid: {what} ({text!r}) is not a whole number")
     return number
 
 

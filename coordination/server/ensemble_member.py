@@ -335,7 +335,9 @@ class EnsembleMember:
         old_ports = old.quorum_address.port, old.election_address.port, self._client_port
         client_port = self._client_port if new.client_address is None else new.client_address.port
         if old_ports != (new.quorum_address.port, new.election_address.port, client_port):
-            self._server_log.write("restart_needed", what=f"restart this member so that it listens as in {new}")
+            self._server_log.write(
+                "restart_needed", what=f"restart this member so that it listens on the addresses in {new}"
+            )
 
     def _save_configuration(self, configuration: Configuration) -> None:
         """Persist a new configuration. If that fails, the member learns it from the others after a restart."""

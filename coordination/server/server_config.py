@@ -367,18 +367,18 @@ def _warnings(
             yield f"{key}={value}: what follows the # belongs to the value. A comment needs a line of its own"
     for key in ("dataDir", "dataLogDir"):
         if zoo_cfg.get(key, "").startswith(("~", '"', "'", "$")):
-            yield f"{key}={zoo_cfg[key]} is taken as it is written, for a folder below the current one"
+            yield f"{key}={zoo_cfg[key]} is taken as it is written, as a path relative to the current directory"
     if any(key.startswith(QUORUM) for key in zoo_cfg) and not {"sslQuorum", "portUnification"} & merged.keys():
-        yield "ssl.quorum.* have no effect without sslQuorum=true: members speak to each other without TLS"
+        yield "ssl.quorum.* have no effect without sslQuorum=true: members connect to each other without TLS"
     for key, value in properties.items():
         if zoo_cfg.get(key, value) != value and not key.startswith(_PROPERTY_WINS):
             yield f"{key} of the properties has no effect, because zoo.cfg has another value, which wins"
     if merged.get("snapshot.compression.method", "").lower() == "snappy":
         yield "snapshot.compression.method=snappy: snappy is only read, snapshots are written with gzip"
     if "ssl.ciphersuites" in merged and "TLSv1.2" not in merged.get("ssl.enabledProtocols", ""):
-        yield "ssl.ciphersuites has no effect here: it chooses among the suites of TLS 1.2, which is off"
+        yield "ssl.ciphersuites has no effect here: it applies only to TLS 1.2, which is disabled"
     elif "ssl.ciphersuites" in merged:
-        yield "ssl.ciphersuites chooses among the suites of TLS 1.2; those of TLS 1.3 are all on"
+        yield "ssl.ciphersuites applies only to TLS 1.2; all TLS 1.3 suites remain enabled"
 
 
 def _remove_member_line(merged: dict[str, str], address: Address | None) -> None:
@@ -404,7 +404,7 @@ def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
         given["log"] = replace(config.log, file=Path(options["log_file"]))
     config = replace(config, host_is_default=config.host_is_default and "host" not in given, **given)
     if config.data_dir is None and config.ensemble is not None:
-        raise ConfigError("a member of an ensemble needs a data directory: what it has acknowledged must survive.")
+        raise ConfigError("a member of an ensemble needs a data directory: acknowledged writes must be durable.")
     if config.data_dir is None and not options.get("in_memory"):
         for key in (key for key, near in config.did_you_mean.items() if near == "dataDir"):
             raise ConfigError(f"{key} is unknown, so there is no data directory. Did you mean dataDir?")

@@ -119,7 +119,7 @@ def read_epochs(store: TxnSnapLog) -> tuple[int, int]:
         write_epoch(store.directory, CURRENT_EPOCH, current)
     if current > accepted:
         raise StorageError(
-            f"{store.directory}: currentEpoch is {current} and acceptedEpoch only {accepted}, which no member writes. "
+            f"{store.directory}: currentEpoch is {current} and acceptedEpoch only {accepted}, which is inconsistent. "
             "Restore both files from a copy, or empty this member's data directory: the other members have everything."
         )
     return accepted, current

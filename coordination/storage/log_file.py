@@ -326,11 +326,11 @@ def damaged(path: Path, end: End, next_good: tuple[int, int] | None, data_dir: P
     last_zxid = sound_to(path, end.last_zxid)
     fault = end.fault or "zeros end the log, but records follow them"
     if next_good is None:
-        where = "no crash leaves a record so: it was written whole and has changed since"
+        where = "a crash cannot have caused this: the record was written completely and has changed since"
     elif offset:
         where = f"a good record with zxid 0x{zxid:x} follows at offset {offset}"
     else:
-        where = f"the next file goes on at zxid 0x{zxid:x}"
+        where = f"the next file continues at zxid 0x{zxid:x}"
     return LogDamagedError(
         f"{path} is damaged at offset {end.offset}: {fault}, and {where}; the last good record before it is "
         f"zxid 0x{last_zxid:x}. Acknowledged writes may lie in between, so nothing was changed. "

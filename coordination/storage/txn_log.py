@@ -296,7 +296,7 @@ class TxnLog:
 
     def _check_usable(self) -> None:
         if self._failed is not None:
-            raise LogWriteError(f"the transaction log takes no more writes since: {self._failed}", None)
+            raise LogWriteError(f"the transaction log takes no more writes after this error: {self._failed}", None)
 
     def _fail(self, doing: str, error: OSError) -> LogWriteError:
         self._failed = (
@@ -397,7 +397,7 @@ def _wrapped(doing: str, path: Path) -> Iterator[None]:
     except OSError as error:
         raise StorageError(
             f"cannot {doing} {path}: {error.strerror or error}. "
-            "Check that the directory exists, is this user's and has room."
+            "Check that the directory exists, is writable by this user and has free space."
         ) from error
 
 

@@ -71,7 +71,7 @@ class Restored:
                     else "there is no good snapshot"
                 )
                 raise LogDamagedError(
-                    f"the log in {self._log.directory} goes on at zxid 0x{zxid:x}, but {since}: the txns in between "
+                    f"the log in {self._log.directory} resumes at zxid 0x{zxid:x}, but {since}: the txns in between "
                     "are missing. Put the missing snapshot or log file back from a copy or another member.",
                     self._log.directory,
                     0,
@@ -150,7 +150,7 @@ class TxnSnapLog:
                 remove_temporaries(snap_directory)
             except OSError as error:
                 raise StorageError(
-                    f"cannot use {snap_directory}: {error.strerror}. Check owner, mode and room."
+                    f"cannot use {snap_directory}: {error.strerror}. Check its permissions and the free space."
                 ) from error
             log = TxnLog.open(log_dir, prealloc_bytes=prealloc_bytes, file_bytes_max=log_bytes_max, data_dir=data_dir)
             retain_count = max(retain_count, MIN_RETAIN_COUNT)
@@ -175,7 +175,7 @@ class TxnSnapLog:
             raise StorageError(
                 f"{passed_over[0]} The log ends at zxid 0x{self.log.last_zxid:x}, so writes up to 0x{max(lost):x} are "
                 "only in it. Restore it from a copy or another member. "
-                f"To go on without those writes, move {passed_over[0].path.name} away."
+                f"To start without those writes, move {passed_over[0].path.name} away."
             )
         if restored.zxid > self.log.last_zxid:
             self.log.advance(restored.zxid)

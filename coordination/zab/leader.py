@@ -313,7 +313,7 @@ class Leader:
         leader = self._my_id
         if leader not in configuration.voters:
             leader = max(configuration.voters, key=lambda id_: self._acked.get(id_, 0))
-            self.ended = "it is no voter of the new configuration"
+            self.ended = "this member is not a voter in the new configuration"
         designated = leader.to_bytes(8, "big", signed=True)
         for learner in self.learners.values():
             if learner.receives and learner.observes:

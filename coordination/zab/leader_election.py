@@ -88,11 +88,11 @@ class Notification(NamedTuple):
 def decode_notification(body: bytes) -> Notification:
     """Decode a notification whose length prefix has been removed."""
     if len(body) < _NOTIFICATION.size:
-        raise RemoteProtocolError(f"a notification of {len(body)} bytes; those of releases before 3.5 are not read")
+        raise RemoteProtocolError(f"a notification of {len(body)} bytes; releases before 3.5 are not supported")
     state, leader, zxid, round_, epoch, _, length = _NOTIFICATION.unpack_from(body)
     text = body[_NOTIFICATION.size :]
     if length != len(text):
-        raise RemoteProtocolError(f"a notification with {len(text)} bytes of configuration says {length}")
+        raise RemoteProtocolError(f"a notification declares {length} bytes of configuration but has {len(text)}")
     try:
         return Notification(ServerState(state), leader, zxid, round_, epoch, text.decode())
     except ValueError as error:  # an unknown state, or invalid UTF-8
@@ -113,7 +113,7 @@ class NotificationReader:
         while len(data) - pos >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(data, pos)
             if not 0 < length <= NOTIFICATION_BYTES_MAX:
-                raise RemoteProtocolError(f"a notification of {length} bytes; allowed are {NOTIFICATION_BYTES_MAX}")
+                raise RemoteProtocolError(f"a notification of {length} bytes; the limit is {NOTIFICATION_BYTES_MAX}")
             end = pos + _LENGTH.size + length
             if end > len(data):
                 break

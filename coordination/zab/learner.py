@@ -58,7 +58,7 @@ class SnapshotNeededError(RejectedError):
     """
 
     def __init__(self, epoch: int, snapshot_zxid: int) -> None:
-        super().__init__(f"the log cannot be cut before the snapshot 0x{snapshot_zxid:x}; a new one is needed")
+        super().__init__(f"the log cannot be truncated below the snapshot 0x{snapshot_zxid:x}; a new one is needed")
         self.epoch = epoch
 
 
@@ -186,7 +186,7 @@ class Learner:
         txns = [*self._committed, *self._proposed]
         end = sync.zxid if sync.type == packets.SNAP else min(sync.zxid, out.last_zxid)
         if txns and txns[0][0] <= (end if sync.type != packets.DIFF else out.last_zxid):
-            raise RemoteProtocolError(f"the leader's history goes on at 0x{txns[0][0]:x}, which is in the log already")
+            raise RemoteProtocolError(f"the leader's history resumes at 0x{txns[0][0]:x}, which is already logged")
         self.phase = Phase.WRITING
         if sync.type == packets.TRUNC and end < out.last_zxid:
             log.truncate(end)
@@ -271,7 +271,7 @@ class Learner:
 
     def _commit(self, zxid: int) -> None:
         if not self._proposed or self._proposed[0][0] != zxid:
-            raise RemoteProtocolError(f"the txn 0x{zxid:x} was committed, which is not the oldest open proposal")
+            raise RemoteProtocolError(f"the txn 0x{zxid:x} was committed, but is not the oldest pending proposal")
         self._committed.append(self._proposed.popleft())
         self.commits_received += 1
 
@@ -329,9 +329,9 @@ class Learner:
         if now_ms < self.next_deadline():
             return
         if self.phase is Phase.BROADCAST:
-            self.ended = f"the leader was not heard within syncLimit ({self._timing.sync_ms} ms)"
+            self.ended = f"no packet from the leader within syncLimit ({self._timing.sync_ms} ms)"
         else:
-            self.ended = f"the leader's history did not come within initLimit ({self._timing.init_ms} ms)"
+            self.ended = f"not synchronised with the leader within initLimit ({self._timing.init_ms} ms)"
 
     def next_deadline(self) -> int:
         if self.phase is Phase.BROADCAST:

@@ -223,7 +223,7 @@ def _split_address(text: str) -> list[str]:
 def _port(text: str) -> int:
     port = int(text)
     if not 0 <= port <= 65535:
-        raise ValueError(f"{port} is no port")
+        raise ValueError(f"{port} is not a valid port")
     return port
 
 
@@ -264,7 +264,7 @@ def reconfigure(
             found = parse_configuration(request.new_members.replace(",", "\n"))
             found = Configuration(found.members, zxid, found.groups, found.weights)
         elif current.groups:
-            raise ValueError("an ensemble with groups is only changed as a whole")
+            raise ValueError("an ensemble with groups does not support incremental reconfig")
         else:
             found = Configuration(_changed(dict(current.members), request.joining or "", request.leaving or ""), zxid)
     except (ValueError, RemoteProtocolError) as error:

@@ -215,7 +215,7 @@ class PacketReader:
             if length == -1:
                 value = None
             elif not 0 <= length <= limit:
-                raise RemoteProtocolError(f"a packet of type {type_} with {length} bytes of data; allowed are {limit}")
+                raise RemoteProtocolError(f"a packet of type {type_} with {length} bytes of data; the limit is {limit}")
             else:
                 if body + length + 4 > size:
                     needed = head_bytes + length + 4

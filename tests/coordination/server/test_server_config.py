@@ -227,9 +227,9 @@ def test_keys_without_effect_are_listed() -> None:
 
 def test_choosing_tls_1_3_suites_is_a_warning() -> None:
     chosen = {"ssl.ciphersuites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"}
-    assert ["which is off" in each for each in build(chosen, {}, IN_MEMORY).warnings] == [True]
+    assert ["which is disabled" in each for each in build(chosen, {}, IN_MEMORY).warnings] == [True]
     chosen["ssl.enabledProtocols"] = "TLSv1.2,TLSv1.3"
-    assert ["all on" in each for each in build(chosen, {}, IN_MEMORY).warnings] == [True]
+    assert ["remain enabled" in each for each in build(chosen, {}, IN_MEMORY).warnings] == [True]
 
 
 @pytest.mark.parametrize(

@@ -227,9 +227,9 @@ def test_a_failed_write_or_sync_ends_writing(
         with pytest.raises(LogWriteError, match=os.strerror(code)) as caught:
             log.sync() if failing == "sync" else log.append([payload(2)])
         assert caught.value.errno == code
-    with pytest.raises(LogWriteError, match="no more writes since"):
+    with pytest.raises(LogWriteError, match="no more writes after this error"):
         log.append([payload(3)])
-    with pytest.raises(LogWriteError, match="no more writes since"):
+    with pytest.raises(LogWriteError, match="no more writes after this error"):
         log.sync()
     log.close()
     assert reopened(tmp_path)[0] == 1

@@ -100,7 +100,7 @@ def test_a_torn_file_that_is_not_the_newest(tmp_path: Path, lost: bool, refused:
     path.write_bytes(path.read_bytes() + b"\0\0\0\0torn")
     log = TxnLog.open(tmp_path)
     if refused:
-        with pytest.raises(LogDamagedError, match="the next file goes on at zxid 0x4"):
+        with pytest.raises(LogDamagedError, match="the next file continues at zxid 0x4"):
             list(log.read())
     else:
         assert [zxid for zxid, _ in log.read()] == [1, 2, 3]
