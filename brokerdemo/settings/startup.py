@@ -1,10 +1,9 @@
-"""The settings that a broker is started with, and how the command `brokerdemo broker` reads them.
+"""A broker's startup settings, and the option parser of `brokerdemo broker`.
 
-Live settings come from the /config znodes (`settings_watch`).
+`StartSettings` validates its fields on construction. It holds no secrets and may be logged. Dynamic settings come from
+the /config znodes instead (`settings_watch`).
 
 Kafka counterpart: the static part of KafkaConfig.
-
-The constructor checks every bound, and its error says what to change. The record holds no secrets and may be logged.
 """
 
 from collections.abc import Sequence
@@ -12,10 +11,10 @@ from dataclasses import dataclass
 
 from brokerdemo.durations import parse_ms
 
-# Files of `security_dir`.
+# File names in `security_dir`.
 CERTIFICATE, USERS = "broker.pem", "users"
 
-# The embedded server accepts at least the minimum. A timeout of more than a day is taken for a mistake.
+# The embedded server accepts the minimum. A timeout of more than a day is assumed to be a mistake.
 SESSION_TIMEOUT_MS_MIN = 100
 SESSION_TIMEOUT_MS_MAX = 86_400_000
 
@@ -24,13 +23,16 @@ SESSION_TIMEOUT_MS_MAX = 86_400_000
 class StartSettings:
     """Settings that do not change while the broker runs.
 
-    `connect` is a ZooKeeper connect string (`host:port,host:port`, optionally with a chroot). `port` 0 lets the system
-    choose. `data_dir` keeps the owner id between starts; None keeps nothing, so a restart is a stranger to its own
-    stale registration unless `owner` is given. `channel_fd` is an inherited socket to the supervisor (NDJSON
-    events out, end of file means the supervisor died). `advertised_host` is what clients are told when `host` is a
-    bind address such as 0.0.0.0. `request_log` is a file for everything that clients ask (`request_log.py`).
-    With `security_dir` there is a second port, which asks for TLS or SASL as the files there say. Without `fences` the
-    broker goes on when it cannot hear the coordination service, which loses records.
+    Attributes:
+        port: The Kafka port; 0 picks a free one.
+        connect: A ZooKeeper connect string: `host:port,host:port`, optionally with a chroot.
+        data_dir: Holds the logs and the owner id. With None nothing is kept, so a restarted broker does not recognize
+            its own stale registration unless `owner` is given.
+        channel_fd: An inherited socket for NDJSON events to the supervisor. End of file means that the supervisor died.
+        advertised_host: The host given to clients when `host` is a bind address such as 0.0.0.0.
+        request_log: A file in which to record all client requests (`request_log.py`).
+        security_dir: Enables `secure_port`, with TLS, SASL or both, depending on the files in this directory.
+        fences: If False, the broker keeps serving when cut off from the coordination service, which loses records.
     """
 
     broker_id: int
@@ -51,7 +53,7 @@ class StartSettings:
 
     def __post_init__(self) -> None:
         if self.broker_id < 0:
-            raise ValueError(f"broker id {self.broker_id} is negative: ids are whole numbers from 0 up")
+            raise ValueError(f"broker id {self.broker_id} is negative: use an integer from 0 up")
         if not 0 <= self.port <= 65535:
             raise ValueError(f"port {self.port} of broker {self.broker_id} is not a TCP port: use 0 to 65535")
         if not SESSION_TIMEOUT_MS_MIN <= self.session_timeout_ms <= SESSION_TIMEOUT_MS_MAX:
@@ -64,8 +66,8 @@ class StartSettings:
 
 
 def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
-    """The options of the command `brokerdemo broker`, and its log level. Exits with code 2 for a bad one."""
-    import argparse  # it starts faster than the library of the command line, which this command never loads
+    """Parse the options of `brokerdemo broker` into settings and a log level. Exit with code 2 on a usage error."""
+    import argparse  # faster to import than typer, which this command never loads
 
     def milliseconds(text: str) -> int:
         try:
@@ -75,28 +77,33 @@ def parse(argv: Sequence[str]) -> tuple[StartSettings, str]:
 
     parser = argparse.ArgumentParser(
         prog="brokerdemo broker",
-        description="Run one broker in the foreground; SIGTERM ends it gracefully.",
+        description="Run a single broker in the foreground. SIGTERM shuts it down gracefully.",
         allow_abbrev=False,
     )
     add = parser.add_argument
-    add("--id", dest="broker_id", type=int, required=True, metavar="ID", help="the broker's id, unique in the cluster")
-    add("--connect", required=True, metavar="HOST:PORT,...", help="the coordination service")
+    add("--id", dest="broker_id", type=int, required=True, metavar="ID", help="broker id, unique within the cluster")
+    add("--connect", required=True, metavar="HOST:PORT,...", help="connect string of the coordination service")
     add("--host", default="127.0.0.1", help="address to bind (default %(default)s)")
-    add("--port", type=int, default=0, help="Kafka port; 0 lets the system choose (default %(default)s)")
+    add("--port", type=int, default=0, help="Kafka port; 0 picks a free one (default %(default)s)")
     add(
         "--advertise", dest="advertised_host", metavar="HOST",
-        help="what clients are told, when --host is a bind address",
+        help="host name to advertise to clients (default: the value of --host)",
     )  # fmt: skip
     add(
         "--session-timeout", dest="session_timeout_ms", type=milliseconds, default=10_000, metavar="10s",
-        help="how soon its death is noticed",
+        help="session timeout, after which an unresponsive broker is considered dead (default 10s)",
     )  # fmt: skip
     add(
         "--data", dest="data_dir", metavar="DIR",
-        help="keeps the broker's owner id (and later its records) between starts",
+        help="directory for logs and the broker's identity (default: temporary, deleted on exit)",
     )  # fmt: skip
-    add("--rack", default="", help="replicas are spread over racks")
-    add("--log-level", default="info", choices=("debug", "info", "warning", "error"))
+    add("--rack", default="", help="rack of this broker; replicas are spread across racks")
+    add(
+        "--log-level",
+        default="info",
+        choices=("debug", "info", "warning", "error"),
+        help="minimum severity to log (default %(default)s)",
+    )
     arguments = vars(parser.parse_args(argv))
     log_level = arguments.pop("log_level")
     try:
