@@ -1,4 +1,4 @@
-"""The topics that the product itself writes. All others belong to users, also those whose names begin with `__`."""
+"""The topics that brokerdemo itself writes. All others are user topics, even if their names begin with `__`."""
 
 from typing import Final
 
@@ -7,12 +7,12 @@ TRANSACTIONS_TOPIC: Final = "__transaction_state"
 PROBER_TOPIC: Final = "__prober"
 
 INTERNAL_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTIONS_TOPIC)
-"""Those of the coordinators. Clients cannot write to them."""
+"""The topics of the group and transaction coordinators. Clients cannot write to them."""
 OWN_TOPICS: Final = frozenset((*INTERNAL_TOPICS, PROBER_TOPIC))
 
 
 def partition_of(name: str, partitions: int) -> int:
-    """The partition that holds a name: Java's `String.hashCode`, so that every Kafka tool finds the same one."""
+    """Return the partition for a group or transactional id. Like Kafka, this uses Java's `String.hashCode`."""
     code = 0
     units = name.encode("utf-16-be", "surrogatepass")
     for high, low in zip(units[::2], units[1::2], strict=True):

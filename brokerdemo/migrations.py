@@ -1,14 +1,14 @@
-"""Brings what an earlier release has stored to the formats of this one, at the start of each broker.
+"""Migrates data stored by earlier releases to the current formats, when a broker starts.
 
-`meta.properties` names the version of a data directory. The released versions up to d5367be have written no such file,
-which is version 0. They cannot tell either that a directory is newer, but they reject one whose `owner` is not a file.
-A migration to a format that they would misread has to make it a directory.
+`meta.properties` holds the version of a data directory. Releases up to d5367be wrote no such file, which counts as
+version 0. They cannot detect a newer version either, but they do reject a directory whose `owner` is not a file. A
+migration to a format that they would misread must therefore turn `owner` into a directory.
 
-`meta.properties` also names the cluster that the data belongs to. Data of an earlier release gets that id when its
-broker first joins. This needs no new version: earlier releases ignore the line.
+`meta.properties` also holds the id of the cluster that the data belongs to. Data from an earlier release gets that id
+when its broker first joins. This needs no new version, because earlier releases ignore the line.
 
-The version in /master_epoch is that of the whole cluster. No broker, not even one of the first release, becomes the
-controller where it does not know that version.
+The format version in /master_epoch applies to the whole cluster. No broker of any release becomes the controller if it
+does not know that version.
 
 Kafka counterpart: BrokerMetadataCheckpoint.
 """
@@ -32,9 +32,9 @@ T = TypeVar("T")
 
 
 def migrate(directory: Path) -> None:
-    """Run the migrations that the directory lacks. `StorageError`: it is newer than this release, or cannot be written.
+    """Run the pending migrations of a data directory. If they are interrupted, the next start repeats them all.
 
-    After an interruption the next start runs all of them again.
+    Raise `StorageError` if the directory is from a newer release or cannot be written.
     """
     path = directory / VERSION_FILE
     try:
@@ -45,7 +45,7 @@ def migrate(directory: Path) -> None:
                 migration(directory)
             _write_properties(path, {"version": str(VERSION)}, sync=False)
     except OSError as error:
-        raise StorageError(f"cannot bring {directory} to the format of this release: {error}") from error
+        raise StorageError(f"cannot migrate {directory} to the format of this release: {error}") from error
 
 
 def _version(path: Path) -> int:
@@ -76,7 +76,7 @@ def store_cluster_id(directory: Path, cluster_id: str) -> None:
 
 
 def _let_logs_keep_their_clean_offsets(directory: Path) -> None:
-    """Up to where a log is compacted stood in one file for all logs. It goes into the directory of each."""
+    """Split the shared cleaner-offset-checkpoint file into one file per log directory."""
     old = directory / "cleaner-offset-checkpoint"
     if not old.exists():
         return
@@ -88,14 +88,14 @@ def _let_logs_keep_their_clean_offsets(directory: Path) -> None:
 
 
 MIGRATIONS: tuple[Callable[[Path], None], ...] = (_let_logs_keep_their_clean_offsets,)
-"""The first one leads from version 0 to version 1."""
+"""The migrations in order: entry N upgrades a data directory from version N to N + 1."""
 VERSION = len(MIGRATIONS)
 
 
 async def make_parents(zk: "coordination.Client") -> None:
-    """Create the parent znodes that the cluster lacks: all of them in a new one, the newer ones after an upgrade.
+    """Create the missing parent znodes: all of them in a new cluster, or the newer ones after an upgrade.
 
-    Brokers of earlier releases do not mind znodes that they do not know. `NewerFormatError`: a later release has
+    Brokers of earlier releases ignore znodes that they do not know. Raise `NewerFormatError` if a later release has
     changed the cluster's format.
     """
     await retrying(zk, lambda: _check_version(zk))
@@ -103,7 +103,7 @@ async def make_parents(zk: "coordination.Client") -> None:
 
 
 async def retrying(zk: "coordination.Client", call: Callable[[], Awaitable[T]]) -> T:
-    """Await `call`, and again after each lost connection. It must be safe to repeat."""
+    """Await `call`, retrying after each connection loss or timeout. It must be idempotent."""
     while True:
         try:
             return await call()
@@ -137,13 +137,13 @@ async def _check_version(zk: "coordination.Client") -> None:
     except coordination.NoNodeError:
         pass
     except ZnodeValueError as error:
-        # Another unusable value is a mistake of somebody, which the candidates for controller report.
+        # Any other invalid value is a user's mistake, which the controller candidates report.
         if error.key == "version" and isinstance(error.value, int):
             check_version(znodes.MASTER_EPOCH, error.value, VALUE_VERSION)
 
 
 async def _make_missing(zk: "coordination.Client") -> None:
-    # The newest parent is made last, so where it exists, all others do.
+    # The newest parent is created last, so if it exists, all the others do.
     *parents, newest = znodes.PERSISTENT_PARENTS
     if await zk.exists(newest) is not None:
         return

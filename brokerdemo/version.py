@@ -1,7 +1,7 @@
-"""The version of this copy. It rises with every commit, so `pip install -U` always replaces an older one.
+"""Computes the package version. It increases with every commit, so `pip install -U` always replaces an older one.
 
-It is the release series, the UTC time of the commit and, after a plus sign, the commit itself. The build of a package
-runs this module, too (`tool.hatch.version` in pyproject.toml).
+The version is the release series, the UTC time of the commit and, after a plus sign, the commit hash. Package builds
+run this module too (`tool.hatch.version` in pyproject.toml).
 """
 
 import functools
@@ -17,7 +17,7 @@ _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here
 
 @functools.cache
 def version() -> str:
-    """From git in a checkout, else as the archive or the installed package says. `SERIES`.0 where nothing is known."""
+    """Return the version, from git, the source archive or the installed package. Fall back to `SERIES`.0."""
     checkout = Path(__file__).resolve().parent.parent
     stamp = "" if _ARCHIVED.startswith("$") else _ARCHIVED
     if (checkout / ".git").exists():

@@ -1,4 +1,4 @@
-"""The JSON in the cluster's znodes: fields of the wanted types, and errors that name the znode and the field."""
+"""Reads and writes the JSON values of the cluster's znodes, with errors that name the znode and the field."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -8,7 +8,7 @@ _MISSING = object()
 
 
 class ZnodeValueError(ValueError):
-    """The value of a znode cannot be used. `znode`, `key` ("" = the whole value), `value` and `reason` say why."""
+    """A znode's value is invalid. `key` names the offending field, or is "" if the whole value is at fault."""
 
     def __init__(self, znode: str, key: str, value: object, reason: str) -> None:
         self.znode = znode
@@ -20,7 +20,7 @@ class ZnodeValueError(ValueError):
 
     @property
     def of_later_release(self) -> bool:
-        """Whether the value has a newer format, and is no mistake."""
+        """True if the value was rejected only because a later release wrote it in a newer format."""
         return self.key == "version" and isinstance(self.value, int) and self.value > VALUE_VERSION
 
 
@@ -40,7 +40,7 @@ def _from_json(znode: str, value: bytes) -> object:
 
 
 class Reader:
-    """Takes typed fields out of one JSON object; `rest()` returns the remaining ones."""
+    """Extracts and validates the fields of one JSON object. `rest()` returns the fields that were not taken."""
 
     def __init__(self, znode: str, value: object, prefix: str = "") -> None:
         self._znode = znode
@@ -49,7 +49,7 @@ class Reader:
         if isinstance(value, bytes):
             value = _from_json(znode, value)
         if not isinstance(value, dict):
-            raise ZnodeValueError(znode, prefix.rstrip("."), value, "a JSON object is wanted")
+            raise ZnodeValueError(znode, prefix.rstrip("."), value, "expected a JSON object")
         self._fields: dict[str, object] = dict(value)
         if top:
             version = self._fields.pop("version", VALUE_VERSION)
@@ -68,25 +68,25 @@ class Reader:
     def whole(self, key: str, minimum: int, default: object = _MISSING) -> int:
         value = self.take(key, default)
         if not isinstance(value, int) or isinstance(value, bool) or value < minimum:
-            raise ZnodeValueError(self._znode, self._prefix + key, value, f"a whole number from {minimum} up is wanted")
+            raise ZnodeValueError(self._znode, self._prefix + key, value, f"expected an integer of at least {minimum}")
         return value
 
     def text(self, key: str, default: object = _MISSING) -> str:
         value = self.take(key, default)
         if not isinstance(value, str):
-            raise ZnodeValueError(self._znode, self._prefix + key, value, "text is wanted")
+            raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a string")
         return value
 
     def flag(self, key: str) -> bool:
         value = self.take(key, False)
         if not isinstance(value, bool):
-            raise ZnodeValueError(self._znode, self._prefix + key, value, "true or false is wanted")
+            raise ZnodeValueError(self._znode, self._prefix + key, value, "expected true or false")
         return value
 
     def ids(self, key: str, default: object = _MISSING) -> tuple[int, ...]:
         value = self.take(key, default)
         if not isinstance(value, Iterable) or isinstance(value, str | bytes):
-            raise ZnodeValueError(self._znode, self._prefix + key, value, "a list of broker ids is wanted")
+            raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a list of broker ids")
         found: list[int] = []
         for item in value:
             if not isinstance(item, int) or isinstance(item, bool) or item < 0:
@@ -99,14 +99,14 @@ class Reader:
     def objects(self, key: str, default: object) -> dict[str, object]:
         value = self.take(key, _MISSING if default is None else default)
         if not isinstance(value, dict):
-            raise ZnodeValueError(self._znode, self._prefix + key, value, "a JSON object is wanted")
+            raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a JSON object")
         return value
 
     def items(self, key: str, wanted: str, default: object = _MISSING) -> "list[Reader]":
-        """A reader for each object of a list."""
+        """Take a list of objects and return a `Reader` for each. `wanted` describes them in an error message."""
         value = self.take(key, default)
         if not isinstance(value, list):
-            raise ZnodeValueError(self._znode, self._prefix + key, value, f"a list of {wanted} is wanted")
+            raise ZnodeValueError(self._znode, self._prefix + key, value, f"expected a list of {wanted}")
         return [Reader(self._znode, item, f"{key}[{index}].") for index, item in enumerate(value)]
 
     def rest(self) -> dict[str, object]:

@@ -1,6 +1,4 @@
-"""Paths and values of the cluster's znodes: one record type for each, with `encode` and `decode`.
-
-Kafka counterpart: ZkData (`/master` is its `/controller`, `/workers` its `/brokers/ids`).
+"""Paths and values of the cluster's znodes. Each value has a record type with `encode` and `decode`.
 
     /master                                 ephemeral: the controller
     /master_epoch                           the controller epoch
@@ -10,17 +8,19 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, `/workers` its `/brok
     /config/cluster                         settings; also /config/brokers/<id>, topics/<topic> and groups/<group>
     /admin/reassign_partitions              a request to move replicas
     /admin/preferred_replica_election       a request to elect preferred leaders
-    /admin/delete_topics                    the leader epoch of new topics
+    /admin/delete_topics                    the first leader epoch of new topics
     /admin/delete_topics/<topic>            a request to delete a topic
-    /admin/stopping/<id>                    a broker asks to hand over its leaderships before it stops
-    /admin/lost_brokers/<id>                since when a broker is away that still holds replicas
+    /admin/stopping/<id>                    a broker's request for a controlled shutdown
+    /admin/lost_brokers/<id>                created when a broker that has replicas goes down
     /producer_ids                           the next free producer id
-    /cluster_id                             the id of the cluster, which its brokers keep with their data
+    /cluster_id                             the cluster id, which brokers also store with their data
     /data_directories/<id>                  every broker that has joined, and which process last used its data
 
-(1) A value is a JSON object with `"version": 1`. A higher version is rejected.
-(2) `decode(encode(record))` equals the record. Unknown fields are kept in `extra`.
-(3) A value that cannot be used raises `ZnodeValueError` with znode, key, value and reason.
+* A value is a JSON object with `"version": 1`. A higher version is rejected.
+* `decode(encode(record))` equals the record. Unknown fields are kept in `extra`.
+* An invalid value raises `ZnodeValueError` with the znode, key, value and reason.
+
+Kafka counterpart: ZkData (`/master` is its `/controller`, and `/workers` is its `/brokers/ids`).
 """
 
 import re
@@ -61,7 +61,7 @@ PERSISTENT_PARENTS = (
 NO_LEADER = -1
 THIS_REGISTRATION = -1
 PARTITIONS_MAX = 10_000
-"""The most partitions of one topic."""
+"""The maximum number of partitions in one topic."""
 # Kafka's rule (Topic.java): the name becomes a directory name with "-<partition>" after it.
 TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -90,7 +90,7 @@ def state_path(topic: str, partition: int) -> str:
 
 
 def partition_of_state_path(path: str) -> tuple[str, int] | None:
-    """The partition that a path of a state znode belongs to; None for any other path."""
+    """Return the (topic, partition) of a state znode's path, or None for any other path."""
     parts = path.split("/")
     if len(parts) != 6 or parts[1] != "topics" or parts[3] != "partitions" or parts[5] != "state":
         return None
@@ -109,7 +109,7 @@ def group_config_path(group: str) -> str:
 
 
 def group_of_config(path: str) -> str:
-    """Return the group whose settings a znode holds, or an empty text if it is another znode."""
+    """Return the group whose settings are stored at `path`, or "" if it is not a group's config znode."""
     parent, _, name = path.rpartition("/")
     return unquote(name) if parent == CONFIG_GROUPS else ""
 
@@ -135,7 +135,7 @@ def data_directory_path(broker_id: int) -> str:
 
 
 def parse_id(name: str) -> int | None:
-    """The name of a child znode as a broker id or partition number; None for any other name."""
+    """Parse a znode name as a broker id or partition number. Return None if it is not one."""
     # Both are 32-bit numbers on Kafka's wire, so ten digits are enough.
     if not (name.isascii() and name.isdigit() and len(name) <= 10) or (name[0] == "0" and name != "0"):
         return None
@@ -143,10 +143,10 @@ def parse_id(name: str) -> int | None:
 
 
 def check_topic_name(name: str, others: Iterable[str] = ()) -> None:
-    """Raise ValueError unless `name` may be a topic (Kafka's rule: 1 to 249 of a-z A-Z 0-9 . _ -, not "." or "..").
+    """Raise ValueError unless `name` is a valid topic name: 1 to 249 of a-z A-Z 0-9 . _ -, and not "." or "..".
 
-    For a new topic, `others` are those that there are. Kafka's metrics write a dot as an underscore, so it rejects a
-    name that would look like another one there.
+    For a new topic, pass the existing names as `others`. Kafka's metrics do not distinguish dots from underscores, so a
+    name that differs from an existing one only in those is rejected.
     """
     if name in (".", "..") or not TOPIC_NAME.fullmatch(name):
         raise ValueError(
@@ -156,7 +156,7 @@ def check_topic_name(name: str, others: Iterable[str] = ()) -> None:
     if "." in name or "_" in name:
         for other in others:
             if other != name and other.replace(".", "_") == name.replace(".", "_"):
-                raise ValueError(f"topic {name} cannot be told from {other} in Kafka's metrics: use other characters")
+                raise ValueError(f"topic {name} collides with {other} in Kafka's metrics: use other characters")
 
 
 # --- values
@@ -164,7 +164,7 @@ def check_topic_name(name: str, others: Iterable[str] = ()) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Master:
-    """/master: the acting controller. `incarnation` tells two processes with one broker id apart."""
+    """The value of /master: the current controller. `incarnation` distinguishes processes with the same broker id."""
 
     broker: int
     controller_epoch: int
@@ -196,7 +196,10 @@ class Master:
 
 @dataclass(frozen=True, slots=True)
 class MasterEpoch:
-    """/master_epoch: raised by one in the multi that creates /master. Its data version is what every write checks."""
+    """The value of /master_epoch: the controller epoch, incremented in the multi that creates /master.
+
+    Every write by the controller checks this znode's data version.
+    """
 
     epoch: int
     extra: Mapping[str, object] = field(default_factory=dict)
@@ -212,10 +215,14 @@ class MasterEpoch:
 
 @dataclass(frozen=True, slots=True)
 class Worker:
-    """/workers/<id>: a live broker. `owner` is stable with its data directory, `incarnation` is new at each start.
+    """The value of /workers/<id>: a live broker's registration.
 
-    `secure_port` is the port for TLS and SASL, 0 without one. `intact_since` is the broker epoch since which the broker
-    has provably lost no record: `THIS_REGISTRATION` after a possible loss, and 0 for a broker of an earlier release.
+    Attributes:
+        owner: Identifies the broker's data directory, and stays the same across restarts.
+        incarnation: Identifies the process, and is new at each start.
+        secure_port: The port for TLS and SASL, or 0 if there is none.
+        intact_since: The broker epoch since which the broker has provably lost no records. It is `THIS_REGISTRATION`
+            after a possible loss, and 0 for a broker of an earlier release.
     """
 
     host: str
@@ -245,7 +252,7 @@ class Worker:
 
 @dataclass(frozen=True, slots=True)
 class DataDirectory:
-    """/data_directories/<id>: the last process that served as this broker, and its `Worker.intact_since`."""
+    """The value of /data_directories/<id>: the last process that ran as this broker, and its `Worker.intact_since`."""
 
     incarnation: str
     intact_since: int
@@ -262,7 +269,7 @@ class DataDirectory:
 
 @dataclass(frozen=True, slots=True)
 class ClusterId:
-    """/cluster_id: written once, by the first broker."""
+    """The value of /cluster_id, which the first broker writes once."""
 
     id: str
     extra: Mapping[str, object] = field(default_factory=dict)
@@ -278,9 +285,12 @@ class ClusterId:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaAssignment:
-    """The replicas of one partition, in order of preference. While they move, `adding` and `removing` are both in
-    `replicas` (KIP-455): the target is what is left without `removing`. `before` are the replicas to return to if the
-    move is cancelled."""
+    """The replicas of one partition, in order of preference.
+
+    During a reassignment, `replicas` includes both `adding` and `removing` (KIP-455), and `before` holds the replicas
+    to
+    restore if it is cancelled.
+    """
 
     replicas: tuple[int, ...]
     adding: tuple[int, ...] = ()
@@ -298,7 +308,7 @@ class ReplicaAssignment:
 
 @dataclass(frozen=True, slots=True)
 class TopicRequest:
-    """The size of a new topic whose replicas the controller is to place."""
+    """The partition count and replication factor of a new topic whose replicas the controller has yet to place."""
 
     partitions: int
     replication_factor: int
@@ -306,13 +316,13 @@ class TopicRequest:
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """/topics/<t>. Either `partitions` says where the replicas are, or `request` asks the controller to place them.
+    """The value of /topics/<t>: either the replica assignment (`partitions`) or a `request` for the controller.
 
-    `first_leader_epoch` is that of all its partitions, higher than any of a deleted topic. A client that read an
-    earlier topic of this name learns from it that its position means nothing here.
+    `first_leader_epoch` is the initial leader epoch of all partitions, and is higher than any epoch of a deleted topic.
+    This lets a client detect that its position belongs to an earlier topic of the same name.
 
-    `hashed_partitions` is set when partitions are added to an internal topic. Groups and transactional ids stay spread
-    over that many, so that each keeps its coordinator and its state.
+    `hashed_partitions` is set when partitions are added to an internal topic. Groups and transactional ids keep hashing
+    to that original count, so that each keeps its coordinator and its state.
     """
 
     topic_id: str
@@ -372,7 +382,7 @@ class Topic:
 
 
 class FormerMember(NamedTuple):
-    """A replica that has left the ISR: its last epochs as a member. One that left later has a higher `rank`."""
+    """A replica that has left the ISR, with its epochs at that time. Replicas that left later have a higher `rank`."""
 
     broker_epoch: int
     leader_epoch: int
@@ -383,7 +393,7 @@ NEVER_A_MEMBER = FormerMember(-1, -1, 0)
 
 
 class LogEnd(NamedTuple):
-    """A replica's report: the leader epoch of its last record (-1 without one), and the offset after that record."""
+    """A replica's report of its log end: the leader epoch of its last record (-1 if none) and its log end offset."""
 
     broker_epoch: int
     leader_epoch: int
@@ -392,14 +402,14 @@ class LogEnd(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PartitionState:
-    """/topics/<t>/partitions/<p>/state. Without a leader (-1), the ISR is the last one that the partition had.
+    """The value of /topics/<t>/partitions/<p>/state. If there is no leader (-1), `isr` is the last known ISR.
 
-    `broker_epochs` holds, for the members of the ISR, the czxid under which each was taken in: a broker that died and
-    came back between two looks, even between two controllers, is told apart from one that never left (KIP-903's point).
-    `topic_id` is that of the topic, so that no log of an earlier topic of the same name is led on this state.
+    `broker_epochs` holds the broker epoch with which each member joined the ISR. It reveals a broker that restarted
+    unnoticed, even during a controller change (as in KIP-903). `topic_id` prevents the state from being applied to the
+    log of an earlier topic with the same name.
 
-    `former_isr` and `log_ends` serve the election after a possible loss of data (`controller/log_recovery.py`). The
-    controller asks for reports by changing `log_ends` from None to an empty mapping, and each replica adds its own.
+    `former_isr` and `log_ends` support the election after possible data loss (`controller/log_recovery.py`). The
+    controller requests reports by changing `log_ends` from None to an empty mapping, and each replica adds its own.
     """
 
     leader: int
@@ -461,7 +471,7 @@ def _by_broker_to_json(records: Mapping[int, _Record]) -> dict[str, object]:
 
 
 def _by_broker(znode: str, key: str, objects: Mapping[str, object], kind: type[_Record]) -> dict[int, _Record]:
-    """Decode a JSON object that maps broker ids to records of whole numbers."""
+    """Decode a JSON object that maps broker ids to records of integers."""
     records: dict[int, _Record] = {}
     for name, value in objects.items():
         broker, read = parse_id(name), Reader(znode, value, f"{key}.{name}.")
@@ -473,7 +483,7 @@ def _by_broker(znode: str, key: str, objects: Mapping[str, object], kind: type[_
 
 @dataclass(frozen=True, slots=True)
 class DeletedTopics:
-    """/admin/delete_topics: `next_leader_epoch` is higher than those of all topics that were deleted."""
+    """The value of /admin/delete_topics. `next_leader_epoch` is higher than any leader epoch of a deleted topic."""
 
     next_leader_epoch: int = 0
     extra: Mapping[str, object] = field(default_factory=dict)
@@ -489,7 +499,7 @@ class DeletedTopics:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """/config/...: settings as text, as Kafka writes them. Numbers and booleans written by hand are taken as text."""
+    """The value of a /config znode: settings as strings, as in Kafka. JSON numbers and booleans are converted."""
 
     config: Mapping[str, str] = field(default_factory=dict)
     extra: Mapping[str, object] = field(default_factory=dict)
@@ -513,7 +523,7 @@ class Config:
 
 @dataclass(frozen=True, slots=True)
 class ProducerIdBlock:
-    """/producer_ids: every id from `next_id` on is free. Brokers take them in blocks."""
+    """The value of /producer_ids: all ids from `next_id` on are free. Brokers reserve them in blocks."""
 
     next_id: int
     extra: Mapping[str, object] = field(default_factory=dict)
@@ -529,8 +539,10 @@ class ProducerIdBlock:
 
 @dataclass(frozen=True, slots=True)
 class ReassignRequest:
-    """/admin/reassign_partitions: new replicas for some partitions, as in Kafka, or an even spread of all replicas over
-    the live brokers (`rebalance`)."""
+    """The value of /admin/reassign_partitions: new replica lists for some partitions, as in Kafka.
+
+    With `rebalance`, it asks the controller to spread all replicas evenly over the live brokers.
+    """
 
     partitions: Mapping[tuple[str, int], tuple[int, ...]] = field(default_factory=dict)
     rebalance: bool = False
@@ -553,15 +565,17 @@ class ReassignRequest:
             partitions[where] = replicas
         rebalance = read.flag("rebalance")
         if not partitions and not rebalance:
-            raise ZnodeValueError(znode, "partitions", [], "nothing is asked for: name partitions, or rebalance: true")
+            raise ZnodeValueError(
+                znode, "partitions", [], "the request is empty: list partitions, or set rebalance: true"
+            )
         return cls(partitions, rebalance, read.rest())
 
 
 @dataclass(frozen=True, slots=True)
 class ElectionRequest:
-    """/admin/preferred_replica_election: partitions whose first replica is to lead, as in Kafka.
+    """The value of /admin/preferred_replica_election: partitions whose preferred replica should lead, as in Kafka.
 
-    With `unclean`, those of the partitions that have no leader get any live replica, which may lose records.
+    With `unclean`, each listed partition that has no leader gets any live replica instead, which may lose records.
     """
 
     partitions: frozenset[tuple[str, int]]

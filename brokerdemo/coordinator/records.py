@@ -1,8 +1,7 @@
-"""The topics in which the coordinators of groups and of transactions keep their state, and what is common to both.
+"""How the group and transaction coordinators store their state in internal topics.
 
-A name (of a group, or a transactional id) belongs to one partition, and the leader of that partition coordinates it.
-Of all records with the same key the latest one counts. The leader holds those in memory, so that the log can be
-replaced by them at any time.
+Each group id or transactional id hashes to one partition, whose leader is its coordinator. Only the latest record of
+each key matters. The leader keeps those records in memory, so it can compact the log at any time by rewriting them.
 """
 
 import struct
@@ -15,14 +14,14 @@ from brokerdemo.kafka.message_codec import reader, writer
 from brokerdemo.kafka.record_batch import NO_PRODUCER_ID, BatchHeader, Buffer, Record, read_marker, records
 
 _VERSION = struct.Struct(">h")
-# A record header that Kafka does not have. Old segments are replaced by copies of the records that count. The copy of a
-# record says where that one stood, if a transaction that is still open wrote something after it.
+# A record header that Kafka does not have. Compaction appends copies of the current records. While a transaction is
+# open, a copy carries its original offset, so that it cannot override what that transaction wrote later.
 _PLACE = "log.offset"
 _OFFSET = struct.Struct(">q")
 
 
 class RecordType(NamedTuple):
-    """The types of a key and its value, and the version in which values are written. It may have tagged fields."""
+    """The key and value classes of a record type, and the value's version. `flexible` values have tagged fields."""
 
     key: type
     value: type
@@ -31,10 +30,10 @@ class RecordType(NamedTuple):
 
 
 class RecordFormat:
-    """The records of an internal topic, in the format of Apache Kafka, whose tools can read them.
+    """Encodes and decodes the records of an internal topic, in Apache Kafka's format.
 
-    A key tells what the record is about, and the value replaces the one before it. A null value removes the key. Each
-    key and each value begins with its version; that of the key tells the type of the record.
+    A value replaces the previous value of its key, and a null value deletes the key. Keys and values begin with a
+    version number; the key's version identifies the record type.
     """
 
     def __init__(self, topic: str, types: Mapping[int, RecordType]) -> None:
@@ -45,7 +44,7 @@ class RecordFormat:
         }
 
     def encode(self, body: Any) -> bytes:
-        """The bytes of a key or a value."""
+        """Encode a key or a value, preceded by its version."""
         kind: Any = type(body)
         version, flexible = self._versions[kind]
         chunks: list[Any] = [_VERSION.pack(version)]
@@ -53,7 +52,7 @@ class RecordFormat:
         return b"".join(chunks)
 
     def read(self, record: Record) -> tuple[Any, Any]:
-        """(key, value or None). Raises `ProtocolError` for other versions."""
+        """Decode a record into (key, value or None). Raise `ProtocolError` for an unknown version."""
         key_version, value_version = _version_of(record.key), _version_of(record.value)
         if key_version not in self._types or record.key is None:
             raise ProtocolError(f"a record of {self._topic} whose key has the version {key_version}")
@@ -72,10 +71,10 @@ def _version_of(data: bytes | None) -> int:
 
 @dataclass(slots=True)
 class StoredState:
-    """The records that count in one partition. `number` is the partition's.
+    """The latest record of each key in partition `number` of a coordinator's topic.
 
-    What a producer's transaction wrote is `undecided` until its marker. Then it counts where no later record has its
-    key: it keeps its place in the log, whenever the transaction ends. It is `decided` until the marker is committed.
+    A transaction's records stay in `undecided` until its marker is appended, and in `decided` until that marker is
+    committed. They take effect in log order, however late the transaction ends, so a later record of the same key wins.
     """
 
     number: int
@@ -83,18 +82,18 @@ class StoredState:
     undecided: dict[int, list[Record]] = field(default_factory=dict)  # by producer id
     decided: dict[int, list[Record]] = field(default_factory=dict)
     loaded: bool = False
-    _removed: dict[bytes, int] = field(default_factory=dict)  # keys and the places of their tombstones, see `undecided`
+    _removed: dict[bytes, int] = field(default_factory=dict)  # tombstone offsets, kept while transactions are open
 
     def read_batch(self, header: BatchHeader, batch: Buffer) -> None:
-        """This batch is the next one in the log."""
+        """Apply the next batch while replaying the log."""
         if header.is_control:
             self.decide(header.producer_id, read_marker(batch).committed)
-            self.decided.clear()  # nothing is asked before everything is read and committed
+            self.decided.clear()  # no request is served before the whole log is committed
         else:
             self.note(records(batch), header.producer_id if header.is_transactional else NO_PRODUCER_ID)
 
     def note(self, new: Iterable[Record], producer_id: int = NO_PRODUCER_ID) -> None:
-        """These records are the next ones in the log. `producer_id` names the transaction that they belong to."""
+        """Apply the next records in the log. With a `producer_id`, hold them until that producer's transaction ends."""
         if producer_id != NO_PRODUCER_ID:
             self.undecided.setdefault(producer_id, []).extend(new)
             return
@@ -110,12 +109,12 @@ class StoredState:
                 self._removed[key] = record.offset
 
     def _is_latest(self, key: bytes, record: Record) -> bool:
-        """Whether no other record with the key stands after this one."""
+        """Return True if no record or tombstone with the same key comes later in the log."""
         known = self.latest.get(key)
         return _place_of(record) >= max(-1 if known is None else known.offset, self._removed.get(key, -1))
 
     def decide(self, producer_id: int, committed: bool) -> None:
-        """The next batch in the log is the marker of the producer's transaction."""
+        """Apply a producer's transaction marker: its records take effect on commit, and are dropped on abort."""
         written = self.undecided.pop(producer_id, None)
         if written is not None:
             self.decided[producer_id] = written = [
@@ -127,14 +126,14 @@ class StoredState:
             self._removed.clear()
 
     def copy_of(self, record: Record) -> Record:
-        """What to append so that the record can be deleted where it stands."""
+        """Return the copy of a record that compaction appends before deleting the original."""
         headers = tuple(header for header in record.headers if header[0] != _PLACE)
         place = ((_PLACE, _OFFSET.pack(record.offset)),) if self.undecided else ()
         return record._replace(headers=(*headers, *place))
 
 
 def _place_of(record: Record) -> int:
-    """The offset that the record has in the order of the log."""
+    """Return the offset that orders a record: its original offset if it is a copy that has one, else its own."""
     for name, value in record.headers:
         if name == _PLACE and value is not None:
             return int(_OFFSET.unpack(value)[0])

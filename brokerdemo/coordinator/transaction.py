@@ -1,22 +1,21 @@
-"""The state machine of one transactional id: the epochs of its producer, and the transaction that is open or ends.
+"""The state machine of one transactional id: its producer epoch and its current transaction.
 
-    Empty --a partition--> Ongoing --the producer, or its timeout--> Prepare... --markers--> Complete... (Commit, Abort)
-      ^                       '------------------- a partition -------------------------------'   |
-      '--------------------------- a new instance of the producer --------------------------------'
+    Empty --a partition--> Ongoing --EndTxn, or a timeout--> Prepare... --markers--> Complete... (Commit, Abort)
+      ^                       ^------------------- a partition -----------------------'   |
+      '--------------------------- a new instance of the producer ------------------------'
 
-The shell calls a method for each request and for the passing of time, then sends `answers`, appends `writes`, and
-writes a marker to every partition of a transaction that is `decided`.
+The broker calls a method for each request and timer. It then sends the queued `answers`, appends the queued `writes`,
+and, if `decided` is set, writes a marker to every partition of the transaction.
 
-What "all or nothing" rests on:
+Atomicity depends on these rules:
 
-(1) The decision is one record. No marker is sent before every in-sync replica has it, and a coordinator that finds it
-    in its log sends the markers (again).
-(2) The next transaction, and the next instance of the producer, begin after all markers are written.
-(3) An instance that is replaced, or whose transaction took too long, has an older epoch than the markers. Partitions
-    reject what it still sends.
+* The decision is a single record. No marker is sent before every in-sync replica has it, and a coordinator that finds
+  it in its log sends the markers again.
+* The next transaction, and the next instance of the producer, start only after all markers are written.
+* A producer that was replaced or timed out has an older epoch than the markers, so partitions reject its writes.
 
-Requests that come while a change is being stored, or markers are being written, wait here. A client that is rejected
-would come back only after its own pause. Kafka counterpart: TransactionCoordinator, TransactionMetadata.
+Requests that arrive while a change is being stored or markers are being written are held, because a rejected client
+would retry only after its backoff. Kafka counterpart: TransactionCoordinator, TransactionMetadata.
 """
 
 import enum
@@ -34,17 +33,17 @@ from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message
 
 # Kafka's transaction.max.timeout.ms.
 TIMEOUT_MS_MAX = 900_000
-# An instance gets at most the epoch before the last one. The last one is for the abort of its transaction.
+# The highest epoch is never given to a producer: it is reserved for aborting its transaction.
 EPOCH_MAX = 2**15 - 1
-# How long a request may wait for the end of the transaction before it.
+# How long a request may wait for the previous transaction to complete.
 WAIT_MS = 500
-# A change that could not be stored, and that no client asks for again, is tried again after this time.
+# The retry delay for a failed write that no client will repeat.
 RETRY_MS = 100
 NEVER_MS = 1 << 62
 
 
 class State(enum.IntEnum):
-    """What became of the last transaction. PREPARE_*: it is decided, and some partitions lack their marker."""
+    """The state of the latest transaction. In PREPARE_* it is decided, but some partitions still lack their marker."""
 
     EMPTY = 0
     ONGOING = 1
@@ -55,7 +54,7 @@ class State(enum.IntEnum):
 
     @property
     def title(self) -> str:
-        """The name that administrators see, such as CompleteCommit."""
+        """The state's name in Kafka's admin APIs, such as CompleteCommit."""
         return self.name.title().replace("_", "")
 
 
@@ -63,14 +62,14 @@ ENDING = (State.PREPARE_COMMIT, State.PREPARE_ABORT)
 
 
 class Producer(NamedTuple):
-    """A producer id with an epoch. Of two instances of a producer, the one with the higher epoch may write."""
+    """A producer id and epoch. A higher epoch fences all instances with a lower one."""
 
     id: int = NO_PRODUCER_ID
     epoch: int = NO_PRODUCER_EPOCH
 
     @property
     def successor(self) -> "Producer":
-        """The same id with the next epoch."""
+        """The same producer id with the next epoch."""
         return Producer(self.id, self.epoch + 1)
 
 
@@ -78,10 +77,10 @@ NO_PRODUCER = Producer()
 
 
 class Stored(NamedTuple):
-    """What is stored of a transactional id. Times are wall clock; `started_ms` is -1 outside of transactions.
+    """The persisted state of a transactional id. Times are wall clock; `started_ms` is -1 outside a transaction.
 
-    `previous` is what the producer was before, if it named itself when it asked for `producer`. It may ask again if the
-    answer was lost.
+    `previous` is the id and epoch that the producer sent in the InitProducerId that gave it `producer`, if any. It lets
+    the coordinator recognize a retry of that request.
     """
 
     producer: Producer
@@ -94,12 +93,12 @@ class Stored(NamedTuple):
 
 
 Reply = Callable[[ErrorCode, Producer], None]
-"""Takes the answer to one request. Only InitProducerId gets a producer."""
+"""A callback that sends the response to one request. Only InitProducerId uses the `Producer` argument."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """For the request that came with this `respond`."""
+    """A queued response, which the broker sends by calling `respond(error, producer)`."""
 
     respond: Reply
     error: ErrorCode
@@ -108,7 +107,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """What is to be stored. `done` is to be called with the outcome and the time."""
+    """A state to append to the log. The broker then calls `done` with the error code and the current time."""
 
     value: Stored
     done: Callable[[ErrorCode, int], None]
@@ -116,7 +115,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """A request that is looked at `again` when the present change is over, or rejected at `deadline_ms`."""
+    """A held request. `again` retries it when the current change completes; at `deadline_ms` it is rejected."""
 
     deadline_ms: int
     respond: Reply
@@ -125,13 +124,16 @@ class Wait:
 
 @dataclass(slots=True)
 class Transaction:
-    """One transactional id at its coordinator. `stored` is None until its first producer is. Times are wall clock."""
+    """The coordinator's state for one transactional id. Times are wall clock.
+
+    `stored` is None until the first InitProducerId is persisted.
+    """
 
     transactional_id: str
     stored: Stored | None = None
     answers: list[Answer] = field(default_factory=list)
     writes: list[Write] = field(default_factory=list)
-    decided: bool = False  # the shell has markers to write, and resets this
+    decided: bool = False  # markers must be written; the broker resets this
     _storing: bool = False
     _marked: bool = False  # every partition has its marker
     _retry_ms: int = 0
@@ -139,15 +141,15 @@ class Transaction:
 
     @classmethod
     def load(cls, transactional_id: str, stored: Stored) -> "Transaction":
-        """As the last coordinator stored it, and every in-sync replica has it."""
+        """Restore a transaction from its committed record. If it was already decided, its markers are sent again."""
         return cls(transactional_id, stored, decided=stored.state in ENDING)
 
     # --- requests
 
     def init_producer(self, asked: Producer, timeout_ms: int, unused_id: int, respond: Reply, now_ms: int) -> None:
-        """A producer begins, or goes on after an error with a new epoch; then it says what it was (KIP-360).
+        """Handle InitProducerId: abort any open transaction, then assign the next producer epoch.
 
-        The transaction that an earlier instance left open is aborted first.
+        A producer that is recovering from an error passes its current id and epoch as `asked` (KIP-360).
         """
         stored = self.stored
         if not 0 < timeout_ms <= TIMEOUT_MS_MAX:
@@ -171,7 +173,7 @@ class Transaction:
 
             self._decide(False, fenced, now_ms, aborted)
         elif asked != NO_PRODUCER and asked == stored.previous:
-            self._answer(respond, ErrorCode.NONE, stored.producer)  # the last answer was lost
+            self._answer(respond, ErrorCode.NONE, stored.producer)  # a retry after a lost response
         else:
             producer = stored.producer.successor
             if producer.epoch >= EPOCH_MAX:
@@ -184,7 +186,7 @@ class Transaction:
     def add_partitions(
         self, producer: Producer, partitions: frozenset[tuple[str, int]], respond: Reply, now_ms: int
     ) -> None:
-        """The producer is about to write to these partitions. The first ones begin a transaction."""
+        """Handle AddPartitionsToTxn. The first partitions that are added start a transaction."""
         stored = self._stored_for(producer, respond)
         if stored is None:
             return
@@ -200,7 +202,7 @@ class Transaction:
         self._store(value, now_ms, lambda error: self._answer(respond, error))
 
     def end(self, producer: Producer, committed: bool, respond: Reply, now_ms: int) -> None:
-        """The producer decides. It is answered when the decision is stored; the markers follow."""
+        """Handle EndTxn. The response is sent once the decision is stored, before the markers are written."""
         stored = self._stored_for(producer, respond)
         if stored is None:
             return
@@ -209,12 +211,12 @@ class Transaction:
         elif stored.state is State.ONGOING:
             self._decide(committed, producer, now_ms, lambda error: self._answer(respond, error))
         else:
-            # The answer to the same request was lost, or there is nothing to end.
+            # Either a retry after a lost response, or there is no transaction to end.
             ended = stored.state is (State.COMPLETE_COMMIT if committed else State.COMPLETE_ABORT)
             self._answer(respond, ErrorCode.NONE if ended else ErrorCode.INVALID_TXN_STATE)
 
     def _stored_for(self, producer: Producer, respond: Reply) -> Stored | None:
-        """None: the producer was rejected."""
+        """Return the stored state if `producer` is current. Otherwise queue an error response and return None."""
         stored = self.stored
         if stored is None or stored.producer.id != producer.id:
             self._answer(respond, ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -227,7 +229,7 @@ class Transaction:
     # --- the end of a transaction
 
     def _decide(self, committed: bool, producer: Producer, now_ms: int, done: Callable[[ErrorCode], None]) -> None:
-        """Store how the open transaction ends. A higher epoch than its producer has fences that producer."""
+        """Store the decision to commit or abort. Passing `producer` with a higher epoch also fences the current one."""
         assert self.stored is not None
 
         def stored(error: ErrorCode) -> None:
@@ -238,7 +240,7 @@ class Transaction:
         self._store(self.stored._replace(producer=producer, state=state), now_ms, stored)
 
     def marked(self, now_ms: int) -> None:
-        """Every partition of the transaction has its marker."""
+        """Complete the transaction, now that every partition has its marker."""
         assert self.stored is not None
         assert self.stored.state in ENDING
 
@@ -254,7 +256,7 @@ class Transaction:
 
     @property
     def is_unused(self) -> bool:
-        """Whether nothing is known of it: the only requests were rejected."""
+        """True if nothing is stored or pending for this transactional id, so it can be forgotten."""
         return self.stored is None and not self._storing and not self._waiting
 
     @property
@@ -280,7 +282,7 @@ class Transaction:
         self._waiting.append(Wait(now_ms + WAIT_MS, respond, again))
 
     def _go_on(self, now_ms: int) -> None:
-        """Serve the requests that wait, in their order."""
+        """Retry the held requests in order, until one of them starts another change."""
         while self._waiting and not self._is_busy:
             self._waiting.pop(0).again(now_ms)
 
@@ -288,14 +290,14 @@ class Transaction:
         self.answers.append(Answer(respond, error, NO_PRODUCER if error else producer))
 
     def stand_down(self, error: ErrorCode) -> None:
-        """Another broker coordinates the transactional id from now on."""
+        """Fail all held requests with `error`, because the coordinator has moved."""
         waiting, self._waiting = self._waiting, []
         self.answers += [Answer(wait.respond, error) for wait in waiting]
 
     # --- time
 
     def tick(self, now_ms: int) -> None:
-        """Time passes: a transaction takes too long, or a request has waited for long enough."""
+        """Handle expired deadlines: reject held requests, abort a timed-out transaction, or retry a failed write."""
         late = [wait for wait in self._waiting if wait.deadline_ms <= now_ms]
         self._waiting = [wait for wait in self._waiting if wait.deadline_ms > now_ms]
         self.answers += [Answer(wait.respond, ErrorCode.CONCURRENT_TRANSACTIONS) for wait in late]
@@ -307,7 +309,7 @@ class Transaction:
 
     @property
     def can_time_out(self) -> bool:
-        """True if a transaction is open and no change of it is being stored."""
+        """True if a transaction is open and no write for it is in flight."""
         return not self._storing and self.stored is not None and self.stored.state is State.ONGOING
 
     def time_out(self, now_ms: int) -> None:
@@ -316,11 +318,11 @@ class Transaction:
         self._decide(False, self.stored.producer.successor, now_ms, lambda error: None)
 
     def next_deadline_ms(self) -> int:
-        """When `tick` has something to do, if nothing else happens before."""
+        """Return when `tick` must be called next, or `NEVER_MS`."""
         return min([self._due_ms(), *(wait.deadline_ms for wait in self._waiting)])
 
     def _due_ms(self) -> int:
-        """When this coordinator itself has to end the transaction, or to store that it has ended."""
+        """Return when the transaction times out, or when the failed write of its completion is retried."""
         if self._storing or self.stored is None:
             return NEVER_MS
         if self._marked:
@@ -332,7 +334,7 @@ class Transaction:
 
 @dataclass(slots=True)
 class TransactionStateManager(StoredState):
-    """The transactions of one partition of __transaction_state, as its leader holds them in memory, after `load`.
+    """The in-memory transactions of one partition of __transaction_state. Call `load` before using it.
 
     Kafka counterpart: TransactionStateManager.
     """
@@ -340,7 +342,7 @@ class TransactionStateManager(StoredState):
     transactions: dict[str, Transaction] = field(default_factory=dict)
 
     def load(self) -> int:
-        """Take over what the log says. Returns how many records could not be read; they are left alone."""
+        """Build the transactions from the replayed records. Return the number of unreadable records skipped."""
         unreadable = 0
         for record in self.latest.values():
             try:
@@ -352,7 +354,7 @@ class TransactionStateManager(StoredState):
         return unreadable
 
     def transaction(self, transactional_id: str) -> Transaction:
-        """The one of this id, or a new one."""
+        """Return the state of a transactional id, creating it if necessary."""
         return self.transactions.get(transactional_id) or self.transactions.setdefault(
             transactional_id, Transaction(transactional_id)
         )
@@ -384,14 +386,15 @@ class _Value:
 
 
 _FORMAT = RecordFormat(TRANSACTIONS_TOPIC, {0: RecordType(_Key, _Value, 0)})
-# A record header that Kafka does not have. Kafka's coordinator forgets this when it fails over, and then fences a
-# producer that asks again.
+# A record header that Kafka does not have. Kafka's coordinator forgets the previous epoch on failover, and then fences
+# a
+# producer that retries InitProducerId.
 _PREVIOUS = "previous.producer"
 _PRODUCER = struct.Struct(">qh")
 
 
 def by_topic(partitions: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
-    """The numbers of the partitions of each topic."""
+    """Group (topic, partition) pairs into sorted partition numbers by topic."""
     topics: dict[str, list[int]] = {}
     for topic, number in sorted(partitions):
         topics.setdefault(topic, []).append(number)
@@ -399,7 +402,7 @@ def by_topic(partitions: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
 
 
 def transaction_record(transactional_id: str, stored: Stored) -> Record:
-    """The record that replaces what was stored of the transactional id."""
+    """Encode a transactional id's state as a record for __transaction_state."""
     value = _Value(
         producer_id=stored.producer.id,
         producer_epoch=stored.producer.epoch,
@@ -415,7 +418,7 @@ def transaction_record(transactional_id: str, stored: Stored) -> Record:
 
 
 def read(record: Record) -> tuple[str, Stored]:
-    """(transactional id, what is stored of it). Raises `ProtocolError` for what this module does not write."""
+    """Decode a record into the transactional id and its state. Raise `ProtocolError` for an unknown format."""
     key, value = _FORMAT.read(record)
     if value is None or value.status not in set(State):
         raise ProtocolError(f"a record of {TRANSACTIONS_TOPIC} without a state that this broker knows")

@@ -1,11 +1,11 @@
-"""Fetch sessions (KIP-227): a follower names a partition only when it asks something new of it.
+"""Incremental fetch sessions (KIP-227): a follower lists a partition only when its fetch position changes.
 
-The leader keeps what was asked of every partition, and notes which of them may have news. So both sides do work for
-what happened, not for all that is followed. The requests of a session are numbered by its epoch, and several may be
-under way.
+The leader remembers the last position requested for every partition, and tracks which partitions may have new data.
+The work on both sides is thus proportional to the changes, not to the number of partitions. The session epoch numbers
+the requests, and several may be in flight.
 
-A follower has one session with a leader. It begins with a connection and replaces the session of the last one: a
-request that was still under way there is rejected, however late the leader reads it.
+A follower has one session per leader. Each new connection starts a new session that replaces the old one, so a request
+still in flight on the old connection is rejected, however late the leader reads it.
 
 Kafka counterpart: FetchSession, FetchSessionHandler.
 """
@@ -26,32 +26,32 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
 Key = tuple[bytes, int]  # topic id and partition
 
-NEW_SESSION, NO_SESSION = 0, -1  # the epochs of requests that name all of their partitions
+NEW_SESSION, NO_SESSION = 0, -1  # the session epochs of full (non-incremental) requests
 EPOCH_MAX = (1 << 31) - 1
 
 _session_ids = count(1)
 
 
 class WaitingFetch(Protocol):
-    """A fetch that found too little."""
+    """A delayed fetch that is waiting for more data."""
 
     def answer_if_enough(self) -> None:
-        """There is something new."""
+        """Called when there may be new data. Respond if the fetch can now be satisfied."""
 
 
 class FetchSession:
-    """The leader's side. `waiting` is the request that is not answered yet."""
+    """The leader's side of a fetch session. `waiting` is the follower's delayed fetch, if any."""
 
     def __init__(self, session_id: int) -> None:
         self.id = session_id
         self.epoch = NEW_SESSION  # of the last request
         self.partitions: dict[Key, FetchPartition] = {}
         self.waiting: WaitingFetch | None = None
-        # In the order of their turns: a partition that is asked for again comes last, and none is left without room.
+        # Partitions that may have new data. One that is fetched again moves to the end, so that none is starved.
         self._news: dict[Key, None] = {}
 
     def apply(self, request: FetchRequest) -> None:
-        """What a request says, after the ones before it."""
+        """Update the session with the partitions that a request adds, changes or forgets."""
         for topic in request.topics:
             for asked in topic.partitions:
                 key = (topic.topic_id, asked.partition)
@@ -64,23 +64,23 @@ class FetchSession:
                 self._news.pop((forgotten.topic_id, number), None)
 
     def mark(self, key: Key) -> None:
-        """There may be something new to say about a partition."""
+        """Mark a partition for inclusion in the next response, if it is in the session."""
         if key in self.partitions:
             self._news[key] = None
 
     def unmark(self, key: Key) -> None:
-        """The follower knows all about a partition, until it is marked."""
+        """Leave a partition out of responses until it is marked again, because the follower is up to date."""
         self._news.pop(key, None)
 
     def news(self) -> list[FetchTopic]:
-        """What the follower asks of the partitions that may have news."""
+        """Return the follower's fetch positions for the marked partitions, grouped by topic."""
         return _by_topic({key: self.partitions[key] for key in self._news})
 
 
 def session_of(sessions: dict[int, FetchSession], request: FetchRequest) -> FetchSession:
-    """The session of the follower that sent the request, after it. `sessions` has one for each follower.
+    """Apply a follower's request to its session in `sessions`, creating one if requested, and return the session.
 
-    Raises `KafkaError` for a request that does not follow the last one of the session.
+    Raise `KafkaError` if the request has an unknown session id or an unexpected session epoch.
     """
     follower = request.replica.replica_id
     if request.session_epoch in (NEW_SESSION, NO_SESSION):
@@ -99,18 +99,18 @@ def session_of(sessions: dict[int, FetchSession], request: FetchRequest) -> Fetc
 
 
 class FetchSessionHandler:
-    """The follower's side of a session that the leader has begun, yet without partitions."""
+    """The follower's side of a fetch session. It starts with no partitions."""
 
     def __init__(self, session_id: int) -> None:
         self._id = session_id
         self._epoch = NEW_SESSION
         self._sent = self._answered = 0  # requests
-        self._asked: dict[Key, tuple[int, FetchPartition]] = {}  # and the number of the request that said so
+        self._asked: dict[Key, tuple[int, FetchPartition]] = {}  # with the number of the request that sent it
         self._forgotten: set[Key] = set()
 
     @property
     def is_empty(self) -> bool:
-        """Whether the session has no partitions."""
+        """True if the session has no partitions."""
         return not self._asked
 
     @property
@@ -118,12 +118,12 @@ class FetchSessionHandler:
         return self._answered < self._sent
 
     def forget(self, key: Key) -> None:
-        """Ask for a partition no more. The next request says so; what the leader says until then does not count."""
+        """Remove a partition. The next request tells the leader, and responses for it are ignored from now on."""
         if self._asked.pop(key, None) is not None:
             self._forgotten.add(key)
 
     def ask(self, request: FetchRequest, named: Mapping[Key, FetchPartition]) -> None:
-        """Make this the next request of the session."""
+        """Fill in `request` as the session's next request, with the changed partitions in `named`."""
         self._sent += 1
         self._epoch = next_epoch(self._epoch)
         self._asked.update({key: (self._sent, asked) for key, asked in named.items()})
@@ -136,10 +136,11 @@ class FetchSessionHandler:
         self._forgotten.clear()
 
     def answered(self, response: FetchResponse) -> Iterator[tuple[Key, FetchPartition, PartitionData]]:
-        """What the leader says of each partition, and to which question. Call it with every response, in their order.
+        """Yield (partition, requested position, data) from a response. Call it for every response, in order.
 
-        Left out is what answers an earlier question than the last one. Raises `ProtocolError` if the leader has no such
-        session any more.
+        Data for a position that a later request has superseded is skipped. Raise `ProtocolError` if the leader no
+        longer
+        has the session.
         """
         self._answered += 1
         if response.error_code:
@@ -153,7 +154,7 @@ class FetchSessionHandler:
 
 
 def next_epoch(epoch: int) -> int:
-    """The epoch of the request after one with this epoch."""
+    """Return the session epoch that follows `epoch`, wrapping around to 1."""
     return epoch % EPOCH_MAX + 1
 
 

@@ -1,12 +1,11 @@
-"""The leader epochs of a log, and where the logs of a leader and a follower part (KIP-101, KIP-279, KIP-595).
+"""A log's leader epochs, and how a follower finds where it diverges from the leader (KIP-101, KIP-279, KIP-595).
 
-A log remembers at which offset each leader epoch began. An epoch without a record leaves no trace: the next one
-replaces its entry.
+A log remembers the offset at which each leader epoch began. An epoch without records is replaced by the next one.
 
-A follower names the epoch of its last record with every fetch. If the leader's log holds that epoch up to the fetch
-offset, both logs are equal below it. If not, the leader answers with the largest epoch that it holds up to the one
-named, and with the end of that epoch, and the follower cuts its log there or earlier and asks again. Each round removes
-at least one epoch from the follower's log, so it ends.
+With every fetch, a follower sends the epoch of its last record. If the leader's log has that epoch up to the fetch
+offset, both logs are equal below that offset. Otherwise the leader responds with its largest epoch up to the requested
+one, and that epoch's end offset. The follower truncates to that offset or earlier, and fetches again. Each round
+removes at least one epoch from the follower's log, so the process terminates.
 
 Kafka counterpart: LeaderEpochFileCache, AbstractFetcherThread.getOffsetTruncationState, and the diverging epoch of
 Partition.readRecords.
@@ -21,7 +20,7 @@ NO_OFFSET = -1
 
 
 class LeaderEpochs:
-    """Pairs of (epoch, start offset), both strictly rising."""
+    """A log's leader epoch cache: (epoch, start offset) pairs, strictly increasing in both."""
 
     def __init__(self, entries: Iterable[tuple[int, int]] = ()) -> None:
         self.entries: list[tuple[int, int]] = []
@@ -34,7 +33,7 @@ class LeaderEpochs:
         return self.entries[-1][0] if self.entries else NO_EPOCH
 
     def assign(self, epoch: int, start_offset: int) -> None:
-        """The next record, at `start_offset`, belongs to `epoch`. An epoch that the log has already changes nothing."""
+        """Record that `epoch` starts at `start_offset`. Do nothing if it is already the latest epoch."""
         if epoch <= self.latest:
             assert epoch == self.latest, f"leader epoch {epoch} follows {self.latest}"
             return
@@ -42,10 +41,10 @@ class LeaderEpochs:
         self.entries.append((epoch, start_offset))
 
     def end_offset_for(self, epoch: int, log_end_offset: int) -> tuple[int, int]:
-        """(the largest epoch up to `epoch`, the offset after its last record), as OffsetForLeaderEpoch answers.
+        """Return the largest known epoch up to `epoch` and its end offset, as OffsetForLeaderEpoch does.
 
-        (-1, -1) for an epoch above the latest one, which this log cannot know. For an epoch before the first one, the
-        offset at which the log's first epoch begins.
+        Return (-1, -1) for an epoch above the latest one. For an epoch below the first one, the end offset is the start
+        of the log's first epoch.
         """
         if epoch == NO_EPOCH or epoch > self.latest:
             return NO_EPOCH, NO_OFFSET
@@ -54,14 +53,14 @@ class LeaderEpochs:
         return (self.entries[place - 1][0] if place else epoch), end_offset
 
     def truncate_to(self, end_offset: int) -> bool:
-        """Forget the epochs that begin at `end_offset` or after it. True if there were any."""
+        """Remove the epochs that start at or after `end_offset`. Return True if there were any."""
         before = len(self.entries)
         while self.entries and self.entries[-1][1] >= end_offset:
             self.entries.pop()
         return len(self.entries) < before
 
     def advance_start_to(self, log_start_offset: int) -> bool:
-        """The records before `log_start_offset` were deleted: forget their epochs. True if an entry changed."""
+        """Drop the epochs of the deleted records before `log_start_offset`. Return True if an entry changed."""
         place = bisect_right(self.entries, log_start_offset, key=lambda entry: entry[1])
         if place == 0 or (place == 1 and self.entries[0][1] == log_start_offset):
             return False
@@ -70,17 +69,17 @@ class LeaderEpochs:
 
 
 class EpochEnd(NamedTuple):
-    """A leader epoch and the offset after its last record. Epoch -1: the log holds no such epoch."""
+    """A leader epoch and the offset after its last record. The epoch is -1 if the log has no such epoch."""
 
     epoch: int
     end_offset: int
 
 
 def diverging(last_fetched_epoch: int, fetch_offset: int, own: EpochEnd) -> EpochEnd | None:
-    """The leader's side: None if the follower's log is a prefix of this one, else what the follower has to be told.
+    """Return the diverging epoch to send to a follower, or None if its log is a prefix of the leader's.
 
-    `own` is the end of the largest epoch up to `last_fetched_epoch` in the leader's log. A follower whose log is empty
-    names epoch -1 and diverges from nothing.
+    `own` is the end of the largest epoch up to `last_fetched_epoch` in the leader's log. A follower with an empty log
+    sends epoch -1 and never diverges.
     """
     if last_fetched_epoch < 0 or (own.epoch == last_fetched_epoch and fetch_offset <= own.end_offset):
         return None
@@ -88,8 +87,9 @@ def diverging(last_fetched_epoch: int, fetch_offset: int, own: EpochEnd) -> Epoc
 
 
 def truncation_offset(leader: EpochEnd, own: EpochEnd, log_end_offset: int) -> int:
-    """The follower's side: the offset to truncate its log to before it fetches again.
+    """Return the offset to which a follower must truncate its log before it fetches again.
 
-    `leader` is what the leader answered, `own` the end of the largest epoch up to `leader.epoch` in the follower's log.
+    `leader` is the diverging epoch from the response. `own` is the end of the largest epoch up to `leader.epoch` in the
+    follower's log.
     """
     return min(leader.end_offset, own.end_offset if own.epoch >= 0 else log_end_offset, log_end_offset)

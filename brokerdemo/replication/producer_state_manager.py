@@ -1,17 +1,17 @@
-"""What a log knows of its idempotent and transactional producers: the last five batches of each, and open transactions.
+"""A log's state for idempotent and transactional producers: the last five batches of each, and open transactions.
 
-A producer numbers its records per partition. A log that knows the last numbers recognises a batch that was sent again
-because its acknowledgement got lost, and answers it with the offset of the first copy. It rejects a batch after a gap,
-so that a lost batch is never followed by a later one. Every replica derives the same state from the batches of its log,
-so a new leader goes on where the old one ended.
+A producer numbers its records per partition. From the last sequence numbers, the log recognizes a batch that is retried
+after a lost acknowledgement, and returns the offset of the first copy. It rejects a batch after a gap, so that a lost
+batch is never followed by a later one. Every replica derives the same state from its log, so a new leader continues
+where the old one stopped.
 
-A log that does not know a producer takes any first number from it: the producer's earlier batches may have been
-rejected for what they held, or deleted, also with a whole topic that was then created again.
+An unknown producer may start at any sequence number, because its earlier batches may have been rejected as invalid, or
+deleted by retention or with a recreated topic.
+
+A transaction is open in a log from its first batch to its marker. Consumers with read_committed stop at the first open
+transaction (the last stable offset), and skip the batches of aborted transactions.
 
 Kafka counterpart: ProducerStateManager, ProducerStateEntry.
-
-A transaction is open in a log from its first batch to its marker. Consumers that read committed records only wait there
-(last stable offset), and skip the batches of transactions that were aborted.
 """
 
 from collections import deque
@@ -31,16 +31,16 @@ from brokerdemo.kafka.record_batch import (
     read_header,
 )
 
-# As many requests as a client keeps in flight at most with idempotence (max.in.flight.requests.per.connection).
+# The most requests that an idempotent producer keeps in flight (max.in.flight.requests.per.connection).
 BATCHES_KEPT = 5
-SEQUENCES = 2**31  # after the last number comes 0
-# After this time a rejected batch is not on its way any more: the producer has given it up.
+SEQUENCES = 2**31  # sequence numbers wrap around to 0
+# How long a rejected batch is remembered. After that, the producer is assumed to have given it up.
 KEPT_MS = 5_000
 _NO_OFFSET = -1
 
 
 class StoredBatch(NamedTuple):
-    """A producer's batch as the log holds it."""
+    """The sequence numbers and offsets of a producer's batch in the log."""
 
     first_sequence: int
     last_sequence: int
@@ -50,7 +50,10 @@ class StoredBatch(NamedTuple):
 
 
 class AbortedTransaction(NamedTuple):
-    """`last_offset` is that of the marker. Before `last_stable_offset` no transaction was open when it came."""
+    """An aborted transaction's range in the log.
+
+    `last_offset` is the marker's offset. No transaction was open below `last_stable_offset` when it was written.
+    """
 
     producer_id: int
     first_offset: int
@@ -60,26 +63,26 @@ class AbortedTransaction(NamedTuple):
 
 @dataclass(slots=True)
 class Producer:
-    """One producer id. `batches` is empty after a new epoch began with the end of a transaction."""
+    """The state of one producer id in a log. `batches` is empty after a marker has started a new epoch."""
 
     epoch: int
     batches: deque[StoredBatch] = field(default_factory=lambda: deque(maxlen=BATCHES_KEPT))
     last_timestamp_ms: int = -1
     # The offset at which the producer's open transaction began, or -1.
     transaction_offset: int = _NO_OFFSET
-    # Of the last marker. A marker of an earlier coordinator came late, and must not end the next transaction.
+    # The coordinator epoch of the last marker. A delayed marker with a lower one must not end the next transaction.
     coordinator_epoch: int = -1
-    # Where that marker lies, if it came in this process.
+    # The offset of that marker, if this process has seen it.
     marker_offset: int = field(default=_NO_OFFSET, compare=False)
 
 
 @dataclass(slots=True)
 class ProducerStateManager:
-    """The producers of one log."""
+    """Tracks the producers of one log, to detect duplicates, sequence gaps and open transactions."""
 
     producers: dict[int, Producer] = field(default_factory=dict)
-    # The offset of each transaction's marker by the offset of its first batch, in that order; -1 while it is open.
-    # Transactions that have ended stay until their marker is committed.
+    # Maps each transaction's first offset to its marker's offset, or to -1 while it is open; in log order.
+    # Finished transactions stay until their marker is committed.
     _transactions: dict[int, int] = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -87,7 +90,7 @@ class ProducerStateManager:
         self._transactions = {first: _NO_OFFSET for first in begun if first != _NO_OFFSET}
 
     def first_unstable_offset(self, high_watermark: int) -> int | None:
-        """Where the first transaction begins that is open, or whose marker is not committed yet."""
+        """Return the first offset of the oldest transaction that is open or has an uncommitted marker, or None."""
         while self._transactions:
             first, marker = next(iter(self._transactions.items()))
             if marker == _NO_OFFSET or marker >= high_watermark:
@@ -96,10 +99,10 @@ class ProducerStateManager:
         return None
 
     def check_marker(self, header: BatchHeader, marker: TxnMarker) -> None:
-        """Whether a leader may append this marker.
+        """Raise `KafkaError` if the leader must not append this transaction marker.
 
-        Raises `KafkaError`: INVALID_PRODUCER_EPOCH where the producer's next instance has written already,
-        TRANSACTION_COORDINATOR_FENCED where a later coordinator has ended a transaction of the producer.
+        The code is INVALID_PRODUCER_EPOCH if a newer producer epoch has already written, and
+        TRANSACTION_COORDINATOR_FENCED if a newer coordinator has ended one of the producer's transactions.
         """
         producer = self.producers.get(header.producer_id)
         if producer is None:
@@ -110,11 +113,10 @@ class ProducerStateManager:
             raise KafkaError(ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 
     def check(self, header: BatchHeader) -> StoredBatch | None:
-        """Whether a leader may append this batch of a client. Returns the first copy if the log has the batch already.
+        """Validate a client's batch before the leader appends it. Return the stored copy if it is a duplicate.
 
-        Raises `KafkaError`: INVALID_PRODUCER_EPOCH for a producer that was replaced by a newer one,
-        OUT_OF_ORDER_SEQUENCE_NUMBER where batches are missing before this one, INVALID_TXN_STATE for a batch that does
-        not belong to the producer's open transaction.
+        Raise `KafkaError` with INVALID_PRODUCER_EPOCH for a fenced producer, OUT_OF_ORDER_SEQUENCE_NUMBER after a
+        sequence gap, and INVALID_TXN_STATE for a non-transactional batch during an open transaction.
         """
         if header.producer_id == NO_PRODUCER_ID:
             return None
@@ -123,7 +125,7 @@ class ProducerStateManager:
         if producer is not None and header.producer_epoch < producer.epoch:
             raise _replaced(header, producer)
         if first == NO_SEQUENCE or producer is None:
-            return None  # without a number, a group coordinator wrote it for the producer
+            return None  # batches that a group coordinator writes for a producer have no sequence number
         if producer.transaction_offset != _NO_OFFSET and not header.is_transactional:
             raise KafkaError(
                 ErrorCode.INVALID_TXN_STATE,
@@ -142,16 +144,16 @@ class ProducerStateManager:
         return None
 
     def last_sequence(self, producer_id: int, epoch: int) -> int:
-        """The number of the last record that the log has of this producer and epoch, or -1."""
+        """Return the last sequence number in the log for this producer id and epoch, or -1."""
         producer = self.producers.get(producer_id)
         if producer is None or producer.epoch != epoch or not producer.batches:
             return NO_SEQUENCE
         return producer.batches[-1].last_sequence
 
     def update(self, header: BatchHeader, marker: TxnMarker | None = None) -> AbortedTransaction | None:
-        """Take note of a batch that is in the log now, with the offsets that it has there.
+        """Update the state for a batch that has been appended. `header` must have the assigned offsets.
 
-        `marker` is what a control batch says. Returns the transaction that it aborted, if it did.
+        `marker` is the content of a control batch. Return the transaction that the marker aborts, if any.
         """
         producer_id = header.producer_id
         if producer_id == NO_PRODUCER_ID:
@@ -167,7 +169,7 @@ class ProducerStateManager:
             producer.coordinator_epoch, producer.marker_offset = marker.coordinator_epoch, header.base_offset
             first, producer.transaction_offset = producer.transaction_offset, _NO_OFFSET
             if first == _NO_OFFSET:
-                return None  # nothing was written here
+                return None  # the transaction has no records in this log
             self._transactions[first] = header.base_offset
             if marker.committed:
                 return None
@@ -191,7 +193,7 @@ class ProducerStateManager:
         return None
 
     def expire(self, before_ms: int) -> None:
-        """Forget the producers whose last batch is older than `before_ms`, unless a transaction of theirs is open."""
+        """Forget the producers whose last batch is older than `before_ms`, unless they have an open transaction."""
         old = [
             producer_id
             for producer_id, producer in self.producers.items()
@@ -202,7 +204,7 @@ class ProducerStateManager:
 
 
 def last_sequence(header: BatchHeader) -> int:
-    """The number of the batch's last record."""
+    """Return the sequence number of the batch's last record."""
     return (header.base_sequence + header.last_offset_delta) % SEQUENCES
 
 
@@ -227,7 +229,10 @@ _PartitionProducer = tuple[str, int, int, int]
 
 
 class RejectedBatch(NamedTuple):
-    """`last_stored` was the producer's last sequence number in the log. After `due_ms` this is forgotten."""
+    """A recently rejected batch, remembered until `due_ms`.
+
+    `last_stored` is the producer's last sequence number in the log at the time of the rejection.
+    """
 
     error: ErrorCode
     last_stored: int
@@ -235,25 +240,25 @@ class RejectedBatch(NamedTuple):
 
 
 class RejectedBatches:
-    """Batches of idempotent producers that this broker has rejected a moment ago. One per broker process.
+    """The batches of idempotent producers that this broker has recently rejected.
 
-    A producer sends up to five batches before it reads an answer. If this broker becomes the leader, or has enough
-    replicas again, between the first and the second one, it rejects the first one, and the sequence number of the
-    second one is a gap. Kafka answers OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka takes this for a loss, begins a new
-    producer epoch, and writes again what may be in the log already. Where the log does not know the producer yet, Kafka
-    even takes the second batch, and can never take the first one again.
+    A producer has up to five batches in flight. Suppose that this broker rejects the first, and then becomes the leader
+    or regains enough replicas before the second, whose sequence number now leaves a gap. Kafka responds with
+    OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka treats that as data loss, starts a new producer epoch, and rewrites records
+    that may already be in the log. If the producer is new to the log, Kafka even accepts the second batch, and can then
+    never accept the first.
 
-    So a batch after a rejected one is rejected for the same reason, and the producer sends both again, in order.
+    Here, a batch that follows a rejected one fails with the same error, so the producer retries both in order.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._rejected: dict[_PartitionProducer, dict[int, RejectedBatch]] = {}
-        """By sequence number."""
+        """The rejected batches of each producer and partition, by first sequence number."""
         self._due: deque[tuple[int, _PartitionProducer, int]] = deque()
 
     def note(self, topic: str, number: int, records: Buffer, error: ErrorCode, stored: ProducerStateManager) -> None:
-        """A batch was rejected. Only what the producer is to send again as it is counts."""
+        """Remember a rejected batch, if its error makes the producer retry it unchanged."""
         found = _producer(topic, number, records)
         if found is not None and error.retriable and error is not ErrorCode.CORRUPT_MESSAGE:
             producer, sequence = found
@@ -263,7 +268,7 @@ class RejectedBatches:
             self._due.append((due_ms, producer, sequence))
 
     def check(self, topic: str, number: int, records: Buffer, stored: ProducerStateManager) -> None:
-        """Raise the `KafkaError` of a batch before this one that was rejected, and was not sent again since."""
+        """Raise the `KafkaError` of an earlier batch of this producer that was rejected and has not been retried."""
         self._forget()
         found = _producer(topic, number, records) if self._rejected else None
         if found is not None and found[0] in self._rejected:
@@ -271,8 +276,8 @@ class RejectedBatches:
             self._rejected[producer].pop(sequence, None)
             last = stored.last_sequence(*producer[2:])
             for before, rejected in self._rejected[producer].items():
-                # Where the log has more of the producer now, another leader took the batch. If this broker did not
-                # lead, the leader may also have answered a batch that the log had already, which adds nothing to it.
+                # If the producer's sequence has advanced, another leader accepted the batch. If this broker was not the
+                # leader, the leader may also have acknowledged it as a duplicate, without advancing the sequence.
                 led = rejected.error is not ErrorCode.NOT_LEADER_OR_FOLLOWER
                 if before < sequence and (last < before or (led and last == rejected.last_stored)):
                     raise KafkaError(rejected.error)
@@ -288,7 +293,7 @@ class RejectedBatches:
 
 
 def _producer(topic: str, number: int, records: Buffer) -> tuple[_PartitionProducer, int] | None:
-    """The producer of an idempotent batch, and its sequence number."""
+    """Return the producer key and the first sequence number of an idempotent batch, or None for any other."""
     if len(records) < HEADER_BYTES:
         return None
     try:

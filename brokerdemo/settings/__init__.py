@@ -1,6 +1,6 @@
 """The settings of brokers, topics and groups, shared by the brokers, the supervisor and the command line.
 
-    model.py         what a setting is: its name, default, validator and scopes, and how scopes override each other
+    model.py         the types that describe a setting, the validators, and the precedence of scopes
     definitions.py   every setting that can be changed while the cluster runs
     group_timing.py  the timeouts of consumer groups, which must be valid in combination
     startup.py       the settings that a broker is started with

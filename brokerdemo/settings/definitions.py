@@ -1,8 +1,9 @@
-"""The live settings of brokers, controller and topics: one definition each.
+"""The definitions of all dynamic settings of brokers, topics and groups.
 
-Kafka counterpart: KafkaConfig and LogConfig. A setting that is defined here is checked by `brokerdemo config set`,
-listed by `config get`, read from the /config znodes by every broker, and available as
-`settings.get(REASSIGN_DELAY_MS, topic)`.
+A setting defined here is validated by `brokerdemo config set`, listed by `config get`, and read from the /config znodes
+by every broker. Code reads it as in `settings.get(REASSIGN_DELAY_MS, topic)`.
+
+Kafka counterpart: KafkaConfig and LogConfig.
 """
 
 import os
@@ -50,7 +51,7 @@ from brokerdemo.znodes import PARTITIONS_MAX
 DAY_MS = 86_400_000
 INT64_MAX = 2**63 - 1
 RACK_LENGTH_MAX = 249
-# A new coordinator reads the whole log of its partition before it serves.
+# Kept small, because a new coordinator must read its partition's whole log before it can serve.
 INTERNAL_SEGMENT_BYTES_MAX = 1 << 20
 PRODUCER = "producer"
 COMPRESSIONS = {"uncompressed": Compression.NONE} | {codec.name.lower(): codec for codec in Compression if codec}
@@ -59,77 +60,77 @@ SETTINGS = ConfigDef()
 
 LOG_LEVEL = SETTINGS.define(
     "log.level", "info", one_of("debug", "info", "warning", "error"), (CLUSTER, BROKER),
-    "The least severe level that a broker writes to its log file.",
+    "The minimum severity of the messages that a broker writes to its log file.",
 )  # fmt: skip
 SESSION_TIMEOUT_MS = SETTINGS.define(
     "session.timeout.ms", 10_000, integer(SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX), (CLUSTER, BROKER),
-    "A broker that is silent for this long counts as dead. The coordination service may grant another value.",
+    "The broker's session timeout: it is considered dead after this long. The server may grant a different value.",
 )  # fmt: skip
 REASSIGN_DELAY_MS = SETTINGS.define(
     "reassign.delay.ms", 10_000, integer(0, 30 * DAY_MS), (CLUSTER, TOPIC),
-    "A broker may be away for this long before its replicas move to other brokers; 0 moves them at once.",
+    "How long a broker may be down before its replicas are moved to other brokers; 0 moves them immediately.",
 )  # fmt: skip
 AUTO_LEADER_REBALANCE = SETTINGS.define(
     "auto.leader.rebalance.enable", True, boolean, (CLUSTER,),
-    "Leadership returns to a partition's first replica once that is in sync again.",
+    "Return leadership to a partition's preferred replica once it is back in sync.",
 )  # fmt: skip
-# librdkafka may wait this long (reconnect.backoff.max.ms) before it connects again to a broker that it could not reach.
-# Without an earlier leadership there, its records never wait for that.
+# librdkafka may wait this long (reconnect.backoff.max.ms) before it reconnects to a broker that was unreachable.
+# Returning leadership to that broker any sooner would make records wait for the reconnect.
 LEADER_IMBALANCE_CHECK_INTERVAL_S = SETTINGS.define(
     "leader.imbalance.check.interval.seconds", 10, integer(0, DAY_MS // 1000), (CLUSTER,),
-    "A broker has to be back for this long before leaderships return to it.",
+    "How long a restarted broker must be up before it gets its preferred leaderships back.",
 )  # fmt: skip
 AUTO_REPLICA_REBALANCE = SETTINGS.define(
     "auto.replica.rebalance.enable", True, boolean, (CLUSTER,),
-    "A broker that joins without replicas gets its share of them from the others.",
+    "Move a share of the replicas to a broker that joins the cluster without any.",
 )  # fmt: skip
 BROKER_RACK = SETTINGS.define(
     "broker.rack", "", short_text(RACK_LENGTH_MAX), (BROKER,),
-    "The broker's rack; the replicas of a partition are spread over racks.",
+    "The broker's rack. The replicas of a partition are spread across racks.",
 )  # fmt: skip
 
 AUTO_CREATE_TOPICS = SETTINGS.define(
     "auto.create.topics.enable", True, boolean, (CLUSTER,),
-    "A topic is created when a client first asks for it.",
+    "Create a topic automatically when a client first requests it.",
 )  # fmt: skip
 NUM_PARTITIONS = SETTINGS.define(
     "num.partitions", 1, integer(1, PARTITIONS_MAX), (CLUSTER,),
-    "The number of partitions of a topic whose creator names none.",
+    "The default number of partitions of a new topic.",
 )  # fmt: skip
 DEFAULT_REPLICATION_FACTOR = SETTINGS.define(
     "default.replication.factor", 3, integer(1, 100), (CLUSTER,),
-    "The replicas of a topic whose creator names none; fewer if fewer brokers are alive. Internal topics grow to it.",
+    "The default replication factor, capped at the number of live brokers. Internal topics grow to it later.",
 )  # fmt: skip
 OFFSETS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
     "offsets.topic.num.partitions", 8, integer(1, 1000), (CLUSTER,),
     "The number of partitions of __consumer_offsets, which is created when a client first looks for a coordinator.",
 )  # fmt: skip
-# Also long enough for a client to learn the partitions of its topics. kafka-python 3.0.12 joins without waiting for
-# that. If it learns them while its group is being assigned, it stays without partitions.
+# This is also long enough for a client to fetch its topics' metadata. kafka-python 3.0.12 joins without waiting for it,
+# and stays without partitions if the metadata arrives during the assignment.
 GROUP_INITIAL_REBALANCE_DELAY_MS = SETTINGS.define(
     "group.initial.rebalance.delay.ms", 300, integer(0, INT32_MAX), (CLUSTER,),
-    "An empty consumer group waits for further members for this long after the first one.",
+    "How long an empty consumer group waits for more members before its first rebalance.",
 )  # fmt: skip
-# Kafka's default is 5000. Members learn of each change at their next heartbeat, so this is how fast a group moves.
+# Kafka's default is 5000. Members see each change at their next heartbeat, so this sets the speed of a rebalance.
 GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS = SETTINGS.define(
     "group.consumer.heartbeat.interval.ms", 1000, integer(1, 60_000), (CLUSTER,),
-    "Members of groups with group.protocol=consumer send heartbeats at this interval, and learn their partitions.",
+    "The heartbeat interval with group.protocol=consumer. Members receive their assignments with heartbeats.",
 )  # fmt: skip
-# Kafka's default is 45000. Nobody reads the partitions of a dead member for so long.
+# Kafka's default is 45000. The partitions of a dead member are not consumed for this long.
 GROUP_CONSUMER_SESSION_TIMEOUT_MS = SETTINGS.define(
     "group.consumer.session.timeout.ms", 10_000, integer(1, 1_800_000), (CLUSTER,),
-    "A member of a group with group.protocol=consumer that is silent for this long loses its partitions.",
+    "The session timeout with group.protocol=consumer: a member without a heartbeat for this long is removed.",
 )  # fmt: skip
 CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS = (
     SETTINGS.define(
         _default.name.removeprefix("group."), _default.default, _default.parse, (GROUP,),
-        f"Replaces {_default.name} for one group.", broker_setting=_default.name,
+        f"Overrides {_default.name} for one group.", broker_setting=_default.name,
     )
     for _default in (GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, GROUP_CONSUMER_SESSION_TIMEOUT_MS)
 )  # fmt: skip
 OFFSETS_RETENTION_MINUTES = SETTINGS.define(
     "offsets.retention.minutes", 7 * 24 * 60, integer(1, INT32_MAX), (CLUSTER,),
-    "A consumer group that had no member and committed nothing for this time is forgotten.",
+    "How long a consumer group and its offsets are kept once it has no members and no commits.",
 )  # fmt: skip
 TRANSACTIONS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
     "transaction.state.log.num.partitions", 8, integer(1, 1000), (CLUSTER,),
@@ -137,11 +138,11 @@ TRANSACTIONS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
 )  # fmt: skip
 MIN_INSYNC_REPLICAS = SETTINGS.define(
     "min.insync.replicas", 2, integer(1, 100), (CLUSTER, TOPIC),
-    "With acks=all, a record is rejected while fewer replicas are in sync. At most the number of replicas counts.",
+    "With acks=all, writes are rejected while fewer replicas are in sync. Capped at the replication factor.",
 )  # fmt: skip
 REPLICA_LAG_TIME_MAX_MS = SETTINGS.define(
     "replica.lag.time.max.ms", 10_000, integer(100, DAY_MS), (CLUSTER,),
-    "A follower that has not caught up for this long leaves the in-sync replicas.",
+    "A follower that has not caught up for this long is removed from the ISR.",
 )  # fmt: skip
 for _for_all, _number, _range, _of_topic in (
     ("log.retention.ms", 7 * DAY_MS, integer(-1, INT64_MAX), "retention.ms"),
@@ -155,26 +156,26 @@ for _for_all, _number, _range, _of_topic in (
     SETTINGS.define(_for_all, _number, _range, (CLUSTER, BROKER), f"The default of {_of_topic} for all topics.")
 RETENTION_MS = SETTINGS.define(
     "retention.ms", 7 * DAY_MS, integer(-1, INT64_MAX), (TOPIC,),
-    "Segments whose records are all older are deleted; -1 keeps them forever.",
+    "Delete a segment when all of its records are older than this; -1 keeps records forever.",
     broker_setting="log.retention.ms",
 )  # fmt: skip
 RETENTION_BYTES = SETTINGS.define(
     "retention.bytes", -1, integer(-1, INT64_MAX), (TOPIC,),
-    "The oldest segments are deleted while a partition is larger; -1 sets no limit.",
+    "Delete the oldest segments while a partition is larger than this; -1 means no limit.",
     broker_setting="log.retention.bytes",
 )  # fmt: skip
 LOG_RETENTION_CHECK_INTERVAL_MS = SETTINGS.define(
     "log.retention.check.interval.ms", 300_000, integer(1, DAY_MS), (CLUSTER, BROKER),
-    "Retention is applied after each of these intervals. Until then, old records can be read.",
+    "How often retention is checked. Expired records stay readable until the next check.",
 )  # fmt: skip
 SEGMENT_BYTES = SETTINGS.define(
     "segment.bytes", 1 << 30, integer(14, INT32_MAX), (TOPIC,),
-    "A log continues in a new file at this size. Retention deletes whole files.",
+    "The maximum size of a segment file. Retention deletes whole segments.",
     broker_setting="log.segment.bytes",
 )  # fmt: skip
 SEGMENT_MS = SETTINGS.define(
     "segment.ms", 7 * DAY_MS, integer(1, INT64_MAX), (TOPIC,),
-    "A log continues in a new file when its records span this time.",
+    "Start a new segment when the timestamps in the current one span this long.",
     broker_setting="log.roll.ms",
 )  # fmt: skip
 MAX_MESSAGE_BYTES = SETTINGS.define(
@@ -184,78 +185,79 @@ MAX_MESSAGE_BYTES = SETTINGS.define(
 )  # fmt: skip
 FLUSH_MESSAGES = SETTINGS.define(
     "flush.messages", INT64_MAX, integer(1, INT64_MAX), (TOPIC,),
-    "When this many records are not synced to the disk, acknowledgements wait for a sync. 1 survives any power cut.",
+    "Acknowledgements wait for an fsync once this many records are unsynced. With 1, records survive a power cut.",
     broker_setting="log.flush.interval.messages",
 )  # fmt: skip
 FLUSH_MS = SETTINGS.define(
     "flush.ms", INT64_MAX, integer(0, INT64_MAX), (TOPIC,),
-    "A record is synced to the disk this long after it was appended. Acknowledgements do not wait for it.",
+    "Sync a record to disk at most this long after it was appended. Acknowledgements do not wait for the sync.",
     broker_setting="log.flush.interval.ms",
 )  # fmt: skip
 CLEANUP_POLICY = SETTINGS.define(
     "cleanup.policy", "delete", list_of("delete", "compact"), (TOPIC,),
-    "delete: retention applies. compact: the newest record of each key stays, in all segments but the last.",
+    "delete: apply retention. compact: keep only the newest record of each key, except in the active segment.",
     broker_setting="log.cleanup.policy",
 )  # fmt: skip
 DELETE_RETENTION_MS = SETTINGS.define(
     "delete.retention.ms", DAY_MS, integer(0, INT64_MAX), (TOPIC,),
-    "Compaction keeps a record without a value for this time, so that consumers see what was deleted.",
+    "How long compaction keeps a tombstone, so that consumers can see the deletion.",
     broker_setting="log.cleaner.delete.retention.ms",
 )  # fmt: skip
 MIN_CLEANABLE_DIRTY_RATIO = SETTINGS.define(
     "min.cleanable.dirty.ratio", 0.5, decimal(0, 1), (TOPIC,),
-    "A log is compacted when this share of it is new since the last time.",
+    "Compact a log when this fraction of it has not been compacted yet.",
     broker_setting="log.cleaner.min.cleanable.ratio",
 )  # fmt: skip
 MIN_COMPACTION_LAG_MS = SETTINGS.define(
     "min.compaction.lag.ms", 0, integer(0, INT64_MAX), (TOPIC,),
-    "A segment is not compacted while it has a younger record.",
+    "Do not compact a segment that has a record younger than this.",
     broker_setting="log.cleaner.min.compaction.lag.ms",
 )  # fmt: skip
 MAX_COMPACTION_LAG_MS = SETTINGS.define(
     "max.compaction.lag.ms", INT64_MAX, integer(1, INT64_MAX), (TOPIC,),
-    "A log is compacted when a new record in it is older, whatever min.cleanable.dirty.ratio says.",
+    "Compact a log when an uncompacted record is older than this, regardless of min.cleanable.dirty.ratio.",
     broker_setting="log.cleaner.max.compaction.lag.ms",
 )  # fmt: skip
 MESSAGE_TIMESTAMP_TYPE = SETTINGS.define(
     "message.timestamp.type", "CreateTime", one_of("CreateTime", "LogAppendTime"), (TOPIC,),
-    "Records keep the producer's timestamp, or get the time at which their leader stores them.",
+    "CreateTime keeps the producer's timestamps. LogAppendTime uses the time at which the leader appends.",
     broker_setting="log.message.timestamp.type",
 )  # fmt: skip
 MESSAGE_TIMESTAMP_BEFORE_MAX_MS = SETTINGS.define(
     "message.timestamp.before.max.ms", INT64_MAX, integer(0, INT64_MAX), (TOPIC,),
-    "Batches with a record that is older than this are rejected.",
+    "Reject a batch with a timestamp further in the past than this.",
     broker_setting="log.message.timestamp.before.max.ms",
 )  # fmt: skip
 MESSAGE_TIMESTAMP_AFTER_MAX_MS = SETTINGS.define(
     "message.timestamp.after.max.ms", INT64_MAX, integer(0, INT64_MAX), (TOPIC,),
-    "Batches with a record whose time is further in the future than this are rejected.",
+    "Reject a batch with a timestamp further in the future than this.",
     broker_setting="log.message.timestamp.after.max.ms",
 )  # fmt: skip
 COMPRESSION_TYPE = SETTINGS.define(
     "compression.type", PRODUCER, one_of(PRODUCER, *COMPRESSIONS), (CLUSTER, BROKER, TOPIC),
-    "producer: batches are stored as they come. The others: the leader recompresses them where they differ.",
+    "producer: store batches as they arrive. Any other value: the leader recompresses batches to that codec.",
 )  # fmt: skip
 COMPRESSION_LEVELS = {
     codec: SETTINGS.define(
         f"compression.{codec}.level", default, integer(lowest, highest), (CLUSTER, BROKER, TOPIC),
-        f"How well the leader compresses with compression.type={codec}.",
+        f"The compression level for compression.type={codec}.",
     )
     for codec, default, lowest, highest in (("gzip", -1, -1, 9), ("lz4", 9, 1, 17), ("zstd", 3, -131072, 22))
 }  # fmt: skip
 
 UNCLEAN_LEADER_ELECTION = SETTINGS.define(
     UNCLEAN_ELECTIONS, False, boolean, (CLUSTER, BROKER, TOPIC),
-    "A replica that is not in sync leads if no other one lives, which loses records. On loopback only, to learn.",
+    "Elect an out-of-sync replica if no in-sync one is alive, which loses records. For teaching; loopback only.",
 )  # fmt: skip
 
-# Settings of Kafka's topics that no code reads, and the names of their defaults for all topics. Tools that copy a topic
-# send all of them. A value that would change nothing they can see is accepted, and any other one is rejected. The last
-# ones have no sentence, because they would only make the list of settings longer for people.
+# Kafka topic settings that have no effect here, each with the name of its broker-level default. Tools that copy a topic
+# send all of them. Values that make no observable difference are accepted, and others are rejected. The last entries
+# have
+# no description, which hides them from `config get`.
 _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
     (
         "file.delete.delay.ms", 60_000, integer(0, INT64_MAX), "log.segment.delete.delay.ms",
-        "No effect: a file is deleted when nobody reads it.",
+        "No effect: a file is deleted as soon as no reader has it open.",
     ),
     (
         "index.interval.bytes", 4096, integer(0, INT32_MAX), "log.index.interval.bytes",
@@ -272,7 +274,7 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
     ),
     (
         "segment.jitter.ms", 0, integer(0, INT64_MAX), "log.roll.jitter.ms",
-        "No effect: a segment lasts for segment.ms.",
+        "No effect: segments roll after exactly segment.ms.",
     ),
     ("leader.replication.throttled.replicas", "", replace(only("", "throttles"), type=ConfigType.LIST), "", ""),
     ("follower.replication.throttled.replicas", "", replace(only("", "throttles"), type=ConfigType.LIST), "", ""),
@@ -291,12 +293,14 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
 for _name, _default, _parse, _broker_setting, _does in _UNREAD:
     SETTINGS.define(_name, _default, _parse, (TOPIC,), _does, broker_setting=_broker_setting)
 
-# What a broker was started with, for clients that ask. Tools look here for Kafka's version.
+# Read-only settings that describe how the broker was started. Tools also read Kafka's version here.
 BROKER_ID = SETTINGS.define("broker.id", -1, integer(-1, INT32_MAX), (), "The broker's id.")
 LOG_DIRS = SETTINGS.define("log.dirs", "", short_text(4096), (), "The broker's data directory.")
-ZOOKEEPER_CONNECT = SETTINGS.define("zookeeper.connect", "", short_text(4096), (), "The coordination service.")
+ZOOKEEPER_CONNECT = SETTINGS.define(
+    "zookeeper.connect", "", short_text(4096), (), "The connect string of the coordination service."
+)
 SETTINGS.define("delete.topic.enable", True, only(True), (), "Topics can be deleted.")
-SETTINGS.define("inter.broker.protocol.version", "3.9", only("3.9"), (), "The version of Kafka that clients see.")
+SETTINGS.define("inter.broker.protocol.version", "3.9", only("3.9"), (), "The Kafka version reported to clients.")
 _FOR_TOOLS: dict[str, Value] = {
     "advertised.listeners": "",
     "authorizer.class.name": "",
@@ -323,7 +327,7 @@ for _name, _default in _FOR_TOOLS.items():
 
 
 def start_values(start: StartSettings) -> dict[str, Value]:
-    """The settings that a broker was given when it was started."""
+    """Return the values of the settings that are determined by the broker's startup options."""
     return {
         BROKER_ID.name: start.broker_id,
         "node.id": start.broker_id,
@@ -347,7 +351,7 @@ def _listeners(start: StartSettings, host: str) -> str:
 
 
 def controller_settings(settings: Settings) -> ControllerSettings:
-    """The part of the settings that the controller decides by."""
+    """Extract the settings that the controller uses."""
     delays = {topic: settings.get(REASSIGN_DELAY_MS, topic) for topic in sorted(settings.topics)}
     return ControllerSettings(
         reassign_delay_ms=settings.get(REASSIGN_DELAY_MS),
@@ -362,10 +366,10 @@ def controller_settings(settings: Settings) -> ControllerSettings:
 
 
 def log_settings(settings: Settings, topic: str) -> LogSettings:
-    """The part of a topic's settings that its logs obey."""
+    """Extract the settings that apply to a topic's logs."""
     flush_messages, flush_ms = settings.get(FLUSH_MESSAGES, topic), settings.get(FLUSH_MS, topic)
     if topic in INTERNAL_TOPICS:
-        # Its leaders replace old segments by the records that still count. Age says nothing about those.
+        # Coordinators compact these logs themselves, and old records may still be current, so retention is off.
         segment_bytes = min(settings.get(SEGMENT_BYTES, topic), INTERNAL_SEGMENT_BYTES_MAX)
         return LogSettings(
             segment_bytes=segment_bytes,
@@ -380,7 +384,7 @@ def log_settings(settings: Settings, topic: str) -> LogSettings:
     segment_ms, max_compaction_lag_ms = settings.get(SEGMENT_MS, topic), settings.get(MAX_COMPACTION_LAG_MS, topic)
     return LogSettings(
         segment_bytes=settings.get(SEGMENT_BYTES, topic),
-        # The last segment is not compacted, so it must not get older than its records may.
+        # The active segment is never compacted, so it must roll within max.compaction.lag.ms.
         segment_ms=min(segment_ms, max_compaction_lag_ms) if compact else segment_ms,
         retention_ms=settings.get(RETENTION_MS, topic) if "delete" in policy else -1,
         retention_bytes=settings.get(RETENTION_BYTES, topic) if "delete" in policy else -1,
@@ -401,5 +405,5 @@ def log_settings(settings: Settings, topic: str) -> LogSettings:
 
 
 def replication_settings(settings: Settings, topic: str) -> ReplicationSettings:
-    """The part of a topic's settings that its leaders obey."""
+    """Extract the settings that a topic's leaders use for replication."""
     return ReplicationSettings(settings.get(MIN_INSYNC_REPLICAS, topic), settings.get(REPLICA_LAG_TIME_MAX_MS))

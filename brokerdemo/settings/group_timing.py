@@ -1,4 +1,4 @@
-"""The timeouts of groups with `group.protocol=consumer`, from the settings of the cluster and of a single group.
+"""Resolves and validates the timeouts of groups with `group.protocol=consumer`, from cluster and group settings.
 
 Kafka counterparts: GroupConfig, GroupConfigManager.
 """
@@ -15,7 +15,7 @@ FAILOVER_TIMEOUT_MS = 45_000
 
 
 def group_timing(settings: Settings, group_id: str) -> GroupTiming:
-    """Return the timeouts of a group. A session timeout that somebody has set also applies after a failover."""
+    """Return the timeouts of a group. An explicitly set session timeout also applies after a failover."""
     interval_ms = settings.get(CONSUMER_HEARTBEAT_INTERVAL_MS, group_id)
     session_ms, source = settings.find(CONSUMER_SESSION_TIMEOUT_MS, group_id)
     if interval_ms >= session_ms:  # a znode was written by hand, or the cluster's value changed after the group's
@@ -24,10 +24,10 @@ def group_timing(settings: Settings, group_id: str) -> GroupTiming:
 
 
 def check_timing(scope: str, config: Mapping[str, str], changed: Collection[str], cluster: Values) -> list[Rejected]:
-    """Reject the changed settings with which members would send heartbeats too rarely to keep their sessions.
+    """Return a rejection for each changed setting if the heartbeat interval is not below the session timeout.
 
-    `config` is the znode of `scope` after the settings `changed` were set or removed. `cluster` has the values that a
-    group inherits.
+    `config` is the content of the znode for `scope` after the settings in `changed` were set or removed. `cluster`
+    holds the values that a group inherits.
     """
     interval, session = CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS
     values = SETTINGS.check(scope, config)[0]

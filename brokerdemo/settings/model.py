@@ -1,11 +1,12 @@
-"""Definitions of live settings: name, default, validator and scopes of each, and which znode's value wins.
+"""The types that describe a dynamic setting (name, default, validator, scopes), and the precedence of scopes.
 
-Kafka counterpart: ConfigDef, and the precedence of DynamicBrokerConfig. The settings themselves are in `settings`.
-The first place that holds a value decides:
+The settings themselves are in `definitions`. The first place that has a value wins:
 
-    of a topic     /config/topics/<t>, then the value that the broker uses for every topic
-    of a group     /config/groups/<g>, then /config/cluster, the default
-    of a broker    /config/brokers/<id>, /config/cluster, the option the broker was started with, the default
+    topic     /config/topics/<t>, then the broker's value for all topics
+    group     /config/groups/<g>, /config/cluster, the default
+    broker    /config/brokers/<id>, /config/cluster, the broker's startup option, the default
+
+Kafka counterpart: ConfigDef, and the precedence of DynamicBrokerConfig.
 """
 
 import difflib
@@ -22,7 +23,7 @@ T = TypeVar("T")
 N = TypeVar("N", int, float)
 Value = str | int | float | bool
 Values = Mapping[str, Value]
-"""Checked values by the name of their setting."""
+"""Validated values, by setting name."""
 
 CLUSTER, BROKER, TOPIC, GROUP = "cluster", "broker", "topic", "group"
 INT32_MAX = 2**31 - 1
@@ -30,7 +31,7 @@ INT32_MAX = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class Validator(Generic[T]):
-    """Turns the text of a setting into its value, or raises ValueError with what to write instead."""
+    """Parses the text of a setting. Raises ValueError with a message that says which values are allowed."""
 
     parse: Callable[[str], T]
     type: ConfigType
@@ -41,11 +42,11 @@ class Validator(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Setting(Generic[T]):
-    """One live setting.
+    """The definition of one dynamic setting.
 
-    `does` is the sentence that `brokerdemo config get` prints; a setting without one is only known to Kafka's clients.
-    `broker_setting` names the setting that holds the default for all topics, where Kafka gave it another name
-    (`retention.ms` and `log.retention.ms`).
+    `does` is the description that `brokerdemo config get` prints; a setting without one is visible only to Kafka
+    clients.
+    `broker_setting` names the broker-level default, such as `log.retention.ms` for `retention.ms`.
     """
 
     name: str
@@ -58,7 +59,7 @@ class Setting(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """A setting that cannot be used as it is written. `hint` is the nearest name of a setting, or empty."""
+    """A setting that failed validation. `hint` is the most similar valid setting name, or empty."""
 
     name: str
     value: str
@@ -67,7 +68,7 @@ class Rejected:
 
 
 class ConfigDef:
-    """A table of settings."""
+    """A registry of setting definitions, by name."""
 
     def __init__(self) -> None:
         self._settings: dict[str, Setting[Any]] = {}
@@ -82,7 +83,7 @@ class ConfigDef:
         *,
         broker_setting: str = "",
     ) -> Setting[T]:
-        """Add a setting to the table, and one for its `broker_setting` if there is none."""
+        """Register and return a setting. Also register its `broker_setting` if that is not defined yet."""
         assert name not in self._settings, f"{name} is defined twice"
         setting = Setting(name, default, parse, frozenset(scopes), does, broker_setting or name)
         self._settings[name] = setting
@@ -97,20 +98,20 @@ class ConfigDef:
         return name in self._settings
 
     def __iter__(self) -> Iterator[Setting[Any]]:
-        """The settings for people, by name."""
+        """Iterate over the documented settings, sorted by name."""
         return (setting for setting in self.all() if setting.does)
 
     def all(self) -> list[Setting[Any]]:
-        """Also those that only Kafka's clients look for."""
+        """Return all settings sorted by name, including the undocumented ones that only Kafka clients ask for."""
         return sorted(self._settings.values(), key=lambda setting: setting.name)
 
     def nearest(self, name: str, scope: str) -> str:
-        """The setting of this scope whose name resembles `name` most; empty when none does."""
+        """Return the name of the setting in `scope` that is most similar to `name`, or "" if none is close."""
         known = [setting.name for setting in self if scope in setting.scopes]
         return next(iter(difflib.get_close_matches(name, known, 1, cutoff=0.5)), "")
 
     def check(self, scope: str, config: Mapping[str, str]) -> tuple[dict[str, Value], list[Rejected]]:
-        """Split the text settings of one znode into values that can be used and settings that cannot."""
+        """Validate the settings of one znode. Return the parsed values and the rejected settings."""
         values: dict[str, Value] = {}
         rejected: list[Rejected] = []
         for name, text in config.items():
@@ -134,9 +135,9 @@ class ConfigDef:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The values in force in one broker: `settings.get(LOG_LEVEL)`, `settings.get(MIN_INSYNC_REPLICAS, "orders")`.
+    """A snapshot of one broker's settings, read as in `settings.get(MIN_INSYNC_REPLICAS, "orders")`.
 
-    `start` holds the settings that the broker was started with, the others hold what the /config znodes say.
+    `start` holds the broker's startup values. The other fields hold the contents of the /config znodes.
     """
 
     start: Values = field(default_factory=dict)
@@ -146,17 +147,19 @@ class Settings:
     groups: Mapping[str, Values] = field(default_factory=dict)
 
     def get(self, setting: Setting[T], topic: str = "") -> T:
-        """The value in force, for one topic or for the broker itself. For a setting of groups, `topic` is the group."""
+        """Return the effective value for the broker, or for `topic`. For a group setting, `topic` is the group id."""
         value: T = self.find(setting, topic)[0]
         return value
 
     def find(self, setting: Setting[Any], topic: str = "") -> tuple[Any, str]:
-        """The value in force and the scope it was set for: topic, broker, cluster, start or default."""
+        """Return the effective value and the scope that it comes from: topic, group, broker, cluster, start
+        or default.
+        """
         _, value, scope = next(self.sources(setting, topic))
         return value, scope
 
     def sources(self, setting: Setting[Any], topic: str = "") -> Iterator[tuple[str, Any, str]]:
-        """Every place that has a value, the one in force first: name of the setting there, value, and scope."""
+        """Yield (setting name, value, scope) for every scope that has a value, highest precedence first."""
         own_scope, by_name = (GROUP, self.groups) if GROUP in setting.scopes else (TOPIC, self.topics)
         if topic and setting.name in by_name.get(topic, {}):
             yield setting.name, by_name[topic][setting.name], own_scope
@@ -167,14 +170,14 @@ class Settings:
 
     @classmethod
     def of(cls, start: Values, by_znode: Mapping[str, Values], broker_id: int) -> "Settings":
-        """The settings of one broker, out of the checked values of each /config znode."""
+        """Build one broker's settings from its startup values and the validated values of each /config znode."""
         prefix = znodes.CONFIG_TOPICS + "/"
         topics = {path.removeprefix(prefix): values for path, values in by_znode.items() if path.startswith(prefix)}
         return cls(
             start,
             by_znode.get(znodes.CONFIG_CLUSTER, {}),
             by_znode.get(znodes.broker_config_path(broker_id), {}),
-            # Coordinators keep the newest record of each key, which administrators know as compaction.
+            # Coordinators compact their topics themselves, so report the policy that administrators expect.
             topics | {name: {"cleanup.policy": "compact", **topics.get(name, {})} for name in INTERNAL_TOPICS},
             {group: values for path, values in by_znode.items() if (group := znodes.group_of_config(path))},
         )
@@ -184,13 +187,13 @@ class Settings:
 
 
 def integer(minimum: int, maximum: int) -> Validator[int]:
-    """Whole numbers from `minimum` to `maximum`."""
+    """Return a validator for integers from `minimum` to `maximum`."""
     kind = ConfigType.INT if maximum <= INT32_MAX else ConfigType.LONG
     return Validator(_number(int, "a whole number", minimum, maximum), kind)
 
 
 def decimal(minimum: float, maximum: float) -> Validator[float]:
-    """Numbers from `minimum` to `maximum`."""
+    """Return a validator for floating-point numbers from `minimum` to `maximum`."""
     return Validator(_number(float, "a number", minimum, maximum), ConfigType.DOUBLE)
 
 
@@ -208,7 +211,7 @@ def _number(read: Callable[[str], N], name: str, minimum: N, maximum: N) -> Call
 
 
 def one_of(*choices: str) -> Validator[str]:
-    """One of these words, in lower or upper case."""
+    """Return a validator that accepts one of `choices`, ignoring case."""
     by_lower_case = {choice.lower(): choice for choice in choices}
 
     def parse(text: str) -> str:
@@ -220,7 +223,7 @@ def one_of(*choices: str) -> Validator[str]:
 
 
 def list_of(*choices: str) -> Validator[str]:
-    """Any of these words with commas between them, in lower or upper case."""
+    """Return a validator for a comma-separated list of `choices`, ignoring case."""
     one = one_of(*choices)
 
     def parse(text: str) -> str:
@@ -236,11 +239,11 @@ def _boolean(text: str) -> bool:
 
 
 boolean = Validator(_boolean, ConfigType.BOOLEAN)
-"""`true` or `false`, in lower or upper case."""
+"""A validator that accepts `true` or `false`, ignoring case."""
 
 
 def only(value: T, missing: str = "other values") -> Validator[T]:
-    """This one value, where Kafka has others. `missing` names what they would need, in the plural."""
+    """Return a validator that accepts only `value`. `missing` names the unsupported feature, in the plural."""
 
     def parse(text: str) -> T:
         if text.lower() != as_text(value).lower():
@@ -252,7 +255,7 @@ def only(value: T, missing: str = "other values") -> Validator[T]:
 
 
 def short_text(length_max: int) -> Validator[str]:
-    """At most `length_max` printable characters."""
+    """Return a validator for text of at most `length_max` printable characters."""
 
     def parse(text: str) -> str:
         if len(text) > length_max or not text.isprintable():
@@ -269,9 +272,9 @@ def _version(text: str) -> str:
 
 
 version = Validator(_version, ConfigType.STRING)
-"""A version of Apache Kafka."""
+"""A validator for Apache Kafka version strings, such as `3.9` or `3.0-IV1`."""
 
 
 def as_text(value: object) -> str:
-    """A value as it stands in a znode: Kafka writes `true` and `false`."""
+    """Format a value for a znode. Booleans become `true` and `false`, as in Kafka."""
     return ("true" if value else "false") if isinstance(value, bool) else str(value)

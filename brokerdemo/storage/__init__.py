@@ -1,5 +1,8 @@
-"""Logs of partitions on disk, in Apache Kafka's formats. Blocking file I/O, no trio.
+"""Partition logs on disk, in Apache Kafka's formats. This package uses blocking file I/O and no trio.
 
-`partition_log` the log of one replica · `log_validator` what a leader checks first · `log_loader` opens a log after a
-kill · `segments`, `segment`, `index` its files · `producer_snapshots`, `log_directory` what lies beside them
+partition_log                      the log of one replica
+log_validator                      validation of batches before the leader appends them
+log_loader, power_cuts             recovery after a crash or a power cut
+segments, segment, index           the segment and index files
+producer_snapshots, log_directory  the other files in a log's directory
 """

@@ -1,12 +1,12 @@
 """The indexes of a segment: from offsets to file positions (.index), and from timestamps to offsets (.timeindex).
 
-Both are sparse, and both are caches of what the .log file says. They live in memory and are written to their files now
-and then, so that an append costs no second write. What a kill leaves unwritten is read from the .log file again.
+Both are sparse and can be rebuilt from the .log file. They are kept in memory and written out periodically, so that an
+append costs only one write. Entries lost in a crash are rebuilt from the .log file.
 
-    .index      int32 offset of a batch's last record, less the segment's base | int32 position of the batch
-    .timeindex  int64 highest timestamp so far, in ms | int32 offset of the batch's last record, less the segment's base
+    .index      int32 relative offset of a batch's last record | int32 position of the batch
+    .timeindex  int64 highest timestamp so far, in ms | int32 relative offset of the batch's last record
 
-Kafka counterpart: OffsetIndex, TimeIndex.
+A relative offset is counted from the segment's base offset. Kafka counterpart: OffsetIndex, TimeIndex.
 """
 
 import os
@@ -21,7 +21,7 @@ NO_LIMIT = 2**31
 
 
 class _Index:
-    """Entries of (key, value), both rising. Kafka counterpart: AbstractIndex."""
+    """A file-backed list of (key, value) entries, increasing in both. Kafka counterpart: AbstractIndex."""
 
     _entry: ClassVar[struct.Struct]
     _key_type: ClassVar[str]
@@ -31,7 +31,7 @@ class _Index:
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything; the file stays as it is."""
+        """Drop all entries from memory, without changing the file."""
         self._keys, self._values = array(self._key_type), array("i")
         self._written = 0
 
@@ -41,9 +41,9 @@ class _Index:
         return (self._keys[-1], self._values[-1]) if self._keys else (-1, 0)
 
     def read(self, limit: int = NO_LIMIT) -> None:
-        """Take the entries of the file whose values lie below `limit`.
+        """Load the file's entries whose values are below `limit`.
 
-        A broker of Apache Kafka that was killed leaves zeros after the last entry; they go as well.
+        Trailing zeros, which a killed Apache Kafka broker leaves in its indexes, are dropped too.
         """
         entries = list(self._entry.iter_unpack(_read_whole(self.path, self._entry.size)))
         while entries and not (entries[-1][0] > 0 and entries[-1][1] < limit):
@@ -57,41 +57,41 @@ class _Index:
         self._values.append(value)
 
     def truncate(self, value: int) -> None:
-        """Forget the entries with this value or a higher one."""
+        """Remove the entries whose value is `value` or higher."""
         keep = bisect_left(self._values, value)
         del self._keys[keep:], self._values[keep:]
         self._written = min(self._written, keep)
 
     def write(self) -> None:
-        """Bring the file up to date."""
+        """Write the new entries to the file, and truncate it after the last one."""
         new = zip(self._keys[self._written :], self._values[self._written :], strict=True)
         _write_end(self.path, self._written * self._entry.size, b"".join(self._entry.pack(*entry) for entry in new))
         self._written = len(self._keys)
 
 
 class OffsetIndex(_Index):
-    """Entries of (relative offset, position)."""
+    """A sparse index from relative offsets to file positions."""
 
     _entry, _key_type = struct.Struct(">ii"), "i"
 
     def position_before(self, offset: int) -> int:
-        """Where to look for the batch that holds `offset`: the position of that batch, or of one before it."""
+        """Return the position from which to scan for `offset`: that of its batch or of an earlier one."""
         place = bisect_right(self._keys, offset)
         return self._values[place - 1] if place else 0
 
     def last_position(self, limit: int) -> int:
-        """The last position up to `limit`; 0, where the first batch begins, if there is none."""
+        """Return the last indexed position up to `limit`, or 0 if there is none."""
         place = bisect_right(self._values, limit)
         return self._values[place - 1] if place else 0
 
 
 class TimeIndex(_Index):
-    """Entries of (highest timestamp so far, relative offset)."""
+    """A sparse index from the highest timestamp so far to relative offsets."""
 
     _entry, _key_type = struct.Struct(">qi"), "q"
 
     def last_written_ms(self) -> int:
-        """The highest timestamp in the file, or -1, without reading the rest of it."""
+        """Return the highest timestamp in the index file, or -1. Only the last entry is read."""
         try:
             with open(self.path, "rb") as file:
                 entries = file.seek(0, os.SEEK_END) // self._entry.size
@@ -101,23 +101,23 @@ class TimeIndex(_Index):
             return -1
 
     def add(self, key: int, value: int) -> None:
-        """A timestamp that is not higher than the last one adds nothing."""
+        """Add an entry, unless its timestamp is not higher than the last one."""
         if key > self.last[0]:
             super().add(key, value)
 
     def offset_before(self, timestamp_ms: int) -> int:
-        """A relative offset before which every timestamp is lower than `timestamp_ms`."""
+        """Return a relative offset before which every timestamp is lower than `timestamp_ms`."""
         place = bisect_left(self._keys, timestamp_ms)
         return self._values[place - 1] if place else 0
 
     def entry_before(self, offset: int) -> tuple[int, int]:
-        """(timestamp, relative offset) of the last entry before the relative `offset`, or (-1, 0)."""
+        """Return the last (timestamp, relative offset) entry before the relative `offset`, or (-1, 0)."""
         place = bisect_left(self._values, offset)
         return (self._keys[place - 1], self._values[place - 1]) if place else (-1, 0)
 
 
 def _read_whole(path: str, entry_bytes: int) -> bytes:
-    """Every whole entry of the file; none where there is no file."""
+    """Return the file's contents without any trailing partial entry, or b"" if it does not exist."""
     try:
         fd = os.open(path, os.O_RDONLY)
     except FileNotFoundError:
@@ -130,12 +130,12 @@ def _read_whole(path: str, entry_bytes: int) -> bytes:
 
 
 def _write_end(path: str, position: int, data: bytes) -> None:
-    """Make `data` the end of the file, from `position` on."""
+    """Write `data` at `position` and truncate the file after it."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT, 0o644)
     try:
         disk.before_write()
         if os.pwrite(fd, data, position) < len(data):
-            raise OSError(f"{path}: the disk took a part of the entries only")
+            raise OSError(f"{path}: only part of the index entries could be written")
         os.ftruncate(fd, position + len(data))
     finally:
         os.close(fd)

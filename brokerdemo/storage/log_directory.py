@@ -1,4 +1,4 @@
-"""What a log has in its directory beside the segments, and what becomes of the log when the disk fails.
+"""A log's checkpoint and metadata files, the deletion of its directory, and the handling of disk errors.
 
     <topic>-<n>/partition.metadata            version and topic id
     <topic>-<n>/leader-epoch-checkpoint       "0", the number of lines, then "<epoch> <start offset>" each
@@ -8,10 +8,10 @@
     replication-offset-checkpoint             "0", the number of lines, then one for each partition:
                                               "<topic> <partition> <high watermark> <topic id>"
 
-The directory appears with the log's first record. A file is replaced as a whole, so a kill leaves the old one or the
-new one. A topic may be deleted and made again under its name while a broker is away, so what is said of a log lies in
-the log's directory or carries the topic id. A file of a later version is rejected with `NewerFormatError`, and errors
-of the disk become `KafkaError`s with KAFKA_STORAGE_ERROR.
+The directory is created with the log's first record. Files are replaced atomically, so a crash leaves either the old or
+the new version. A topic may be deleted and recreated while a broker is down, so all data about a log is either in its
+directory or tagged with the topic id. A file with a newer format version raises `NewerFormatError`, and disk errors
+become `KafkaError`s with KAFKA_STORAGE_ERROR.
 
 Kafka counterparts: CheckpointFile, PartitionMetadataFile.
 """
@@ -32,12 +32,17 @@ HIGH_WATERMARKS = "replication-offset-checkpoint"
 
 _VERSION = 0
 _SUFFIX = "-delete"
-# With the id and the suffix, within the 255 bytes that a file name may have.
+# Leaves room for the id and the suffix within the 255 bytes of a file name.
 _NAME_KEPT = 200
 
 
 class LogDirectory:
-    """`rejection` says why the log takes no more records. `disk_failed` is told of each failure of the disk."""
+    """The paths and the error state of one log's directory.
+
+    Once `rejection` is set, it is the reason why the log accepts no more records. `disk_failed` is called with a
+    message
+    for each disk error.
+    """
 
     def __init__(self, path: str, topic_id: bytes) -> None:
         self.path = path
@@ -56,7 +61,7 @@ class LogDirectory:
         write_topic_id(self.metadata_path, self.topic_id)
 
     def write_epochs(self, entries: list[tuple[int, int]]) -> None:
-        """Write them if they have changed. The first call makes the directory: an epoch comes before its records."""
+        """Write the leader epoch checkpoint if it has changed. Create the directory first if it is missing."""
         if entries == self.written_epochs:
             return
         try:
@@ -67,10 +72,10 @@ class LogDirectory:
         self.written_epochs = list(entries)
 
     def write_recovery_point(self, offset: int) -> None:
-        """Note that the records before `offset` are on the disk.
+        """Record that the records before `offset` are synced to disk.
 
-        This follows every sync, so the file has a fixed length and is overwritten in place. It need not be synced
-        itself: an older value only makes the repair after a power cut read more.
+        This runs after every sync, so the file has a fixed length and is overwritten in place. It need not be synced
+        itself: an older value only makes recovery after a power cut read more.
         """
         fd = os.open(self.recovery_point_path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
         try:
@@ -79,12 +84,12 @@ class LogDirectory:
             os.close(fd)
 
     def discard(self) -> None:
-        """Remove it from the data directory. Slices that were handed out stay readable."""
+        """Rename the directory for later deletion. Existing log slices stay readable."""
         with suppress(FileNotFoundError):
             discard(self.path)
 
     def failure(self, error: OSError) -> KafkaError:
-        """The error for the client."""
+        """Report a disk error through `disk_failed`, and return the `KafkaError` for the client."""
         reason = f"the log {self.path} failed: {error}"
         self.disk_failed(reason)
         return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, reason)
@@ -98,7 +103,7 @@ class LogDirectory:
 
     @contextmanager
     def no_way_back(self) -> Iterator[None]:
-        """Around a change of several files. After an error in the middle the log takes no record until it is opened."""
+        """Guard a change to several files: after a disk error, the log rejects appends until it is reopened."""
         try:
             yield
         except OSError as error:
@@ -108,22 +113,22 @@ class LogDirectory:
 
 
 def is_log_directory(path: Path) -> bool:
-    """Return whether a path is the directory of a log, and not a discarded one or another file."""
+    """Return True if the path is a log's directory, and not a discarded one or some other file."""
     return path.name.rpartition("-")[2].isdigit() and path.is_dir()
 
 
 def discard(path: str, label: str = "") -> None:
-    """Rename a log's directory, or a file in it, to its path or `label` with a suffix. A slice that reads it goes on.
+    """Rename a log's directory or file to `label` (by default its own path) with a unique `-delete` suffix.
 
-    To unlink a gigabyte takes a tenth of a second, in which a broker would serve no client. The broker therefore calls
-    `remove_discarded` in a thread, and once at its start. Kafka uses the same suffix.
+    Unlinking a gigabyte takes a tenth of a second, during which the broker could not serve clients. It therefore calls
+    `remove_discarded` later, in a thread. Existing log slices stay readable. Kafka uses the same suffix.
     """
     data_directory, name = os.path.split(label or path)
     os.rename(path, f"{data_directory}/{name[:_NAME_KEPT]}.{uuid.uuid4().hex}{_SUFFIX}")
 
 
 def remove_discarded(data_directory: str | os.PathLike[str]) -> int:
-    """Unlink everything that was discarded. Returns how many files and directories there were."""
+    """Delete all discarded files and directories, and return how many there were."""
     removed = 0
     with os.scandir(data_directory) as entries:
         for entry in entries:
@@ -146,9 +151,9 @@ def _write_lines(path: str, lines: Iterable[str]) -> None:
 
 
 def _read_lines(path: str, *columns: int) -> list[list[str]]:
-    """The fields of each line, which may have these numbers of them.
+    """Read a checkpoint file and return the fields of each line. `columns` lists the allowed field counts.
 
-    Raises `ValueError` naming the file where it is not a checkpoint file.
+    Raise `ValueError` if the file is malformed.
     """
     with open(path, encoding="utf-8") as file:
         version, count, *lines = file.read().split("\n")[:-1] or ["", ""]
@@ -156,20 +161,20 @@ def _read_lines(path: str, *columns: int) -> list[list[str]]:
     if version.isdecimal():
         check_version(path, int(version), _VERSION)
     if version != str(_VERSION) or count != str(len(rows)) or any(len(row) not in columns for row in rows):
-        raise ValueError(f"{path} is not a whole checkpoint file of version {_VERSION}")
+        raise ValueError(f"{path} is not a complete checkpoint file of version {_VERSION}")
     return rows
 
 
 def write_offsets(path: str, offsets: Mapping[tuple[str, int, bytes], int]) -> None:
-    """One offset for each (topic, partition, topic id)."""
+    """Write a checkpoint file with one offset for each (topic, partition, topic id)."""
     lines = ((topic, partition, offset, topic_id_text(of)) for (topic, partition, of), offset in offsets.items())
     _write_lines(path, (" ".join(map(str, line)) for line in lines))
 
 
 def read_offsets(path: str) -> dict[tuple[str, int, bytes], int]:
-    """Empty where there is no file. Earlier releases wrote no topic id; it is b"" then.
+    """Read a checkpoint file of offsets by (topic, partition, topic id). Return {} if it does not exist.
 
-    Raises `ValueError` for a damaged file.
+    The topic id is b"" in files from earlier releases. Raise `ValueError` if the file is malformed.
     """
     try:
         rows = _read_lines(path, 3, 4)
@@ -179,22 +184,22 @@ def read_offsets(path: str) -> dict[tuple[str, int, bytes], int]:
 
 
 def write_epochs(path: str, entries: Iterable[tuple[int, int]]) -> None:
-    """(leader epoch, start offset) pairs."""
+    """Write a leader epoch checkpoint file from (epoch, start offset) pairs."""
     _write_lines(path, (f"{epoch} {start_offset}" for epoch, start_offset in entries))
 
 
 def read_epochs(path: str) -> list[tuple[int, int]]:
-    """Raises `FileNotFoundError`, or `ValueError` for a damaged file."""
+    """Read a leader epoch checkpoint file. Raise `FileNotFoundError`, or `ValueError` if it is malformed."""
     return [(int(epoch), int(start_offset)) for epoch, start_offset in _read_lines(path, 2)]
 
 
 def write_offset(path: str, offset: int) -> None:
-    """A file that holds one offset."""
+    """Write a checkpoint file that holds a single offset."""
     _write_lines(path, [str(offset)])
 
 
 def read_offset(path: str) -> int:
-    """0 where there is no file, or a damaged one."""
+    """Read a single-offset checkpoint file. Return 0 if it is missing or malformed."""
     try:
         ((offset,),) = _read_lines(path, 1)
         return int(offset)
@@ -203,12 +208,12 @@ def read_offset(path: str) -> int:
 
 
 def write_topic_id(path: str, topic_id: bytes) -> None:
-    """The 16 bytes of a topic id, as Kafka's clients and tools print it."""
+    """Write a partition.metadata file, with the topic id in Kafka's base64 notation."""
     replace_file(path, f"version: 0\ntopic_id: {topic_id_text(topic_id)}\n", sync=False)
 
 
 def read_topic_id(path: str) -> bytes | None:
-    """None where the file does not exist or names no topic id."""
+    """Return the topic id in a partition.metadata file, or None if the file is missing or has none."""
     try:
         with open(path, encoding="utf-8") as file:
             fields = dict(line.split(": ", 1) for line in file.read().splitlines() if ": " in line)

@@ -1,7 +1,7 @@
-"""Opens what an earlier process has left of a log, which may have been killed at any time.
+"""Loads a log from disk, and recovers it if the previous process was killed.
 
-Every whole batch stays. The caches beside the .log files are trusted as far as they fit; what is missing there is read
-from the batches. Kafka counterpart: LogLoader.
+Every complete batch is kept. Indexes and snapshots are used as far as they are consistent with the .log files, and the
+rest is rebuilt from the batches. Kafka counterpart: LogLoader.
 """
 
 import os
@@ -16,7 +16,11 @@ from brokerdemo.storage.segments import Segments, finish_replacement
 
 
 class LoadedLog(NamedTuple):
-    """`cut_bytes` were removed after the last whole batch. No snapshot holds the last `unsaved_batches`."""
+    """The result of loading a log.
+
+    `cut_bytes` is the size of the torn tail that was removed. `unsaved_batches` counts the batches after the last
+    producer snapshot.
+    """
 
     segments: Segments
     producers: StoredProducers
@@ -25,9 +29,9 @@ class LoadedLog(NamedTuple):
 
 
 def load(directory: str, topic_id: bytes) -> LoadedLog | None:
-    """The log in this directory; None where there are no records.
+    """Load the log in `directory`. Return None if it has no segments.
 
-    Raises `KafkaError` INCONSISTENT_TOPIC_ID where they belong to another topic, and `OSError`.
+    Raise `KafkaError` with INCONSISTENT_TOPIC_ID if it belongs to a different topic id, and `OSError` on disk errors.
     """
     try:
         sizes, snapshots = _finished_files(directory)
@@ -52,7 +56,7 @@ def load(directory: str, topic_id: bytes) -> LoadedLog | None:
 
 
 def _finished_files(directory: str) -> tuple[dict[int, int], list[int]]:
-    """The sizes of the segments by their first offsets, and the offsets of the snapshots."""
+    """Finish any interrupted compaction. Return the segment sizes by base offset, and the snapshot offsets."""
     sizes: dict[int, int] = {}
     snapshots: list[int] = []
     unfinished: list[str] = []
@@ -76,7 +80,7 @@ def _check_topic_id(directory: str, topic_id: bytes) -> None:
     metadata = f"{directory}/partition.metadata"
     found = read_topic_id(metadata)
     if found is None:
-        write_topic_id(metadata, topic_id)  # a kill came between the directory and this file
+        write_topic_id(metadata, topic_id)  # the process died just after creating the directory
     elif found != topic_id:
         raise KafkaError(
             ErrorCode.INCONSISTENT_TOPIC_ID,
@@ -85,7 +89,7 @@ def _check_topic_id(directory: str, topic_id: bytes) -> None:
 
 
 def _resume(segments: Segments, producers: StoredProducers) -> None:
-    """Find the newest snapshot up to which the last segment can be trusted; what comes after it is read again."""
+    """Resume from the newest snapshot that is consistent with the last segment. The caller replays the rest."""
     last = segments.last
     file_bytes = last.size_bytes
     for offset in reversed(producers.offsets):
@@ -99,7 +103,9 @@ def _resume(segments: Segments, producers: StoredProducers) -> None:
 
 
 def load_epochs(path: str, segments: Segments) -> tuple[list[tuple[int, int]], LeaderEpochs]:
-    """What the file at `path` says, and the leader epochs of the log: from there, or else from its batches."""
+    """Return the entries of the checkpoint at `path`, and the log's epochs: from that file, or else from the
+    batches.
+    """
     written: list[tuple[int, int]] = []
     try:
         written = read_epochs(path)

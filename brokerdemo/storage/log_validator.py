@@ -1,7 +1,7 @@
-"""What a leader looks at before it stores a client's batch, and what it changes. Kafka counterpart: LogValidator.
+"""Validates and transforms a producer's batch before the leader appends it. Kafka counterpart: LogValidator.
 
-Kafka reads every record. Here a short batch is read, and the beginning of a long one, which takes a small part of the
-time that a client needs to build it. A client that builds batches wrongly does it with short ones, too.
+Kafka parses every record. Here a small batch is checked completely, but a large one only at its beginning, which keeps
+validation much cheaper than building the batch. A client that encodes batches wrongly does so for small ones too.
 """
 
 from dataclasses import dataclass
@@ -26,8 +26,8 @@ from brokerdemo.kafka.record_batch import (
     with_compression,
 )
 
-# The parts of a long batch that are read: the lengths of the first records, all fields of the very first ones, and what
-# is compressed only up to these sizes.
+# Limits of validation: how many records have their length checked, how many have all fields checked, and up to which
+# compressed and uncompressed sizes a batch is decompressed.
 RECORDS_MAX = 200
 RECORDS_IN_FULL = 3
 PACKED_BYTES_MAX = 32 * 1024
@@ -38,7 +38,7 @@ NO_LIMIT_MS = (1 << 63) - 1
 
 @dataclass(frozen=True, slots=True)
 class LogSettings:
-    """The settings of a topic that its logs obey, with Kafka's names and defaults. -1: no limit."""
+    """The topic settings that apply to a log, with Kafka's names and defaults. -1 means no limit."""
 
     segment_bytes: int = 1 << 30
     segment_ms: int = 7 * 24 * 3600 * 1000
@@ -46,7 +46,7 @@ class LogSettings:
     retention_bytes: int = -1
     max_message_bytes: int = (1 << 20) + 12
     compact: bool = False
-    """Whether cleanup.policy names it."""
+    """True if `cleanup.policy` includes `compact`."""
     delete_retention_ms: int = 24 * 3600 * 1000
     min_cleanable_dirty_ratio: float = 0.5
     min_compaction_lag_ms: int = 0
@@ -55,16 +55,19 @@ class LogSettings:
     timestamp_before_max_ms: int = (1 << 63) - 1
     timestamp_after_max_ms: int = (1 << 63) - 1
     compression: int | None = None
-    """None: as the producer compressed."""
+    """The codec to store batches with, or None to keep the producer's."""
     compression_level: int | None = None
     flush_messages: int = (1 << 63) - 1
     flush_ms: int = NO_LIMIT_MS
 
 
 def check_produced(batch: memoryview, settings: LogSettings) -> BatchHeader:
-    """The header of the one batch that a produce request holds for a partition. Raises `KafkaError`."""
+    """Validate the batch that a Produce request has for one partition, and return its header.
+
+    May raise `KafkaError`.
+    """
     if len(batch) < HEADER_BYTES or batch[MAGIC_AT] != MAGIC:
-        raise _invalid(f"a produce request has to hold one record batch of version {MAGIC} for each partition")
+        raise _invalid(f"a produce request must contain one record batch of version {MAGIC} per partition")
     header = read_header(batch)
     size_bytes = header.size_bytes
     _check_size(size_bytes, settings)
@@ -75,14 +78,14 @@ def check_produced(batch: memoryview, settings: LogSettings) -> BatchHeader:
         )
     if size_bytes != len(batch):
         raise _invalid(
-            f"a produce request has to hold one whole record batch for each partition; "
+            f"a produce request must contain one complete record batch per partition; "
             f"this one has {size_bytes} bytes, and {len(batch)} were sent"
         )
     check(header, batch)
     if header.record_count < 1 or header.last_offset_delta != header.record_count - 1:
         raise _invalid(f"a record batch with {header.record_count} records and {header.last_offset_delta + 1} offsets")
     if header.base_offset != 0:
-        raise _invalid(f"a producer's record batch begins at offset 0, not at {header.base_offset}")
+        raise _invalid(f"a producer's record batch must begin at offset 0, not {header.base_offset}")
     if header.is_control:
         raise _invalid("only brokers write control batches")
     if header.producer_id != NO_PRODUCER_ID and header.base_sequence < 0:
@@ -94,9 +97,9 @@ def check_produced(batch: memoryview, settings: LogSettings) -> BatchHeader:
 
 
 def as_configured(header: BatchHeader, batch: memoryview, settings: LogSettings, now_ms: int) -> memoryview:
-    """The batch with the topic's compression, and with append times if the topic has them.
+    """Return the batch with the topic's compression and timestamp type applied.
 
-    Raises `KafkaError` for a batch that grows too large, and for timestamps that the topic does not take.
+    Raise `KafkaError` if the result is too large, or if a timestamp is outside the topic's limits.
     """
     if settings.compression not in (None, header.compression):
         batch = memoryview(with_compression(header, batch, settings.compression, settings.compression_level))
@@ -119,7 +122,7 @@ def _check_size(size_bytes: int, settings: LogSettings) -> None:
 
 
 def _check_records(header: BatchHeader, batch: memoryview) -> None:
-    """Whether each record is as long as it says, and whether there are as many as the header says."""
+    """Raise `KafkaError` unless the record lengths and the record count are consistent with the batch."""
     packed = batch[HEADER_BYTES:]
     body: Buffer = packed
     if header.compression != Compression.NONE:
@@ -135,7 +138,7 @@ def _check_records(header: BatchHeader, batch: memoryview) -> None:
     try:
         for number in range(min(header.record_count, RECORDS_MAX)):
             low = body[at]
-            if low < 0x80:  # the lengths of short records, without a call
+            if low < 0x80:  # inline varint decoding for short records
                 begin = at + 1
                 at = begin + (low >> 1)
             elif (high := body[at + 1]) < 0x80:
@@ -149,11 +152,14 @@ def _check_records(header: BatchHeader, batch: memoryview) -> None:
         if at > len(body) or (at < len(body) and header.record_count <= RECORDS_MAX):
             raise IndexError
     except IndexError:
-        raise _invalid(f"the record batch does not consist of {header.record_count} whole records") from None
+        raise _invalid(f"the record batch does not consist of {header.record_count} complete records") from None
 
 
 def _check_fields(body: Buffer, at: int, end: int, offset_delta: int | None) -> None:
-    """Kafka compares the offsets of compressed records only. Raises `IndexError`."""
+    """Raise `IndexError` if a record's fields do not fill it exactly, or its offset delta is not `offset_delta`.
+
+    Pass None to skip the offset check. Like Kafka, the caller checks the offsets of compressed records only.
+    """
     _, at = read_varint(body, at + 1)  # timestamp
     found, at = read_varint(body, at)
     for _ in range(2):  # key and value
@@ -168,18 +174,18 @@ def _check_fields(body: Buffer, at: int, end: int, offset_delta: int | None) -> 
 
 
 def _check_keys(header: BatchHeader, batch: memoryview) -> None:
-    """Compaction keeps the newest record of each key, so a record without one has no place in the topic."""
+    """Raise `InvalidRecordsError` for records without a key, which a compacted topic cannot store."""
     found = enumerate(keyed_records(header, body_of(header, batch)))
     keyless = [number for number, record in found if record.key is None]
     if keyless:
-        reason = "the topic is compacted, and takes no record without a key"
+        reason = "a compacted topic does not accept a record without a key"
         raise InvalidRecordsError(ErrorCode.INVALID_RECORD, dict.fromkeys(keyless, reason))
 
 
 def _check_timestamps(batch: memoryview, settings: LogSettings, now_ms: int) -> None:
     earliest, latest = now_ms - settings.timestamp_before_max_ms, now_ms + settings.timestamp_after_max_ms
     wrong = {
-        number: f"the record's time is {record.timestamp_ms}, and the topic takes {earliest} to {latest}"
+        number: f"timestamp {record.timestamp_ms} is outside the allowed range, {earliest} to {latest}"
         for number, record in enumerate(records(batch))
         if record.timestamp_ms != NO_TIMESTAMP_MS and not earliest <= record.timestamp_ms <= latest
     }

@@ -1,23 +1,25 @@
-"""The log of one replica: segments of record batches, leader epochs and producers, in Kafka's files.
+"""The log of one replica: its record batches, leader epochs and producer state, stored in Kafka's file formats.
 
     <data directory>/<topic>-<partition>/
-        00000000000000000000.log        record batches, one after the other
-        00000000000000000000.index      offset -> position        \\  caches: what is missing there
-        00000000000000000000.timeindex  timestamp -> offset        |  is read from the .log files
-        00000000000000000000.snapshot   producers before an offset |
-        00000000000000000000.txnindex   aborted transactions       /
-        leader-epoch-checkpoint         written before the first record of an epoch
-        log-start-offset-checkpoint     where a client asked to delete the records before an offset
-        cleaner-offset-checkpoint       up to where the log is compacted
-        recovery-point-offset-checkpoint  up to where the log is synced to the disk
-        partition.metadata              the topic id
+        00000000000000000000.log          record batches
+        00000000000000000000.index        offset -> position
+        00000000000000000000.timeindex    timestamp -> offset
+        00000000000000000000.snapshot     the producer state at an offset
+        00000000000000000000.txnindex     aborted transactions
+        leader-epoch-checkpoint           written before the first record of an epoch
+        log-start-offset-checkpoint       the offset set by DeleteRecords
+        cleaner-offset-checkpoint         how far the log is compacted
+        recovery-point-offset-checkpoint  how far the log is synced to disk
+        partition.metadata                the topic id
 
-The directory appears with the first record. What was appended survives `kill -9`, because the page cache belongs to
-the kernel. A power cut may take the records from `flushed_offset` on (`power_cuts.py`). All calls block, on the page
-cache as a rule; the caller syncs in a thread, between `begin_flush` and `finish_flush`. One task owns a log.
+The indexes and snapshots are caches: whatever they lack is rebuilt from the .log files.
 
-Errors are `KafkaError`s whose code a client understands. A disk that is full or fails gives KAFKA_STORAGE_ERROR, and
-the log holds what it held before the call.
+The directory is created with the first record. Appended records survive `kill -9`, because they are in the kernel's
+page cache. A power cut may lose the records from `flushed_offset` on (`power_cuts.py`). All calls block, normally only
+on the page cache; the caller runs fsync in a thread, between `begin_flush` and `finish_flush`. One task owns a log.
+
+Errors are raised as `KafkaError`s with a code for the client. A full or failing disk gives KAFKA_STORAGE_ERROR and
+leaves the log as it was before the call.
 
 Kafka counterpart: UnifiedLog, LocalLog.
 """
@@ -50,8 +52,8 @@ from brokerdemo.storage.producer_snapshots import StoredProducers
 from brokerdemo.storage.segment import RELATIVE_OFFSET_MAX, LogSlice, Segment, UnfinishedWriteError
 from brokerdemo.storage.segments import Segments, TimestampOffset
 
-# A kill makes the next start read what was appended since the indexes and the producers were last written. With more
-# producers than this, a snapshot follows as many batches as it has producers, so that appends do not pay for them.
+# After a crash, everything appended since the indexes and producer snapshot were last saved must be replayed. With more
+# producers than this, the snapshot interval grows to one batch per producer, to keep the cost per append constant.
 _UNSAVED_BATCHES_MAX = 200
 _UNSAVED_BYTES_MAX = 16 << 20
 # Kafka's default of producer.id.expiration.ms.
@@ -59,7 +61,10 @@ PRODUCER_ID_EXPIRATION_MS = 24 * 3600 * 1000
 
 
 class Appended(NamedTuple):
-    """Where a batch lies. `duplicate`: the log had it already, and nothing was written."""
+    """The result of an append.
+
+    If `duplicate` is set, nothing was written and the offsets are those of the first copy.
+    """
 
     first_offset: int
     last_offset: int
@@ -77,9 +82,10 @@ class Flush(NamedTuple):
 
 
 class PartitionLog:
-    """Made by `open`. `leader_epochs` and `producers` are replaced when the log is cut: take them from here each time.
+    """The on-disk log of one replica. Create it with `open`.
 
-    `cut_bytes` is what `open` removed after the last whole batch; the broker logs it.
+    Truncation replaces `leader_epochs` and `producers`, so do not keep references to them. `cut_bytes` is the size of
+    the torn tail that `open` removed.
     """
 
     def __init__(self, directory: str, topic: str, partition: int, topic_id: bytes, settings: LogSettings) -> None:
@@ -97,10 +103,10 @@ class PartitionLog:
         self._producers = StoredProducers(self.directory)
         self._deleted_before = 0
         self.clean_offset = 0
-        """Up to where the log is compacted."""
+        """The offset up to which the log has been compacted."""
         self.flushed_offset = 0
-        """The recovery point: the records before it are on the disk."""
-        self._named_segment: Segment | None = None  # the last one whose directory entry is known to be on the disk
+        """The recovery point: the records before this offset are synced to disk."""
+        self._named_segment: Segment | None = None  # the last segment whose directory entry has been synced
         self.files.written_epochs = []
         self._unsaved_batches = 0
         self._unsaved_from = 0  # position in the last segment
@@ -111,12 +117,12 @@ class PartitionLog:
 
     @property
     def first_offset(self) -> int:
-        """The first offset that the files hold. A follower that starts over copies from here."""
+        """The first offset in the segment files. A follower that starts over replicates from here."""
         return self._segments.start_offset
 
     @property
     def log_start_offset(self) -> int:
-        """The first offset that consumers may read: above `first_offset` where records were deleted on request."""
+        """The first offset that consumers may read. After DeleteRecords it can be above `first_offset`."""
         return max(self.first_offset, min(self._deleted_before, self.log_end_offset))
 
     @property
@@ -134,10 +140,10 @@ class PartitionLog:
     def open(
         cls, directory: str | os.PathLike[str], topic: str, partition: int, topic_id: bytes, settings: LogSettings
     ) -> "PartitionLog":
-        """The log below the data directory `directory`, or an empty one.
+        """Open a partition's log in the data directory `directory`, or return an empty log if it has no files.
 
-        Raises `KafkaError`: INCONSISTENT_TOPIC_ID where the files belong to an earlier topic of this name,
-        KAFKA_STORAGE_ERROR where they cannot be read.
+        Raise `KafkaError` with INCONSISTENT_TOPIC_ID if the files belong to an earlier topic of the same name, and with
+        KAFKA_STORAGE_ERROR if they cannot be read.
         """
         log = cls(os.fspath(directory), topic, partition, topic_id, settings)
         with log.files.storage_errors():
@@ -153,9 +159,9 @@ class PartitionLog:
     # --- appending
 
     def append_as_leader(self, batch: memoryview, leader_epoch: int, now_ms: int = NO_TIMESTAMP_MS) -> Appended:
-        """Give the one batch of a produce request its offsets, and write it. `now_ms` is for topics with append times.
+        """Validate a producer's batch, assign its offsets and append it. `now_ms` is used for LogAppendTime.
 
-        Raises `KafkaError` with the code for the client; then nothing was written.
+        If this raises `KafkaError`, nothing was written.
         """
         header = check_produced(batch, self.settings)
         duplicate = self.producers.check(header)
@@ -165,9 +171,9 @@ class PartitionLog:
         return self._append(header if configured is batch else read_header(configured), configured, leader_epoch)
 
     def append_as_coordinator(self, batch: memoryview, leader_epoch: int) -> Appended:
-        """Write a batch of the broker itself. In a producer's transaction it has no sequence number.
+        """Append a batch built by a coordinator. It has no sequence number, even within a producer's transaction.
 
-        Raises `KafkaError` INVALID_PRODUCER_EPOCH for a producer that was replaced by a newer one.
+        Raise `KafkaError` with INVALID_PRODUCER_EPOCH if that producer has been fenced.
         """
         header = read_header(batch)
         self.producers.check(header)
@@ -176,9 +182,9 @@ class PartitionLog:
     def append_marker(
         self, producer_id: int, producer_epoch: int, marker: TxnMarker, now_ms: int, leader_epoch: int
     ) -> Appended:
-        """End the producer's transaction in this log.
+        """Append a commit or abort marker, which ends the producer's transaction in this log.
 
-        Raises `KafkaError`: INVALID_PRODUCER_EPOCH and TRANSACTION_COORDINATOR_FENCED where this comes too late.
+        Raise `KafkaError` with INVALID_PRODUCER_EPOCH or TRANSACTION_COORDINATOR_FENCED if the marker is stale.
         """
         batch = memoryview(build_marker(marker, producer_id, producer_epoch, now_ms))
         header = read_header(batch)
@@ -195,18 +201,19 @@ class PartitionLog:
         return Appended(first_offset, stored.last_offset, False, stored.max_timestamp_ms)
 
     def append_as_follower(self, fetched: memoryview) -> None:
-        """Write the batches of a fetch response as they are. A partial batch at the end is left out.
+        """Append the batches of a fetch response unchanged, ignoring a trailing partial batch.
 
-        Raises `KafkaError`: CORRUPT_MESSAGE for a batch that is damaged or does not continue this log. The log may have
-        taken the batches before it.
+        Raise `KafkaError` with CORRUPT_MESSAGE for a batch that is corrupt or does not continue this log. The batches
+        before it may have been appended.
 
-        A leader that compacts its log sends no batch for some offsets. An epoch that begins after such a gap is noted
-        with the gap: too early, a follower of this log copies a few records again; too late, it would keep some that
-        its leader does not have.
+        A compacted log has offset gaps. An epoch that begins after a gap is recorded as starting at the start of the
+        gap.
+        If that is too early, a follower of this log merely refetches a few records; if it were too late, the follower
+        would keep records that its leader does not have.
         """
         offset, epoch = self._segments.end_offset, self.leader_epochs.latest
         headers: list[tuple[BatchHeader, TxnMarker | None]] = []
-        begin = end = 0  # the bytes that go into one segment
+        begin = end = 0  # the byte range that goes into one segment
         for header, batch in batches(fetched):
             check(header, batch)
             if header.base_offset < offset or header.partition_leader_epoch < epoch or header.last_offset_delta < 0:
@@ -258,7 +265,10 @@ class PartitionLog:
             self._save()
 
     def _must_roll(self, segment: Segment, added_bytes: int, last: BatchHeader) -> bool:
-        """Time is that of the records, so that replicas roll alike and an old log is not cut in pieces when copied."""
+        """Return True if the batch needs a new segment.
+
+        Age is measured by record timestamps, so that all replicas roll alike, however late they copy the log.
+        """
         return (
             segment.size_bytes + added_bytes > self.settings.segment_bytes
             or last.max_timestamp_ms - segment.first_timestamp_ms > self.settings.segment_ms
@@ -273,9 +283,9 @@ class PartitionLog:
         return segment
 
     def _save(self) -> None:
-        """Write the caches: the indexes of the last segment, aborted transactions, and a snapshot of the producers.
+        """Write the active segment's indexes, the aborted transactions and a producer snapshot.
 
-        A full disk is no reason to reject records that are written already: the next start reads more of the log.
+        Disk errors are ignored, since the records are already written. The next start just replays more of the log.
         """
         self._unsaved_batches = 0
         self._unsaved_from = self._segments.last.size_bytes
@@ -287,11 +297,11 @@ class PartitionLog:
 
     @property
     def is_flush_due(self) -> bool:
-        """Whether `flush.messages` records or more are not synced."""
+        """True if at least `flush.messages` records are not synced."""
         return self._segments.end_offset - self.flushed_offset >= self.settings.flush_messages
 
     def begin_flush(self) -> Flush:
-        """Return what has to be synced so that all present records survive a power cut."""
+        """Return the files that must be synced for all current records to survive a power cut."""
         last = self._segments.last
         paths = [segment.path for segment, end_offset in self._segments if end_offset >= self.flushed_offset]
         if last is not self._named_segment:
@@ -314,15 +324,15 @@ class PartitionLog:
         if self.flushed_offset > self.log_end_offset:
             self.flushed_offset = self.log_end_offset
             self.files.write_recovery_point(self.flushed_offset)
-            sync_files([self.files.recovery_point_path])  # a repair would trust the records before the old value
+            sync_files([self.files.recovery_point_path])  # recovery would wrongly trust the old value
 
     # --- reading
 
     def read(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool = True) -> LogSlice | None:
-        """The batches from the one that holds `offset` on, as far as one segment, `up_to_offset` and `max_bytes` allow.
+        """Return a slice of batches from one segment, starting with the batch that contains `offset`; or None.
 
-        None if there are none. With `at_least_one` the first batch may exceed `max_bytes`. Raises
-        `KafkaError` OFFSET_OUT_OF_RANGE for an offset before the log's first or after its last.
+        The slice ends before `up_to_offset` and is at most `max_bytes` long, except that with `at_least_one` the first
+        batch may be larger. Raise `KafkaError` with OFFSET_OUT_OF_RANGE if `offset` is outside the log.
         """
         log_end_offset = self._segments.end_offset
         if not self.first_offset <= offset <= log_end_offset:
@@ -339,10 +349,10 @@ class PartitionLog:
                 begin = segment.position_of(offset)
                 end = segment.size_bytes if up_to_offset >= segment_end else segment.position_of(up_to_offset)
                 length = end - begin
-                offset = segment_end  # compaction may have removed all that a segment held from `offset` on
+                offset = segment_end  # compaction may have emptied the rest of this segment
             file = segment.open()
             if length > max_bytes:
-                # Kafka also sends a part of the next batch, which every client throws away.
+                # Kafka would also send part of the next batch, which clients discard.
                 length = segment.end_of_batches(begin, begin + max_bytes) - begin
                 if not length and at_least_one:
                     length = read_header(file.read(HEADER_BYTES, begin)).size_bytes
@@ -351,31 +361,31 @@ class PartitionLog:
             raise self.files.failure(error) from error
 
     def last_stable_offset(self, high_watermark: int) -> int:
-        """The offset before which every transaction has ended, at most the high watermark."""
+        """Return the offset before which all transactions have ended, capped at the high watermark."""
         first_unstable = self.producers.first_unstable_offset(high_watermark)
         return high_watermark if first_unstable is None else max(self.log_start_offset, first_unstable)
 
     def aborted_transactions(self, begin: int, end: int) -> list[AbortedTransaction]:
-        """The aborted transactions that may have records from the offset `begin` up to `end`."""
+        """Return the aborted transactions that may have records between the offsets `begin` and `end`."""
         return self._producers.aborted.overlapping(begin, end)
 
     def offset_for_timestamp(self, timestamp_ms: int, up_to_offset: int) -> TimestampOffset | None:
-        """The first record before `up_to_offset` whose timestamp is `timestamp_ms` or later."""
+        """Return the first record before `up_to_offset` whose timestamp is `timestamp_ms` or later, or None."""
         with self.files.storage_errors():
             return self._segments.first_since(timestamp_ms, self.log_start_offset, up_to_offset)
 
     def latest_timestamp(self, up_to_offset: int) -> TimestampOffset | None:
-        """The first record with the highest timestamp before `up_to_offset`."""
+        """Return the first record with the highest timestamp before `up_to_offset`, or None."""
         with self.files.storage_errors():
             return self._segments.latest(self.log_start_offset, up_to_offset)
 
     # --- removing records
 
     def truncate_to(self, offset: int) -> None:
-        """Remove the records at `offset` and after it: a leader has others there, or none.
+        """Remove the records from `offset` on, where this log diverges from the leader's.
 
-        A batch that holds `offset` goes as a whole, so the log may end before it. The next append goes to a new file: a
-        slice that was handed out before never reads other records than it was made for.
+        A batch that contains `offset` is removed entirely, so the log may end before it. The next append starts a new
+        file, so that an existing slice never reads different records than it was created for.
         """
         if offset >= self.log_end_offset:
             return
@@ -400,20 +410,19 @@ class PartitionLog:
             self._lower_recovery_point()
 
     def restart_at(self, offset: int) -> None:
-        """Remove all records; the next one gets `offset`. For a follower whose leader has deleted what comes next."""
+        """Remove all records and continue at `offset`, as a follower must when it is behind the leader's log start."""
         self._truncations += 1
         with self.files.no_way_back():
             self._discard()
             self._begin_at(offset)
             if offset > 0:
                 self.files.make()
-                self._segments.last.create()  # its name keeps the offset
+                self._segments.last.create()  # the file name preserves the offset
 
     def delete_old_segments(self, now_ms: int, high_watermark: int) -> int:
-        """Apply `retention.ms` and `retention.bytes`, and forget producers that are long gone.
+        """Apply `retention.ms` and `retention.bytes`, expire idle producers, and return the number of deleted segments.
 
-        Only whole segments go, and only committed records. Returns the number of segments; `remove_discarded` frees
-        their space.
+        Only whole segments of committed records are deleted. `remove_discarded` frees their space later.
         """
         settings = self.settings
         self.producers.expire(now_ms - PRODUCER_ID_EXPIRATION_MS)
@@ -430,7 +439,7 @@ class PartitionLog:
                     break
                 old += 1
                 if segment is self._segments.last:
-                    self._roll().create()  # its name keeps the log end offset
+                    self._roll().create()  # the new file's name preserves the log end offset
                     break
         self._discard_first(old)
         return old
@@ -441,7 +450,7 @@ class PartitionLog:
         self._discard_first(sum(end_offset <= offset for end_offset in older))
 
     def delete_records(self, offset: int) -> None:
-        """Delete the records before `offset`, which must be committed: at once for readers, in the files as a whole."""
+        """Advance the log start offset to the committed `offset`, and delete the segments that lie wholly before it."""
         if offset > self.log_start_offset:
             self.delete_before(offset)
             with self.files.storage_errors():
@@ -458,18 +467,18 @@ class PartitionLog:
     # --- compaction
 
     def cleanable_segments(self, up_to_offset: int, now_ms: int) -> list[tuple[Segment, int]]:
-        """The segments that compaction may write again, each with the offset after its last record.
+        """Return the segments that compaction may rewrite, each with its end offset.
 
-        They lie before `up_to_offset`, and `min.compaction.lag.ms` is over for their records. The last segment with
-        records never changes, so the log always ends with the record that came last.
+        They end at or before `up_to_offset` and are older than `min.compaction.lag.ms`. The last non-empty segment is
+        never included, so the log always ends with the most recent record.
         """
         with self.files.storage_errors():
             return self._segments.cleanable(up_to_offset, now_ms, self.settings.min_compaction_lag_ms)
 
     def replace_segments(self, old: list[Segment], new: Segment) -> bool:
-        """Put `new`, which holds what compaction leaves of `old`, in their place.
+        """Replace the segments `old` with their compacted version `new`. Existing slices stay readable.
 
-        False if the log has lost them meanwhile. Slices that were handed out stay readable.
+        Return False if the old segments have been removed meanwhile.
         """
         if self.files.rejection:
             return False
@@ -479,20 +488,20 @@ class PartitionLog:
             return self._segments.replace(old, new)
 
     def note_cleaned(self, offset: int) -> None:
-        """Remember up to where the log is compacted. A log that is deleted takes this with it."""
+        """Persist the offset up to which the log has been compacted, unless the log is closed or deleted."""
         if not self.files.rejection:
             with self.files.storage_errors():
                 write_offset(self.files.clean_path, offset)
             self.clean_offset = offset
 
     def delete(self) -> None:
-        """Remove the log from the data directory. Slices that were handed out stay readable."""
+        """Delete the log's directory. Existing slices stay readable."""
         with self.files.no_way_back():
             self._discard()
         self.files.rejection = f"the log {self.directory} was deleted"
 
     def close(self) -> None:
-        """Write the caches, so that the next start reads no records. The log takes no more records."""
+        """Save the indexes and the producer snapshot, so that the next start replays nothing, and reject appends."""
         if self._unsaved_batches:
             self._save()
         self._segments.last.close()

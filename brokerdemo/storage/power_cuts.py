@@ -1,8 +1,8 @@
-"""What a power cut does to the logs of a data directory: syncs that prevent a loss, the repair, and the simulated cut.
+"""Power cut handling for logs: syncing to prevent data loss, repair afterwards, and simulation of a cut.
 
-Each log has a recovery point, the offset before which its records are on the disk. After it, a power cut may keep any
-part of any file: a segment can be torn although the next one is complete, and a cache can be older or newer than the
-log that it describes. No log may be open while these functions change it, except for `sync_files`.
+Each log has a recovery point, the offset before which its records are synced. Beyond it, a power cut may keep any part
+of any file: a segment can be torn although the next one is complete, and an index or snapshot can be older or newer
+than the log. Except for `sync_files`, these functions must not be used on an open log.
 
 Kafka counterpart: LogManager.flushDirtyLogs and LogLoader.recoverLog.
 """
@@ -20,7 +20,7 @@ from coordination.faults import disk
 
 
 def sync_files(paths: Iterable[str]) -> None:
-    """Make files and directories durable, and skip those that were deleted. Blocks; raises `OSError`."""
+    """Fsync files and directories, skipping those that were deleted. This blocks, and may raise `OSError`."""
     disk.before_write()
     last: LogFile | None = None
     for path in dict.fromkeys(paths):
@@ -38,13 +38,13 @@ def log_directories(data_dir: Path) -> list[Path]:
 
 
 def stored_end_offset(directory: Path) -> int:
-    """Return the offset after the last whole batch of a log, without changing its files; 0 without a log."""
+    """Return the offset after a log's last complete batch, or 0 if there is no log. The files are not changed."""
     segments = _segments(directory)
     return segments[-1].stored_end_offset() if segments else 0
 
 
 def sync_logs(data_dir: Path) -> None:
-    """Make every log durable with its caches, and move its recovery point to its end."""
+    """Sync every log with its indexes and snapshots, and move its recovery point to its end."""
     directories = log_directories(data_dir)
     sync_files(map(str, [*(path for log in directories for path in (*log.iterdir(), log)), data_dir]))
     for directory in directories:
@@ -52,7 +52,7 @@ def sync_logs(data_dir: Path) -> None:
 
 
 def repair_log(directory: Path) -> None:
-    """Cut a log off at the first damage after its recovery point, and delete the caches, which the loader rebuilds."""
+    """Truncate a log at the first damage after its recovery point. Delete its indexes and snapshots for rebuilding."""
     for path in directory.iterdir():
         if path.name.endswith((CLEANED, SWAP)):
             finish_replacement(str(directory), path.name)
@@ -101,7 +101,7 @@ def _with_later(segments: list[Segment]) -> Iterator[tuple[Segment, list[Segment
 
 
 def _delete(segments: list[Segment]) -> None:
-    """Delete the last segment first, so that an interruption leaves no gap."""
+    """Delete segments from last to first, so that an interruption leaves no gap."""
     for segment in reversed(segments):
         for path in (*segment.index_paths, segment.path):
             Path(path).unlink(missing_ok=True)

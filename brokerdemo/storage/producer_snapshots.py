@@ -1,9 +1,9 @@
-"""The files that keep the producers of a log: snapshots (.snapshot), and aborted transactions (.txnindex).
+"""Persists a log's producer state: snapshots (.snapshot) and aborted transactions (.txnindex).
 
-A snapshot holds the producers as they were at an offset, so that a start need not read every batch. Its format is that
-of Kafka: a version, a CRC-32C over the rest, the number of entries, the entries. Kafka keeps the last batch of each
-producer. Here each batch has an entry, oldest first, and Kafka, which keeps the last entry of a producer, reads the
-same as from its own files. Earlier releases also wrote an entry of producer -1.
+A snapshot holds the producer state at an offset, so that startup need not replay every batch. It uses Kafka's format: a
+version, a CRC-32C of the rest, the entry count, and the entries. Kafka writes only the last batch of each producer.
+Here each cached batch has an entry, oldest first; Kafka keeps a producer's last entry, so it reads the same state as
+from its own files. Earlier releases also wrote an entry for producer id -1.
 """
 
 import os
@@ -32,7 +32,7 @@ _SNAPSHOT_VERSION = 1
 _COUNT_AT = 6
 # producer id, epoch, last sequence, last offset, records - 1, timestamp, coordinator epoch, offset of the transaction
 _BATCH = struct.Struct(">qhiqiqiq")
-# A truncation goes back by a few batches, as a rule, so one of the last two snapshots lies before it.
+# A truncation usually removes only a few batches, so one of the last two snapshots precedes it.
 _KEPT = 2
 
 _ABORTED = struct.Struct(">hqqqq")
@@ -41,7 +41,10 @@ _NO_END = 1 << 63
 
 
 class StoredProducers:
-    """`state` is replaced when the log is cut. `offsets` are those of the snapshots in the directory, rising."""
+    """A log's producer state together with its snapshot files.
+
+    Truncation replaces `state`. `offsets` lists the offsets of the snapshots on disk, in ascending order.
+    """
 
     def __init__(self, directory: str, offsets: Iterable[int] = ()) -> None:
         self.state = ProducerStateManager()
@@ -50,13 +53,13 @@ class StoredProducers:
         self._directory = directory
 
     def note(self, header: BatchHeader, marker: TxnMarker | None) -> None:
-        """This batch is the next one in the log. `marker` is what a control batch says."""
+        """Update the state for the next batch in the log. `marker` is the content of a control batch."""
         aborted = self.state.update(header, marker)
         if aborted is not None:
             self.aborted.add(aborted)
 
     def resume_at(self, offset: int) -> bool:
-        """Take the snapshot of this offset. False for a damaged one."""
+        """Load the snapshot taken at `offset`. Return False if it is corrupt."""
         state = self._read(offset)
         if state is None:
             return False
@@ -65,7 +68,7 @@ class StoredProducers:
         return True
 
     def replay(self, segments: Segments) -> None:
-        """Derive the producers from the newest snapshot and the batches after it."""
+        """Rebuild the producer state from the newest usable snapshot and the batches after it."""
         self.aborted.truncate_to(segments.end_offset)
         begin = segments.start_offset
         self.state = ProducerStateManager()
@@ -77,7 +80,7 @@ class StoredProducers:
             self.note(header, marker)
 
     def save(self, segments: Segments) -> None:
-        """Write the files. `OSError` where the disk fails."""
+        """Write the transaction indexes and a new snapshot, and delete old snapshots. May raise `OSError`."""
         self.aborted.write(segments.ends)
         offset = segments.end_offset
         disk.before_write()
@@ -89,7 +92,7 @@ class StoredProducers:
             os.unlink(self._path(self.offsets.pop(0)))
 
     def drop_behind(self, offset: int) -> None:
-        """The log ends at `offset` now; what comes next is another history."""
+        """Delete the snapshots after `offset`, to which the log has been truncated."""
         while self.offsets and self.offsets[-1] > offset:
             os.unlink(self._path(self.offsets.pop()))
 
@@ -119,14 +122,14 @@ def encode_snapshot(state: ProducerStateManager) -> bytes:
 
 
 def decode_snapshot(data: bytes) -> ProducerStateManager:
-    """Raises `ValueError` for bytes that are no whole snapshot; the state can be had from the log again."""
+    """Parse a producer snapshot. Raise `ValueError` if it is truncated or corrupt."""
     if len(data) < _SNAPSHOT_HEADER.size:
-        raise ValueError("the snapshot of producers is cut off")
+        raise ValueError("the producer snapshot is truncated")
     version, crc, count = _SNAPSHOT_HEADER.unpack_from(data)
     if version != _SNAPSHOT_VERSION or crc != crc32c(memoryview(data)[_COUNT_AT:]):
-        raise ValueError(f"the snapshot of producers (version {version}) is damaged")
+        raise ValueError(f"the producer snapshot (version {version}) is damaged")
     if len(data) != _SNAPSHOT_HEADER.size + count * _BATCH.size:
-        raise ValueError("the snapshot of producers has another length than it says")
+        raise ValueError("the length of the producer snapshot does not match its entry count")
     producers: dict[int, Producer] = {}
     for entry in _BATCH.iter_unpack(memoryview(data)[_SNAPSHOT_HEADER.size :]):
         producer_id, epoch, last, last_offset, offset_delta, timestamp_ms, coordinator_epoch, transaction = entry
@@ -143,12 +146,11 @@ def decode_snapshot(data: bytes) -> ProducerStateManager:
 
 
 class TransactionIndex:
-    """`entries` have rising offsets of their markers.
+    """The aborted transactions of a log, which read_committed fetches need. `entries` is sorted by marker offset.
 
-    A fetch for committed records names the aborted transactions among them. The entries of the whole log live in
-    memory: an abort is rare. Each segment has a file with those whose marker it holds, and none without an abort. A
-    file is written before a snapshot of the producers: what is missing in it lies after that snapshot, and is read
-    from the log again.
+    Aborts are rare, so all entries are kept in memory. A segment that contains abort markers has a .txnindex file with
+    their entries. The files are written before each producer snapshot, so any missing entry comes after that snapshot
+    and is recovered by replaying the log. An entry is:
 
         int16 version | int64 producer id | int64 first offset | int64 offset of the marker | int64 last stable offset
 
@@ -161,9 +163,9 @@ class TransactionIndex:
         self._changed_from: int | None = None
 
     def read(self, base_offsets: Sequence[int]) -> None:
-        """Take the entries of the segments with these first offsets from their files.
+        """Load the index files of the segments with these base offsets.
 
-        A kill after a truncation may leave entries in a file whose markers are gone.
+        Entries beyond a segment's end, which a crash after a truncation can leave, are skipped.
         """
         for base_offset, end_offset in zip(base_offsets, [*base_offsets[1:], _NO_END], strict=True):
             with suppress(FileNotFoundError), open(self._path(base_offset), "rb") as file:
@@ -173,25 +175,25 @@ class TransactionIndex:
                 self.entries += [entry for entry in entries if entry.last_offset < end_offset]
 
     def add(self, entry: AbortedTransaction) -> None:
-        """A marker that was read before, and is read again, changes nothing."""
+        """Append an entry, unless it is already present because its marker is being replayed."""
         if not self.entries or entry.last_offset > self.entries[-1].last_offset:
             self.entries.append(entry)
             if self._changed_from is None:
                 self._changed_from = entry.last_offset
 
     def truncate_to(self, end_offset: int) -> None:
-        """Forget the markers at `end_offset` and after it."""
+        """Remove the entries whose marker is at or after `end_offset`."""
         keep = self._behind(end_offset)
         if keep < len(self.entries):
             del self.entries[keep:]
             self._changed_from = end_offset if self._changed_from is None else min(end_offset, self._changed_from)
 
     def advance_start_to(self, log_start_offset: int) -> None:
-        """The records before `log_start_offset` were deleted."""
+        """Remove the entries whose marker is before the new `log_start_offset`."""
         del self.entries[: self._behind(log_start_offset)]
 
     def write(self, segments: Iterable[tuple[int, int]]) -> None:
-        """Bring the files up to date. `segments` are the first offset of each segment, and the one after its last."""
+        """Rewrite the index files that have changed. `segments` gives each segment's base offset and end offset."""
         if self._changed_from is None:
             return
         for base_offset, end_offset in segments:
@@ -200,13 +202,13 @@ class TransactionIndex:
         self._changed_from = None
 
     def write_one(self, base_offset: int, end_offset: int) -> None:
-        """Write the file of the segment with these offsets."""
+        """Write the index file of the segment from `base_offset` to `end_offset`."""
         entries = self.entries[self._behind(base_offset) : self._behind(end_offset)]
         data = b"".join(_ABORTED.pack(_INDEX_VERSION, *entry) for entry in entries)
         replace_file(self._path(base_offset), data, sync=False)
 
     def overlapping(self, begin: int, end: int) -> list[AbortedTransaction]:
-        """The aborted transactions that may have records from the offset `begin` up to `end`."""
+        """Return the aborted transactions that may have records between the offsets `begin` and `end`."""
         found = []
         for entry in self.entries[self._behind(begin) :]:
             if entry.first_offset < end:
@@ -216,7 +218,7 @@ class TransactionIndex:
         return found
 
     def _behind(self, offset: int) -> int:
-        """The number of entries whose marker lies before `offset`."""
+        """Return the number of entries whose marker is before `offset`."""
         return bisect_left(self.entries, offset, key=lambda entry: entry.last_offset)
 
     def _path(self, base_offset: int) -> str:

@@ -1,11 +1,10 @@
 """One segment of a log: a .log file of record batches, and its indexes.
 
-A segment is named for the offset of its first record. Only the last segment of a log grows. Its file stays open; that
-of an older one is opened for each read, so that a thousand logs need a thousand descriptors at most.
+A segment is named after its base offset. Only the last (active) segment grows, and only its file stays open. Older
+segments are opened for each read, so a thousand logs need at most a thousand file descriptors.
 
-The bytes of a .log file are never overwritten while the process runs: a file grows at its end, is cut off, is removed,
-or gives its name to another file. A `LogSlice` therefore reads what it was made for, or its end is missing, and never
-other records.
+Bytes in a .log file are never overwritten while the process runs: a file is only appended to, truncated, removed, or
+replaced by renaming. A `LogSlice` may therefore be cut short, but it never reads different records.
 
 Kafka counterpart: LogSegment, FileRecords.
 """
@@ -34,23 +33,23 @@ from coordination.storage.errors import check_version
 
 # As Kafka's index.interval.bytes.
 INDEX_INTERVAL_BYTES = 4096
-# Batches whose position is found without the index: readers ask for what was just appended, or for what comes next.
+# How many batch positions are cached, since readers usually want the latest batch or the one after their last read.
 _RECENT_BATCHES = 64
 _HEADERS_WINDOW_BYTES = 2 * INDEX_INTERVAL_BYTES
 _BATCHES_WINDOW_BYTES = 1 << 20
 # An index has 32 bits for an offset.
 RELATIVE_OFFSET_MAX = 2**31 - 1
 
-# What Kafka appends to the name of a file that compaction has not finished, and of one that replaces others.
+# Kafka's suffixes for a segment that compaction is still writing, and for a finished one that is replacing others.
 CLEANED, SWAP = ".cleaned", ".swap"
 
 
 class UnfinishedWriteError(OSError):
-    """A write failed, and what it had written of its batches could not be removed."""
+    """A write failed, and the partial batch that it left in the file could not be removed."""
 
 
 class LogFile:
-    """An open .log file. Its descriptor closes when the segment and the last slice have let go of it."""
+    """An open .log file. The descriptor is closed when neither the segment nor any slice refers to it."""
 
     __slots__ = ("fd",)
 
@@ -66,10 +65,10 @@ class LogFile:
 
 @dataclass(frozen=True, slots=True)
 class LogSlice:
-    """Record batches that lie in a file, for `sendfile`.
+    """A byte range of record batches in a file, for `sendfile`.
 
-    The slice keeps the file open, whatever becomes of the log. Where the log was truncated meanwhile, fewer than
-    `length` bytes are there; a server that has announced `length` to its peer must close the connection.
+    The slice keeps the file open even if the log is deleted. After a truncation, fewer than `length` bytes may be left;
+    a server that has already announced `length` to its peer must then close the connection.
     """
 
     file: LogFile
@@ -88,7 +87,11 @@ class LogSlice:
 
 
 class Segment:
-    """`size_bytes` is the length of the .log file. `end_offset`, after the last record, holds for a growing one."""
+    """A .log file and its indexes.
+
+    `size_bytes` is the file's length. `end_offset`, the offset after the last record, is valid only for the active
+    segment.
+    """
 
     def __init__(self, directory: str, base_offset: int, size_bytes: int = 0) -> None:
         stem = f"{directory}/{base_offset:020d}"
@@ -108,7 +111,7 @@ class Segment:
 
     @classmethod
     def cleaned(cls, directory: str, base_offset: int) -> "Segment":
-        """A new segment that will replace others (`Segments.replace`)."""
+        """Create an empty .cleaned segment for compaction to fill; see `Segments.replace`."""
         segment = cls(directory, base_offset)
         segment.path += CLEANED
         with suppress(FileNotFoundError):
@@ -123,18 +126,18 @@ class Segment:
     # --- appending
 
     def create(self) -> LogFile:
-        """Open the file for appending, and keep it open. It exists afterwards."""
+        """Open the file for appending, creating it if necessary, and keep it open."""
         self._file = LogFile(os.open(self.path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o644))
         return self._file
 
     def write(self, parts: Sequence[bytes | memoryview], size: int) -> None:
-        """Write `parts`, of `size` bytes, to the end of the file or, after an `OSError`, none of them."""
+        """Append `parts`, which total `size` bytes. If this raises `OSError`, the partial write is rolled back."""
         fd = (self._file or self.create()).fd
         try:
             disk.before_write()
             written = os.writev(fd, parts)
             while written < size:
-                # A full disk takes a part of the bytes first, and says why with the next write.
+                # A full disk first causes a short write, and reports the error on the next one.
                 written += os.write(fd, b"".join(parts)[written:])
         except OSError:
             try:
@@ -144,7 +147,7 @@ class Segment:
             raise
 
     def note(self, header: BatchHeader) -> None:
-        """Take the batch that begins at the present end into the indexes. The file holds it, with these offsets."""
+        """Index the batch that has just been written at `size_bytes`, and advance the segment's end past it."""
         position = self.size_bytes
         last = header.base_offset + header.last_offset_delta
         if header.max_timestamp_ms > self.max_timestamp_ms:
@@ -170,13 +173,13 @@ class Segment:
             self._time_index.add(self.max_timestamp_ms, self._max_timestamp_offset - self.base_offset)
 
     def write_indexes(self) -> None:
-        """Bring the index files up to date. After an `OSError` the next call makes up for it."""
+        """Write the new index entries to disk. After an `OSError`, the next call writes them."""
         self._add_time_entry()
         self._offset_index.write()
         self._time_index.write()
 
     def close(self) -> None:
-        """The segment does not grow any more. Its indexes leave the memory, and are read again where needed."""
+        """Finish appending: write the indexes and drop them from memory. They are loaded again on demand."""
         self.release()
         if self.size_bytes:
             try:
@@ -188,7 +191,7 @@ class Segment:
         self._indexes_loaded = self.size_bytes == 0
 
     def release(self) -> None:
-        """Let go of the file. It closes with the last slice."""
+        """Drop the reference to the open file, which is closed once no slice uses it."""
         self._file = None
         self._recent.clear()
 
@@ -200,9 +203,9 @@ class Segment:
     # --- the end of the file: recovery and truncation
 
     def resume_at(self, offset: int) -> bool:
-        """Open a segment that grew in an earlier process: take what is before `offset` from its indexes.
+        """Restore the active segment's state up to `offset` from its indexes. `recover` then reads the rest.
 
-        `recover` reads what is after it. False if the indexes do not lead to a batch that begins or ends at `offset`.
+        Return False if the indexes do not lead to a batch boundary at `offset`.
         """
         self._indexes_loaded = True
         if offset == self.base_offset:
@@ -226,7 +229,7 @@ class Segment:
         return False
 
     def _end_at(self, position: int) -> None:
-        """Bring the indexes and the fields to what they were when the file ended at `position`."""
+        """Reset the indexes and the fields to their state when the file ended at `position`."""
         self._offset_index.truncate(position)
         last, begin = self._offset_index.last
         self._time_index.truncate(last + 1)
@@ -241,7 +244,7 @@ class Segment:
             self.note(header)
 
     def recover(self) -> Iterator[tuple[BatchHeader, TxnMarker | None]]:
-        """Each batch after the present end, which moves on, up to a batch that is torn or damaged."""
+        """Validate, index and yield each batch after the current end, stopping at the first torn or corrupt one."""
         file = self.create()
         wanted = _BATCHES_WINDOW_BYTES
         while True:
@@ -251,7 +254,7 @@ class Segment:
                 for header, batch in batches(window):
                     check(header, batch)
                     if header.base_offset < self.end_offset:
-                        return  # what an earlier truncation has left; a gap comes from a leader that compacts
+                        return  # left over from a truncation; a forward gap is valid and comes from compaction
                     self.note(header)
                     yield header, read_marker(batch) if header.is_control else None
                 if self.size_bytes == begin:
@@ -264,7 +267,7 @@ class Segment:
                 return
 
     def stored_end_offset(self) -> int:
-        """Return the offset after the last whole batch of a segment that an earlier process wrote. Only reads."""
+        """Return the offset after the last complete batch in the file, without modifying it."""
         self._offset_index.read(self.size_bytes)
         _, begin = self._offset_index.last
         end_offset = self.base_offset
@@ -277,14 +280,14 @@ class Segment:
         return end_offset
 
     def rebuild_indexes(self) -> None:
-        """Write the indexes of an older segment again, from the headers of its batches."""
+        """Rebuild and write the indexes of an inactive segment from its batch headers."""
         self._indexes_loaded = True
         self._offset_index.clear()
         self._end_at(self.size_bytes)
         self.write_indexes()
 
     def cut_behind_end(self) -> int:
-        """Remove what the file holds after the present end. Returns the number of bytes."""
+        """Truncate the file to `size_bytes`, and return the number of bytes removed."""
         fd = (self._file or self.create()).fd
         cut_bytes = os.fstat(fd).st_size - self.size_bytes
         if cut_bytes > MAGIC_AT:
@@ -295,7 +298,7 @@ class Segment:
         return cut_bytes
 
     def truncate(self, position: int) -> None:
-        """Cut the file off at `position`, where a batch begins."""
+        """Truncate the segment at `position`, which must be the start of a batch."""
         self._load_indexes()
         self._end_at(position)
         self.cut_behind_end()
@@ -303,11 +306,11 @@ class Segment:
     # --- reading
 
     def open(self) -> LogFile:
-        """The file, for reading."""
+        """Return the .log file, opened for reading."""
         return self._file or LogFile(os.open(self.path, os.O_RDONLY))
 
     def headers(self, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
-        """(position, header) of each batch from `position` to `end`, without reading the records."""
+        """Yield (position, header) for each batch from `position` to `end`, without reading the records."""
         file = self.open()
         window, window_begin = b"", position
         while position + HEADER_BYTES <= end:
@@ -318,13 +321,13 @@ class Segment:
             position += header.size_bytes
 
     def batches(self, begin_offset: int = 0) -> Iterator[tuple[BatchHeader, bytes]]:
-        """Each batch from the one that holds `begin_offset` on."""
+        """Yield the header and bytes of each batch, starting with the one that contains `begin_offset`."""
         begin = self.position_of(begin_offset) if begin_offset > self.base_offset else 0
         for position, header in self.headers(begin, self.size_bytes):
             yield header, self.open().read(header.size_bytes, position)
 
     def position_of(self, offset: int) -> int:
-        """The position of the batch that holds `offset`; the end of the file for an offset after all records."""
+        """Return the position of the batch that contains `offset`, or the file size if it is after all records."""
         position = self._recent.get(offset)
         if position is not None:
             return position
@@ -337,9 +340,9 @@ class Segment:
         return self.size_bytes
 
     def end_of_batches(self, begin: int, limit: int) -> int:
-        """The position after the last whole batch between `begin`, where one begins, and `limit`, within the file.
+        """Return the end position of the last complete batch between the batch boundary `begin` and `limit`.
 
-        A reader that goes on there finds its batch without the index.
+        The position is cached, so a reader that continues there needs no index lookup.
         """
         end = max(begin, self._offset_index.last_position(limit))
         for position, header in self.headers(end, self.size_bytes):
@@ -350,16 +353,16 @@ class Segment:
         return end
 
     def offset_at(self, position: int) -> int:
-        """The first offset of the batch at `position`."""
+        """Return the base offset of the batch at `position`."""
         return next(self.headers(position, self.size_bytes))[1].base_offset
 
     def position_before_timestamp(self, timestamp_ms: int) -> int:
-        """A position before which every record is older than `timestamp_ms`."""
+        """Return a position before which every record is older than `timestamp_ms`."""
         self._load_indexes()
         return self._offset_index.position_before(self._time_index.offset_before(timestamp_ms))
 
     def max_timestamp_before(self, offset: int) -> int:
-        """The highest timestamp of the records before `offset`, or -1."""
+        """Return the highest timestamp of the records before `offset`, or -1."""
         self._load_indexes()
         highest_ms, relative = self._time_index.entry_before(offset - self.base_offset)
         for _, header in self.headers(self._offset_index.position_before(relative), self.size_bytes):
@@ -369,7 +372,7 @@ class Segment:
         return highest_ms
 
     def last_timestamp_ms(self) -> int:
-        """The highest timestamp of its records; where they have none, the time of the last write."""
+        """Return the segment's highest timestamp, or the file's modification time if no record has one."""
         if self.max_timestamp_ms < 0:
             self.max_timestamp_ms = self._time_index.last_written_ms()
         if self.max_timestamp_ms < 0:
@@ -377,7 +380,7 @@ class Segment:
         return self.max_timestamp_ms
 
     def _load_indexes(self) -> None:
-        """Read the indexes of an older segment. They are rebuilt where their files are missing or do not fit."""
+        """Load the indexes of an inactive segment, rebuilding them if they are missing or inconsistent."""
         if self._indexes_loaded:
             return
         self._offset_index.read(self.size_bytes)
@@ -387,7 +390,7 @@ class Segment:
             self.rebuild_indexes()
 
     def _index_is_whole(self) -> bool:
-        """Whether the last entry leads to its batch, and no further entry is due after it."""
+        """Return True if the offset index's last entry points to its batch and no later entry is missing."""
         last, begin = self._offset_index.last
         try:
             for position, header in self.headers(begin, self.size_bytes):

@@ -1,4 +1,4 @@
-"""The segments of one log, in the order of their offsets: which one holds an offset, and records by their timestamps.
+"""The ordered list of a log's segments, with lookups by offset and by timestamp.
 
 Kafka counterpart: LogSegments, and the lookups of UnifiedLog.
 """
@@ -23,7 +23,7 @@ class TimestampOffset(NamedTuple):
 
 
 class Segments:
-    """At least one segment; the last one grows. `end_offset` is the log end offset."""
+    """A log's segments, in order. There is at least one, and the last is active. `end_offset` is the log end offset."""
 
     def __init__(self, segments: list[Segment]) -> None:
         self._segments = segments
@@ -39,17 +39,20 @@ class Segments:
         return sum(segment.size_bytes for segment in self._segments)
 
     def __iter__(self) -> Iterator[tuple[Segment, int]]:
-        """Each segment with the offset after its last record."""
+        """Iterate over the segments, each with its end offset."""
         ends = [segment.base_offset for segment in self._segments[1:]]
         return zip(self._segments, [*ends, self.end_offset], strict=True)
 
     @property
     def ends(self) -> list[tuple[int, int]]:
-        """The first offset of each segment, and the offset after its last record."""
+        """The (base offset, end offset) of each segment."""
         return [(segment.base_offset, end_offset) for segment, end_offset in self]
 
     def cleanable(self, up_to_offset: int, now_ms: int, lag_ms: int) -> list[tuple[Segment, int]]:
-        """Those before the last one with records that end before `up_to_offset`, and did so `lag_ms` ago."""
+        """Return the leading segments that end by `up_to_offset` and are at least `lag_ms` old, with their end offsets.
+
+        The last non-empty segment is never included.
+        """
         segments = list(self)
         while segments and not segments.pop()[0].size_bytes:
             pass
@@ -59,14 +62,14 @@ class Segments:
         return segments
 
     def holding(self, offset: int) -> tuple[Segment, int]:
-        """The segment that holds `offset`, and the offset after its last record."""
+        """Return the segment that contains `offset`, and its end offset."""
         if offset >= self.last.base_offset:
             return self.last, self.end_offset
         place = bisect_right(self._segments, offset, key=lambda segment: segment.base_offset)
         return self._segments[place - 1], self._segments[place].base_offset
 
     def headers(self, begin_offset: int, end_offset: int) -> Iterator[tuple[BatchHeader, TxnMarker | None]]:
-        """The headers of the batches from the one that holds `begin_offset` to `end_offset`, and what markers say."""
+        """Yield the header and transaction marker (or None) of each batch from `begin_offset` to `end_offset`."""
         for segment, segment_end in self:
             if segment_end <= begin_offset or not segment.size_bytes:
                 continue
@@ -82,7 +85,7 @@ class Segments:
     # --- changes
 
     def append(self, segment: Segment) -> None:
-        """Go on in a new segment."""
+        """Close the active segment and make `segment` the active one."""
         self.last.close()
         self._segments.append(segment)
         self.last = segment
@@ -92,7 +95,7 @@ class Segments:
             _discard(self._segments.pop(0))
 
     def truncate(self, segment: Segment, position: int) -> None:
-        """Remove what is after `position` of `segment`. At position 0 the segment goes, too; it is not the first."""
+        """Truncate the log at `position` in `segment`. Position 0 deletes the segment, which must not be the first."""
         while self._segments[-1] is not segment:
             _discard(self._segments.pop())
         if position == 0:
@@ -104,10 +107,10 @@ class Segments:
         self.last = self._segments[-1]
 
     def replace(self, old: list[Segment], new: Segment) -> bool:
-        """Put `new`, which compaction has made of `old`, in their place. False if one of them is no longer here.
+        """Replace the segments `old` with their compacted version `new`. Return False if one has been removed.
 
-        A kill before the first rename changes nothing. A kill after it leaves a .swap file, which holds all that is
-        to stay of the others: `finish_replacement` goes on from there.
+        A crash before the first rename changes nothing. A later crash leaves a complete .swap file, from which
+        `finish_replacement` continues.
         """
         if not set(old) <= set(self._segments):
             new.release()
@@ -128,7 +131,7 @@ class Segments:
     # --- timestamps
 
     def first_since(self, timestamp_ms: int, from_offset: int, up_to_offset: int) -> TimestampOffset | None:
-        """The first record between the offsets whose timestamp is `timestamp_ms` or later."""
+        """Return the first record in the offset range whose timestamp is `timestamp_ms` or later, or None."""
         for segment in self._segments:
             if not segment.size_bytes or segment.last_timestamp_ms() < timestamp_ms:
                 continue
@@ -144,7 +147,7 @@ class Segments:
         return None
 
     def latest(self, from_offset: int, up_to_offset: int) -> TimestampOffset | None:
-        """The first record with the highest timestamp between the offsets."""
+        """Return the first record with the highest timestamp in the offset range, or None."""
         older = (one for one in self._segments if one.size_bytes and one.base_offset < up_to_offset)
         highest_ms = max((segment.max_timestamp_before(up_to_offset) for segment in older), default=-1)
         return self.first_since(highest_ms, from_offset, up_to_offset) if highest_ms >= 0 else None
@@ -161,14 +164,14 @@ def _discard(segment: Segment) -> None:
 
 
 def _unlink_indexes(segment: Segment) -> None:
-    """The transaction index stays: its entries do not depend on positions."""
+    """Delete a segment's offset and time indexes. The transaction index stays valid, since it has no positions."""
     for path in segment.index_paths[:2]:
         with suppress(FileNotFoundError):
             os.unlink(path)
 
 
 def finish_replacement(directory: str, name: str) -> None:
-    """Go on with what a kill has interrupted. `name` is that of a .cleaned or .swap file."""
+    """Recover from a crash during compaction: delete a .cleaned file, or complete the replacement by a .swap file."""
     path = f"{directory}/{name}"
     if name.endswith(CLEANED):
         os.unlink(path)

@@ -77,22 +77,22 @@ REJECTED = [
     (MasterEpoch, b"", "", "not JSON"),
     (MasterEpoch, b"\xff", "", "not JSON"),
     (MasterEpoch, b"[" * 100_000, "", "not JSON"),
-    (MasterEpoch, b"3", "", "a JSON object is wanted"),
-    (MasterEpoch, b'{"epoch":-1}', "epoch", "a whole number from 0 up"),
-    (MasterEpoch, b'{"epoch":true}', "epoch", "a whole number"),
+    (MasterEpoch, b"3", "", "expected a JSON object"),
+    (MasterEpoch, b'{"epoch":-1}', "epoch", "an integer of at least 0"),
+    (MasterEpoch, b'{"epoch":true}', "epoch", "an integer"),
     (MasterEpoch, b'{"version":2,"epoch":1}', "version", "only version 1"),
     (MasterEpoch, b"{}", "epoch", "missing"),
-    (Worker, b'{"host":"h","port":"9092"}', "port", "a whole number"),
+    (Worker, b'{"host":"h","port":"9092"}', "port", "an integer"),
     (Topic, b'{"partitions":{"x":{"replicas":[1]}}}', "partitions.x", "a whole number"),
     (Topic, b'{"partitions":{"0":{"replicas":[1,1]}}}', "partitions.0.replicas", "listed twice"),
     (Topic, b'{"partitions":{"0":{"replicas":[]}}}', "partitions.0.replicas", "no replica"),
     (Topic, b'{"partitions":{"0":{"replicas":[1],"adding":[2]}}}', "partitions.0.adding", "not all of them"),
-    (Topic, b'{"request":{"partitions":0,"replication_factor":1}}', "request.partitions", "a whole number from 1"),
+    (Topic, b'{"request":{"partitions":0,"replication_factor":1}}', "request.partitions", "an integer of at least 1"),
     (PartitionState, b'{"leader":3,"leader_epoch":0,"isr":[1],"controller_epoch":0}', "leader", "not in the ISR"),
     (PartitionState, b'{"leader":-1,"leader_epoch":0,"isr":[],"controller_epoch":0}', "isr", "never empty"),
     (Config, b'{"config":{"a":null}}', "a", "a setting is text"),
     (Config, b'{"config":[]}', "config", "a JSON object"),
-    (ReassignRequest, b'{"partitions":[]}', "partitions", "nothing is asked for"),
+    (ReassignRequest, b'{"partitions":[]}', "partitions", "the request is empty"),
     (
         ReassignRequest,
         b'{"partitions":[{"topic":"t","partition":0,"replicas":[1]},{"topic":"t","partition":0,"replicas":[2]}]}',
@@ -146,6 +146,6 @@ def test_topic_names_that_cannot_be(name: str) -> None:
 
 
 def test_a_new_topic_differs_in_more_than_dots_and_underscores() -> None:
-    with pytest.raises(ValueError, match=r"col_x cannot be told from col\.x"):
+    with pytest.raises(ValueError, match=r"col_x collides with col\.x"):
         znodes.check_topic_name("col_x", ["col", "col.x"])
     znodes.check_topic_name("col_x", ["col_x", "col-x", "colx"])

@@ -1,4 +1,4 @@
-"""Who shall read which partition in a group of the consumer protocol.
+"""The server-side partition assignors for groups that use the consumer protocol (KIP-848).
 
 Kafka counterparts: UniformAssignor, RangeAssignor.
 """
@@ -13,7 +13,7 @@ from brokerdemo.coordinator.group.members import NO_PARTITIONS, Partitions, Topi
 
 @dataclass(frozen=True, slots=True)
 class Subscriber:
-    """A member, the ids of its topics, and the partitions that the last assignment gave it."""
+    """An assignor's input for one member: the ids of its subscribed topics, and its previous target assignment."""
 
     member_id: str
     instance_id: str | None
@@ -22,11 +22,11 @@ class Subscriber:
 
 
 def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes, int]) -> dict[str, Partitions]:
-    """Each topic is cut into ranges of neighbours. Members get the ranges of all topics in the same order.
+    """Split each topic into ranges of consecutive partitions, and give them to the members in a fixed order.
 
-    So partitions of the same number go to the same member, which can join their records.
+    Partitions with the same number therefore go to the same member, which can join their records.
     """
-    # An instance id outlives its member ids, so a static member that starts again keeps its place.
+    # Sort by instance id where there is one, so that a restarted static member keeps its position.
     order = sorted(members, key=lambda one: (one.instance_id is None, one.instance_id or one.member_id))
     assigned: dict[str, set[TopicPartition]] = {one.member_id: set() for one in order}
     for topic, count in partition_counts.items():
@@ -40,7 +40,7 @@ def assign_range(members: Iterable[Subscriber], partition_counts: Mapping[bytes,
 
 
 def assign_uniform(members: Iterable[Subscriber], partition_counts: Mapping[bytes, int]) -> dict[str, Partitions]:
-    """Members get equally many partitions, as far as their subscriptions allow it, and keep what they had."""
+    """Give members equal numbers of partitions, as far as subscriptions allow, while moving as few as possible."""
     order = sorted(members, key=lambda one: one.member_id)
     free = {topic: set(range(count)) for topic, count in partition_counts.items()}
     shares = [_Share(one) for one in order]
@@ -50,7 +50,7 @@ def assign_uniform(members: Iterable[Subscriber], partition_counts: Mapping[byte
                 free[topic].remove(number)
                 share.add(topic, number)
     readers = {topic: [share for share in shares if topic in share.member.topics] for topic in free if free[topic]}
-    # Topics with few readers first: the others can still make up for them.
+    # Assign topics with few subscribers first, so that the others can even out the result.
     for topic in sorted(filter(readers.get, readers), key=lambda topic: (len(readers[topic]), topic)):
         by_size = [(share.size, place) for place, share in enumerate(readers[topic])]
         heapq.heapify(by_size)

@@ -1,12 +1,12 @@
-"""A group of the classic protocol: members, generations, and the requests that wait for the others.
+"""The state machine of a group that uses the classic rebalance protocol (JoinGroup and SyncGroup).
 
     Empty --join--> PreparingRebalance --all have joined--> CompletingRebalance --the leader's assignment--> Stable
-                          ^------------ a member joins with news, leaves, or is silent for too long ----------'
+                          ^------ a member joins, changes its subscription, leaves or times out ---------------'
 
-Every request names the object that its answer goes to (`respond`); joins and syncs wait here until their turn comes.
+JoinGroup and SyncGroup requests come with a `respond` callback, which is held until the response is ready.
 
-The members decide who reads which partition: the group only hands the leader's assignment on. Cooperative rebalancing
-is therefore nothing special here: a member that has given partitions up joins again with other metadata.
+The group leader computes the assignment, and the coordinator only distributes it. Cooperative rebalancing therefore
+needs no special handling: a member that has revoked partitions simply rejoins with new metadata.
 
 Kafka counterpart: ClassicGroup.
 """
@@ -41,11 +41,11 @@ from brokerdemo.kafka.api.group_membership import (
 from brokerdemo.kafka.api.groups import DescribedGroup
 from brokerdemo.kafka.errors import ErrorCode
 
-SKIP_ASSIGNMENT_SINCE = 9  # the first version of JoinGroup in which the leader may be told to assign nothing
+SKIP_ASSIGNMENT_SINCE = 9  # the first JoinGroup version that can tell the leader to skip the assignment
 
 
 class State(enum.Enum):
-    """The names are those that clients see."""
+    """The state of a classic group. The values are the names that clients see."""
 
     EMPTY = "Empty"
     PREPARING_REBALANCE = "PreparingRebalance"
@@ -55,7 +55,7 @@ class State(enum.Enum):
 
 @dataclass(slots=True)
 class ClassicGroup(Group[ClassicMember]):
-    """One group at its coordinator."""
+    """The coordinator's state for one group that uses the classic protocol."""
 
     type_name = "classic"
 
@@ -63,13 +63,13 @@ class ClassicGroup(Group[ClassicMember]):
     generation: int = 0
     protocol: str | None = None
     leader: str | None = None
-    pending: dict[str, int] = field(default_factory=dict)  # ids that were given out, until when they may join
-    first_joins_until_ms: int = 0  # an empty group waits so long for further members
+    pending: dict[str, int] = field(default_factory=dict)  # issued member ids, with their deadlines to join
+    first_joins_until_ms: int = 0  # the end of group.initial.rebalance.delay.ms
     rebalance_deadline_ms: int = NEVER_MS  # for the joins, then for the syncs
 
     @classmethod
     def load(cls, group_id: str, value: GroupValue, now_ms: int) -> "ClassicGroup":
-        """The group as its last coordinator stored it. Its members have a whole session timeout to find this one."""
+        """Restore a group from its stored record. Each member gets a full session timeout to find this coordinator."""
         group = cls(group_id, value.protocol_type, changed_ms=value.changed_ms, generation=value.generation)
         group.protocol, group.leader = value.protocol, value.leader
         for member in value.members:
@@ -84,9 +84,10 @@ class ClassicGroup(Group[ClassicMember]):
     def take_over(
         cls, group_id: str, generation: int, members: list[ClassicMember], removed: Changes, now_ms: int
     ) -> "ClassicGroup":
-        """Continue a group of the consumer protocol, whose records are `removed`. Its members join again.
+        """Create the classic group that replaces a consumer-protocol group, and start a rebalance.
 
-        It is stored without a leader, which tells a later coordinator that this rebalance is still due.
+        `removed` holds the tombstones of the old group. The new one is stored without a leader, which tells a later
+        coordinator that the rebalance is still pending.
         """
         group = cls(group_id, "consumer", generation=generation)
         if members:
@@ -100,7 +101,10 @@ class ClassicGroup(Group[ClassicMember]):
     # --- JoinGroup
 
     def join(self, asked: Join, now_ms: int, first_joins_wait_ms: int = 0) -> None:
-        """An empty group waits for `first_joins_wait_ms`, so that members that start together share one generation."""
+        """Handle JoinGroup.
+
+        An empty group waits `first_joins_wait_ms`, so that members starting together rebalance once.
+        """
         if self.state is State.EMPTY:
             self.first_joins_until_ms = now_ms + first_joins_wait_ms
         request, respond = asked.request, asked.respond
@@ -113,7 +117,7 @@ class ClassicGroup(Group[ClassicMember]):
             if former is not None:
                 self._replace(former, asked, now_ms)
             elif request.group_instance_id is None and asked.version >= MEMBER_ID_REQUIRED_SINCE:
-                # A client whose first answer is lost does not leave a member behind that nobody is.
+                # KIP-394: if this response is lost, the client's retry leaves no phantom member behind.
                 self.pending[asked.new_member_id] = now_ms + request.session_timeout_ms
                 self._reject_join(respond, ErrorCode.MEMBER_ID_REQUIRED, asked.new_member_id)
             else:
@@ -129,7 +133,7 @@ class ClassicGroup(Group[ClassicMember]):
             self._update(member, asked, now_ms)
             self._prepare_rebalance(now_ms)
         else:
-            # The response to its last join was lost.
+            # A retry after a lost response: send the current generation again.
             member.renew_session(now_ms)
             self.answers.append(Answer(respond, self._joined(member)))
 
@@ -148,7 +152,7 @@ class ClassicGroup(Group[ClassicMember]):
         return ErrorCode.NONE
 
     def _common_protocols(self) -> set[str]:
-        """What every member supports. It is never empty while there are members."""
+        """Return the protocols that every member supports. The set is never empty while there are members."""
         return set.intersection(*(set(member.protocols) for member in self.members.values()))
 
     def _add(self, member_id: str, asked: Join, now_ms: int) -> None:
@@ -167,7 +171,7 @@ class ClassicGroup(Group[ClassicMember]):
         member.update(asked, now_ms)
 
     def _replace(self, former: ClassicMember, asked: Join, now_ms: int) -> None:
-        """A static member started again: it takes the place and the partitions of its former self (KIP-345)."""
+        """Let a restarted static member take over the place and partitions of its previous member id (KIP-345)."""
         self._end_waits(former, ErrorCode.FENCED_INSTANCE_ID)
         leader_before = self.leader
         member_id = asked.new_member_id
@@ -184,7 +188,7 @@ class ClassicGroup(Group[ClassicMember]):
         if asked.version >= SKIP_ASSIGNMENT_SINCE:
             response.skip_assignment = self.leader == member_id
         elif self.leader == member_id:
-            # A client that cannot be told to skip the assignment must not know that it leads.
+            # A client too old for skip_assignment must not learn that it is the leader.
             response.leader, response.members = leader_before or "", []
 
         def stored(error: ErrorCode, now_ms: int) -> None:
@@ -199,7 +203,7 @@ class ClassicGroup(Group[ClassicMember]):
         self.answers.append(Answer(respond, rejected_join(member_id, error)))
 
     def _joined(self, member: ClassicMember) -> JoinGroupResponse:
-        """The leader, and it alone, gets the subscriptions of all."""
+        """Build a member's successful JoinGroup response. Only the leader's lists all members' subscriptions."""
         protocol = self.protocol or ""
         listed = self.members.values() if member.member_id == self.leader else ()
         return JoinGroupResponse(
@@ -211,10 +215,10 @@ class ClassicGroup(Group[ClassicMember]):
             members=[one.joined(protocol) for one in listed],
         )
 
-    # --- a rebalance
+    # --- rebalancing
 
     def _prepare_rebalance(self, now_ms: int) -> None:
-        """Every member has to join again, at the latest when the longest rebalance timeout is over."""
+        """Start a rebalance if none is running. Members must rejoin within the longest of their rebalance timeouts."""
         if self.state is not State.PREPARING_REBALANCE:
             for member in self.members.values():
                 self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
@@ -237,11 +241,11 @@ class ClassicGroup(Group[ClassicMember]):
             self._complete_joins(now_ms)
 
     def _complete_joins(self, now_ms: int) -> None:
-        """Begin the next generation with the members that have joined. Static members may be late."""
+        """Start the next generation. Dynamic members that have not rejoined are removed; static ones are kept."""
         self.members = {m.member_id: m for m in self.members.values() if m.join is not None or m.instance_id}
         joined = [member for member in self.members.values() if member.join is not None]
         if self.members and not joined:
-            # Static members alone, and all of them away: their sessions decide.
+            # Only static members are left and none has rejoined: wait for them, or for their sessions to expire.
             self.rebalance_deadline_ms = now_ms + max(m.rebalance_timeout_ms for m in self.members.values())
             return
         self.generation += 1
@@ -263,7 +267,7 @@ class ClassicGroup(Group[ClassicMember]):
             member.renew_session(now_ms)
 
     def _vote(self) -> str:
-        """Of the protocols that all support, the one that most members like best."""
+        """Return the protocol that most members prefer, among those that all of them support."""
         common = self._common_protocols()
         votes = [next(name for name in member.protocols if name in common) for member in self.members.values()]
         return max(dict.fromkeys(votes), key=votes.count)
@@ -271,7 +275,7 @@ class ClassicGroup(Group[ClassicMember]):
     # --- SyncGroup
 
     def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
-        """A member asks for its part; the leader brings the parts of all."""
+        """Handle SyncGroup. The leader's request carries all assignments, and each member is sent its own."""
         error = self._generation_error(request.member_id, request.group_instance_id, request.generation_id)
         if error is ErrorCode.NONE:
             if self.state is State.PREPARING_REBALANCE:
@@ -296,7 +300,7 @@ class ClassicGroup(Group[ClassicMember]):
             self.writes.append(Write(self._changes(assignments), partial(self._assigned, self.generation, assignments)))
 
     def _assigned(self, generation: int, assignments: Mapping[str, bytes], error: ErrorCode, now_ms: int) -> None:
-        """The assignment is stored, so that it survives this coordinator; or it cannot be."""
+        """Called with the result of storing the assignment: send it to the members, or rebalance again on failure."""
         if self.state is not State.COMPLETING_REBALANCE or self.generation != generation:
             return
         if error is not ErrorCode.NONE:
@@ -339,15 +343,15 @@ class ClassicGroup(Group[ClassicMember]):
         now_ms: int,
         partitions: Collection[tuple[bytes, int]] = (),
     ) -> ErrorCode:
-        """Whether the sender may commit offsets for the group. It counts as a heartbeat."""
+        """Return NONE if the sender may commit offsets, otherwise the error. A commit also counts as a heartbeat."""
         if epoch < 0 and not self.members:
-            return ErrorCode.NONE  # a client that assigns its partitions itself; it must not interfere with members
+            return ErrorCode.NONE  # a client with manual assignment may commit only while the group is empty
         error = self._generation_error(member_id, instance_id, epoch)
         if error is not ErrorCode.NONE:
             return error
         member = self.members[member_id]
         member.renew_session(now_ms)
-        # It has joined the new generation, and commits what it read in the one before.
+        # The member has joined the new generation but has no assignment in it yet.
         return ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.COMPLETING_REBALANCE else ErrorCode.NONE
 
     def txn_commit_error(
@@ -424,7 +428,7 @@ class ClassicGroup(Group[ClassicMember]):
         parts = [member.partitions() for member in self.members.values()]
         return not {part for given, _ in parts for part in given} <= {part for _, reads in parts for part in reads}
 
-    # --- what there is
+    # --- storage and inspection
 
     def _changes(self, assignments: Mapping[str, bytes] | None = None) -> Changes:
         members = self.members.values()
@@ -454,7 +458,7 @@ class ClassicGroup(Group[ClassicMember]):
         return [GroupKey(group=self.group_id)]
 
     def describe(self) -> DescribedGroup:
-        """The group as administrators see it."""
+        """Return the group's entry for a DescribeGroups response."""
         protocol = (self.protocol or "") if self.state is State.STABLE else None
         return DescribedGroup(
             group_id=self.group_id,
@@ -465,7 +469,7 @@ class ClassicGroup(Group[ClassicMember]):
         )
 
     def subscriptions(self) -> Iterator[str]:
-        """The topics that members read, as far as they say so in the way of Kafka's consumers."""
+        """Yield the topics that members subscribe to. Only groups of protocol type "consumer" reveal them."""
         if self.protocol_type == "consumer":
             for member in self.members.values():
                 for metadata in member.protocols.values():

@@ -1,7 +1,7 @@
-"""A group of the consumer protocol (KIP-848): members send heartbeats, and nobody waits for anybody else.
+"""A group that uses the consumer protocol (KIP-848), in which members rebalance independently through heartbeats.
 
-When members or topics change, the group's epoch rises and the coordinator reassigns all partitions
-(`consumer_state`). Each member learns its part from its next heartbeats (`members`).
+When members or topics change, the coordinator increments the group epoch and computes a new target assignment
+(`consumer_state`). Each member converges on its target over its next heartbeats (`members`).
 
 Kafka counterparts: ConsumerGroup, GroupMetadataManager.
 """
@@ -45,7 +45,7 @@ MEMBER_CHOOSES_ID_SINCE = 1
 
 @dataclass(frozen=True, slots=True)
 class ConsumerHeartbeat:
-    """A ConsumerGroupHeartbeat request with what the shell knows of its sender."""
+    """A ConsumerGroupHeartbeat request, with its sender's identity and the callback for its response."""
 
     request: ConsumerGroupHeartbeatRequest
     client_id: str
@@ -59,13 +59,13 @@ def rejected_heartbeat(error: ErrorCode, message: str | None = None) -> Consumer
 
 @dataclass(slots=True)
 class ConsumerGroup(ConsumerState):
-    """One group at its coordinator."""
+    """Handles the heartbeats, commits and timeouts of one group that uses the consumer protocol."""
 
-    _sessions: dict[str, int] = field(default_factory=dict)  # when each member's session ends
-    _due: dict[str, int] = field(default_factory=dict)  # until when members have to follow a rebalance
+    _sessions: dict[str, int] = field(default_factory=dict)  # when each member's session expires
+    _due: dict[str, int] = field(default_factory=dict)  # each member's deadline for completing a rebalance
 
     def load(self, now_ms: int) -> None:
-        """Continue from the stored state, and give the members time to find this coordinator."""
+        """Start the members' timers after loading, with extra time for them to find this coordinator."""
         for member in self.members.values():
             self._expect(member, now_ms)
             if member.classic is None:
@@ -74,7 +74,7 @@ class ConsumerGroup(ConsumerState):
     # --- ConsumerGroupHeartbeat
 
     def consumer_heartbeat(self, asked: ConsumerHeartbeat, now_ms: int) -> None:
-        """A member joins, stays or leaves."""
+        """Handle ConsumerGroupHeartbeat, with which a member joins, stays in or leaves the group."""
         try:
             if asked.request.member_epoch in (LEAVE, LEAVE_FOR_A_WHILE):
                 response = self._leave(asked.request)
@@ -113,7 +113,7 @@ class ConsumerGroup(ConsumerState):
             member_epoch=member.epoch,
             heartbeat_interval_ms=self.context.timing(self.group_id).heartbeat_interval_ms,
         )
-        # A request with everything in it comes from a member that is not sure what it was told before.
+        # A member sends all fields when it is unsure of its state, so send it the whole assignment.
         is_full = timeout_ms >= 0 and request.topic_partitions is not None
         if is_full or request.member_epoch != before.epoch or member.assigned != before.assigned:
             response.assignment = Assignment(topic_partitions=by_topic(member.assigned))
@@ -122,7 +122,7 @@ class ConsumerGroup(ConsumerState):
     def _advance(
         self, before: ConsumerMember, member: ConsumerMember, reported: Partitions | None, now_ms: int
     ) -> ConsumerMember:
-        """Take what is new of a member that is alive, and bring it closer to its target."""
+        """Store a member's updated metadata, move it one step toward its target assignment, and return it."""
         is_new = member.member_id not in self.members
         self._put(member)
         self._check_topics(changed=is_new or member.subscription != before.subscription)
@@ -135,7 +135,10 @@ class ConsumerGroup(ConsumerState):
         return member
 
     def _sender(self, request: ConsumerGroupHeartbeatRequest) -> ConsumerMember:
-        """The member that sends this request, maybe a new one. Raises `KafkaError` if it must not go on."""
+        """Return the member that sent the heartbeat, or a new one if it is joining.
+
+        Raise `KafkaError` if it is fenced.
+        """
         member_id, epoch = request.member_id, request.member_epoch
         if epoch == JOIN:
             static = self.static_member(request.instance_id)
@@ -150,7 +153,7 @@ class ConsumerGroup(ConsumerState):
             return ConsumerMember(member_id) if known is None else known.joining_again(member_id)
         member = self._member(member_id, request.instance_id)
         if epoch != member.epoch:
-            # The response with the newest epoch may be lost. Then the member owns no more than the coordinator knows.
+            # Accept the previous epoch if the last response was lost and the member owns only assigned partitions.
             may_have_missed_it = epoch == member.previous_epoch and request.topic_partitions is not None
             if not may_have_missed_it or not partitions_of(request.topic_partitions or ()) <= member.assigned:
                 raise KafkaError(
@@ -160,14 +163,14 @@ class ConsumerGroup(ConsumerState):
         return member
 
     def _member(self, member_id: str, instance_id: str | None) -> ConsumerMember:
-        """The member that both ids name. Raises `KafkaError` if there is none."""
+        """Return the member with this member id and instance id. Raise `KafkaError` if there is none."""
         error = self.member_error(member_id, instance_id)
         if error is not ErrorCode.NONE:
             raise KafkaError(error)
         return self.members[member_id]
 
     def _replace(self, former: ConsumerMember, member_id: str) -> ConsumerMember:
-        """A static member started again: it takes the place and the partitions of its former self."""
+        """Give a restarted static member the target assignment of its previous member id, and return it."""
         target = self.targets.get(former.member_id, NO_PARTITIONS)
         self._drop(former)
         member = former.joining_again(member_id)
@@ -199,7 +202,7 @@ class ConsumerGroup(ConsumerState):
         partitions: Collection[TopicPartition] = (),
     ) -> ErrorCode:
         if epoch < 0 and not self.members:
-            return ErrorCode.NONE  # a client that assigns its partitions itself; it must not interfere with members
+            return ErrorCode.NONE  # a client with manual assignment may commit only while the group is empty
         return self._epoch_error(member_id, epoch, partitions)
 
     def txn_commit_error(
@@ -212,7 +215,10 @@ class ConsumerGroup(ConsumerState):
         return ErrorCode.ILLEGAL_GENERATION if error is ErrorCode.STALE_MEMBER_EPOCH else error
 
     def fetch_error(self, member_id: str | None, epoch: int) -> ErrorCode:
-        """Whether the sender may see the group's offsets. An administrator names no member."""
+        """Return NONE if the sender may fetch the group's offsets.
+
+        An admin client sends no member id and always may.
+        """
         if epoch < 0 and not member_id:
             return ErrorCode.NONE
         return self._epoch_error(member_id or "", epoch)
@@ -228,10 +234,10 @@ class ConsumerGroup(ConsumerState):
     # --- time
 
     def _expect(self, member: ConsumerMember, now_ms: int) -> None:
-        """The member has to send heartbeats, and to give up what it lost."""
+        """Renew the member's session, and keep a revocation deadline for as long as it has partitions to revoke."""
         if member.classic is not None:
             self._sessions[member.member_id] = now_ms + member.classic.session_timeout_ms
-            return  # what else it has to do, and until when, follows from its requests
+            return  # JoinGroup, SyncGroup and Heartbeat manage a classic member's other deadline
         self._sessions[member.member_id] = now_ms + self.context.timing(self.group_id).session_timeout_ms
         if member.state is MemberState.UNREVOKED_PARTITIONS:
             self._due.setdefault(member.member_id, now_ms + member.rebalance_timeout_ms)
@@ -254,13 +260,13 @@ class ConsumerGroup(ConsumerState):
         return min((*self._sessions.values(), *self._due.values()), default=NEVER_MS)
 
     def stand_down(self, error: ErrorCode) -> None:
-        """Requests wait for nothing but the log, which rejects what it cannot store."""
+        """Do nothing: requests here wait only for log writes, which fail by themselves when leadership is lost."""
 
     @property
     def stands_still(self) -> bool:
         return any(part not in self.owners for target in self.targets.values() for part in target)
 
-    # --- what there is
+    # --- inspection
 
     @property
     def state_name(self) -> str:
@@ -278,14 +284,14 @@ class ConsumerGroup(ConsumerState):
             yield from self._topics_of(member)
 
     def describe(self) -> DescribedConsumerGroup:
-        """The group as administrators see it. A member has a partition until it has given it up."""
+        """Return the group's ConsumerGroupDescribe entry. Partitions still being revoked count as assigned."""
         names = {topic_id: name for name, (topic_id, _) in self.topics.items()}
 
         def parts(partitions: Partitions) -> DescribedAssignment:
             found = [
                 TopicPartitions(topic_id=one.topic_id, topic_name=names[one.topic_id], partitions=one.partitions)
                 for one in by_topic(partitions)
-                if one.topic_id in names  # not a topic that is deleted
+                if one.topic_id in names  # skip deleted topics
             ]
             return DescribedAssignment(topic_partitions=found)
 
@@ -324,7 +330,7 @@ def _check_regex(regex: str) -> None:
 
 
 def check_heartbeat(request: ConsumerGroupHeartbeatRequest, version: int) -> None:
-    """Raises `KafkaError` for a request that no state of the group makes valid. The rules are those of Kafka."""
+    """Raise `KafkaError` if the heartbeat is invalid regardless of the group's state. The rules are Kafka's."""
     joins = request.member_epoch == JOIN
     wants_topics = request.subscribed_topic_names is not None or request.subscribed_topic_regex is not None
     # Before version 1, the coordinator gives a new member its id.

@@ -1,7 +1,6 @@
-"""What is stored of a group of the consumer protocol, and how its partitions are reassigned.
+"""The persistent state of a group that uses the consumer protocol, and the computation of its target assignment.
 
-The stored records are the state. Whatever changes the group changes a record in the same place, so the next coordinator
-can go on from any point.
+Every method that changes the state also queues the matching record, so a new coordinator can continue from any point.
 
 Kafka counterparts: ModernGroup, TargetAssignmentBuilder.
 """
@@ -45,7 +44,7 @@ from brokerdemo.kafka.errors import ErrorCode
 
 
 class Topic(Protocol):
-    """A topic as the coordinator's broker knows it."""
+    """The topic metadata that a group needs from its broker."""
 
     @property
     def topic_id(self) -> bytes: ...
@@ -63,7 +62,7 @@ class GroupTiming(NamedTuple):
 
 
 class CoordinatorContext(Protocol):
-    """What groups ask of the coordinator's broker. `topics` is None while the broker does not know all of them."""
+    """The topic metadata and settings that groups need from the broker. `topics` is None until it is fully loaded."""
 
     @property
     def topics(self) -> Mapping[str, Topic] | None: ...
@@ -73,7 +72,7 @@ class CoordinatorContext(Protocol):
 
 @dataclass(slots=True)
 class ConsumerState(Group[ConsumerMember]):
-    """The epoch of the target assignment is always that of the group."""
+    """The stored state of a consumer-protocol group. The target assignment's epoch always equals the group epoch."""
 
     type_name = "consumer"
 
@@ -81,15 +80,15 @@ class ConsumerState(Group[ConsumerMember]):
     protocol_type: str = "consumer"
     epoch: int = 0
     targets: dict[str, Partitions] = field(default_factory=dict)
-    topics: dict[str, tuple[bytes, int]] = field(default_factory=dict)  # subscribed ones: id, number of partitions
+    topics: dict[str, tuple[bytes, int]] = field(default_factory=dict)  # id and partition count of subscribed topics
     matches: dict[str, list[str]] = field(default_factory=dict)  # topics by regular expression
     owners: dict[TopicPartition, str] = field(default_factory=dict)
-    _tested: dict[str, set[str]] = field(default_factory=dict)  # by regular expression: the names it was matched with
+    _tested: dict[str, set[str]] = field(default_factory=dict)  # for each regex, the topic names already tested
     _changes: Changes = field(default_factory=list)
-    _unstored: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] | None = None  # answers that wait for a write
+    _unstored: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] | None = None  # responses awaiting a write
 
     def read(self, records: Iterable[tuple[Key, Any]]) -> Self:
-        """Take over what the last coordinator stored."""
+        """Restore the state from the records that the previous coordinator stored."""
         members, assignments = {}, {}
         for key, value in records:
             match key:
@@ -111,7 +110,9 @@ class ConsumerState(Group[ConsumerMember]):
         return self
 
     def keys(self) -> list[Key]:
-        """In the order in which Kafka's coordinator takes their tombstones."""
+        """Return the keys of the group's records, in the order in which Kafka's coordinator expects their
+        tombstones.
+        """
         group = self.group_id
         return [
             *(ConsumerGroupCurrentMemberAssignmentKey(group=group, member=name) for name in self.members),
@@ -129,7 +130,7 @@ class ConsumerState(Group[ConsumerMember]):
         self._changes.append((key, value))
 
     def _put(self, member: ConsumerMember) -> None:
-        """The member is like this now."""
+        """Add or update a member, and queue records for whatever has changed."""
         name, group = member.member_id, self.group_id
         before = self.members.get(name)
         if before is None or before.metadata_value() != member.metadata_value():
@@ -143,7 +144,7 @@ class ConsumerState(Group[ConsumerMember]):
         self.members[name] = member
 
     def _drop(self, member: ConsumerMember) -> None:
-        """The member is gone."""
+        """Remove a member, release its partitions, and queue tombstones for its records."""
         name, group = member.member_id, self.group_id
         self._release(member)
         del self.members[name]
@@ -182,7 +183,7 @@ class ConsumerState(Group[ConsumerMember]):
         self._change(ConsumerGroupPartitionMetadataKey(group=self.group_id), value)
 
     def _store(self) -> None:
-        """Have the changes stored together. Answers wait for that, see `_answer`."""
+        """Queue the pending changes as one write. `_answer` holds responses until that write is committed."""
         waiting: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] = []
 
         def stored(error: ErrorCode, now_ms: int) -> None:
@@ -196,7 +197,7 @@ class ConsumerState(Group[ConsumerMember]):
         self._changes = []
 
     def _answer(self, respond: Respond, response: Any, rejected: Callable[[ErrorCode], Any]) -> None:
-        """Answer when everything is stored that the response may tell. If it cannot be, the answer is `rejected`."""
+        """Send `response` once all state changes so far are committed, or `rejected(error)` if the write fails."""
         if self._changes:
             self._store()
         if self._unstored is None:
@@ -205,19 +206,19 @@ class ConsumerState(Group[ConsumerMember]):
             self._unstored.append((respond, response, rejected))
 
     def store_again(self) -> None:
-        """Answer nothing before the log is committed up to here: an earlier write may be on its way or be lost."""
+        """Queue a redundant write, so that responses wait until earlier writes of unknown outcome are committed."""
         self._change(ConsumerGroupMetadataKey(group=self.group_id), ConsumerGroupMetadataValue(epoch=self.epoch))
 
     # --- the target assignment
 
     def _check_topics(self, *, changed: bool) -> None:
-        """Reassign if the topics that the members want have changed, or who wants them (`changed`)."""
+        """Compute a new target assignment if the subscribed topics have changed, or if `changed` is set."""
         known = self.context.topics
         if known is not None:
             wanted = {name for member in self.members.values() for name in member.topics}
             for regex in {member.regex for member in self.members.values()} - {""}:
                 if regex not in self.matches:
-                    # As in Kafka, a member first gets the topics that it names, and with a later heartbeat the others.
+                    # As in Kafka, topics matched by a new regex are assigned only with a later heartbeat.
                     self._set_matches(regex, [])
                     continue
                 found = self._match(regex, known)
@@ -240,13 +241,13 @@ class ConsumerState(Group[ConsumerMember]):
             return self.matches[regex]
         self._tested[regex] = set(known)
         matches = known.keys() & self.matches[regex]
-        with suppress(PatternError):  # an earlier release has accepted it in Python's syntax: it keeps its topics
+        with suppress(PatternError):  # an earlier release accepted this pattern in Python's syntax; keep its topics
             pattern = TopicPattern(regex)
             matches = (matches & tested).union(filter(pattern.matches, known.keys() - tested - set(INTERNAL_TOPICS)))
         return sorted(matches)
 
     def _assign(self) -> None:
-        """Begin the next epoch, with a new target for every member."""
+        """Increment the group epoch and compute a new target assignment for every member."""
         self.epoch += 1
         self._change(ConsumerGroupMetadataKey(group=self.group_id), ConsumerGroupMetadataValue(epoch=self.epoch))
         for regex in self.matches.keys() - {member.regex for member in self.members.values()}:
@@ -270,6 +271,6 @@ class ConsumerState(Group[ConsumerMember]):
 
     @property
     def assignor(self) -> str:
-        """The one that most members ask for."""
+        """The name of the assignor that most members request."""
         votes = Counter(member.assignor for member in self.members.values() if member.assignor is not None)
         return votes.most_common(1)[0][0] if votes else DEFAULT_ASSIGNOR

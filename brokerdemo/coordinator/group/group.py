@@ -1,7 +1,7 @@
-"""What the groups of both protocols share: members by id, requests that name a member, and what follows from them.
+"""The base class and shared types of groups of both protocols.
 
-The shell calls a method for each request and for the passing of time, then sends `answers` and appends `writes`. Times
-are milliseconds of any clock that never goes back.
+The broker calls a method for each request and timer, then sends the queued `answers` and appends the queued `writes`.
+Times are in milliseconds on any monotonic clock.
 
 Kafka counterparts: Group, AbstractGroup.
 """
@@ -22,17 +22,17 @@ from brokerdemo.kafka.api.group_membership import (
 from brokerdemo.kafka.errors import ErrorCode
 
 NEVER_MS = 1 << 62
-MEMBER_ID_REQUIRED_SINCE = 4  # the first version of JoinGroup in which a new member asks for its id before it joins
+MEMBER_ID_REQUIRED_SINCE = 4  # the first JoinGroup version in which a new member requests an id before joining
 SESSION_TIMEOUT_MS_MAX = 1_800_000
 
 
 Respond = Callable[[Any], None]
-"""Takes the response of one request."""
+"""A callback that sends the response to one request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A response for the request that came with this `respond`."""
+    """A queued response, which the broker sends by calling `respond(response)`."""
 
     respond: Respond
     response: Any
@@ -40,7 +40,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Records of the group to be stored together. `done` is to be called with the outcome and the time."""
+    """Group records to append atomically. The broker then calls `done` with the error code and the current time."""
 
     changes: Changes
     done: Callable[[ErrorCode, int], None]
@@ -48,7 +48,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """A JoinGroup request with what the shell knows of its sender. `new_member_id` is used if it brings no id."""
+    """A JoinGroup request with its sender's identity. `new_member_id` is assigned if the request has no member id."""
 
     request: JoinGroupRequest
     version: int
@@ -67,7 +67,7 @@ def rejected_join(member_id: str, error: ErrorCode) -> JoinGroupResponse:
 
 
 class AnyMember(Protocol):
-    """A static member has an `instance_id`, which it keeps when it starts again."""
+    """The identity of a member in either protocol. A static member keeps its `instance_id` across restarts."""
 
     @property
     def member_id(self) -> str: ...
@@ -81,15 +81,15 @@ Member = TypeVar("Member", bound=AnyMember)
 
 @dataclass(slots=True)
 class Group(ABC, Generic[Member]):
-    """One group at its coordinator."""
+    """The interface that the coordinator uses for a group, whichever protocol it speaks."""
 
     type_name: ClassVar[str]
-    """The protocol as clients name it: classic or consumer."""
+    """The group type that clients see: "classic" or "consumer"."""
 
     group_id: str
     protocol_type: str = ""  # "consumer" for the groups of consumers
     members: dict[str, Member] = field(default_factory=dict)
-    changed_ms: int = -1  # by the wall clock: when it was last stored
+    changed_ms: int = -1  # the wall-clock time of its last write
     answers: list[Answer] = field(default_factory=list)
     writes: list[Write] = field(default_factory=list)
 
@@ -99,7 +99,7 @@ class Group(ABC, Generic[Member]):
         return next((member for member in self.members.values() if member.instance_id == instance_id), None)
 
     def member_error(self, member_id: str, instance_id: str | None) -> ErrorCode:
-        """Whether these ids name one member."""
+        """Return NONE if both ids refer to the same current member, otherwise the error code."""
         static = self.static_member(instance_id)
         if static is not None and static.member_id != member_id:
             return ErrorCode.FENCED_INSTANCE_ID
@@ -111,19 +111,19 @@ class Group(ABC, Generic[Member]):
 
     @abstractmethod
     def join(self, asked: Join, now_ms: int, first_joins_wait_ms: int = 0) -> None:
-        """A client wants to be a member, or takes part in the next generation."""
+        """Handle JoinGroup: add a member, or let an existing one rejoin for the next generation."""
 
     @abstractmethod
     def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
-        """A member asks for its partitions."""
+        """Handle SyncGroup, with which a member requests its assignment."""
 
     @abstractmethod
     def heartbeat(self, request: HeartbeatRequest, now_ms: int) -> ErrorCode:
-        """The member is alive. REBALANCE_IN_PROGRESS tells it to join again."""
+        """Handle Heartbeat and return its error code. REBALANCE_IN_PROGRESS tells the member to rejoin."""
 
     @abstractmethod
     def leave(self, identity: MemberIdentity, now_ms: int) -> ErrorCode:
-        """A member goes, or an administrator removes a static member by its instance id alone."""
+        """Remove a member and return the error code. An administrator may give only a static member's instance id."""
 
     # --- commits
 
@@ -136,61 +136,61 @@ class Group(ABC, Generic[Member]):
         now_ms: int,
         partitions: Collection[tuple[bytes, int]] = (),
     ) -> ErrorCode:
-        """Check that the sender may commit offsets of `partitions` (topic id and number).
+        """Return NONE if the sender may commit offsets for `partitions` (topic id and number), otherwise the error.
 
-        `epoch` is a member epoch, or a generation.
+        `epoch` is the sender's member epoch or generation.
         """
 
     @abstractmethod
     def txn_commit_error(
         self, member_id: str, instance_id: str | None, epoch: int, partitions: Collection[tuple[bytes, int]] = ()
     ) -> ErrorCode:
-        """Whether a transaction may commit offsets for the group. Older producers do not say who the consumer is."""
+        """Return NONE if a transaction may commit offsets for the group. Older producers do not identify the member."""
 
     def fetch_error(self, member_id: str | None, epoch: int) -> ErrorCode:
-        """Whether the sender may see the offsets of the group."""
+        """Return NONE if the sender may fetch the group's offsets, otherwise the error code."""
         return ErrorCode.NONE
 
-    # --- the coordinator and its clock
+    # --- timers and coordinator changes
 
     @abstractmethod
     def tick(self, now_ms: int) -> None:
-        """Time passes: sessions end, and a rebalance goes on without those that are late."""
+        """Handle expired deadlines: remove members whose session or rebalance timeout has passed."""
 
     @abstractmethod
     def next_deadline_ms(self) -> int:
-        """When `tick` has something to do, if nothing else happens before."""
+        """Return when `tick` must be called next, or `NEVER_MS`."""
 
     @abstractmethod
     def stand_down(self, error: ErrorCode) -> None:
-        """Another broker coordinates the group from now on."""
+        """Fail all waiting requests with `error`, for example because the coordinator has moved."""
 
     @property
     @abstractmethod
     def stands_still(self) -> bool:
-        """Whether partitions that a member read are read by nobody, until a rebalance gives them to somebody."""
+        """True while some of the group's partitions have no consumer because of an unfinished rebalance."""
 
-    # --- what there is
+    # --- inspection
 
     @property
     @abstractmethod
     def state_name(self) -> str:
-        """The state as clients see it."""
+        """The name of the group's state, as clients see it."""
 
     @property
     @abstractmethod
     def is_stored(self) -> bool:
-        """False for a group that was made for a request, and has no record yet."""
+        """False if the group exists only in memory, because no record has been written for it yet."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether the group has no member, and no client is about to join."""
+        """True if the group has no members and no client is about to join."""
         return not self.members
 
     @abstractmethod
     def keys(self) -> list[Key]:
-        """The keys of all records of the group, without its offsets."""
+        """Return the keys of all of the group's records, except its offsets."""
 
     @abstractmethod
     def subscriptions(self) -> Iterator[str]:
-        """The topics that members read, as far as they say so in the way of Kafka's consumers."""
+        """Yield the topics that members subscribe to. Only groups of protocol type "consumer" reveal them."""

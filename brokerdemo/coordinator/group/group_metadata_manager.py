@@ -1,4 +1,4 @@
-"""The groups and committed offsets of one partition of __consumer_offsets, as its leader holds them in memory.
+"""The in-memory groups and committed offsets of one partition of __consumer_offsets.
 
 Kafka counterpart: GroupMetadataManager, OffsetMetadataManager.
 """
@@ -19,21 +19,21 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
 AnyGroup = Group[Any]
 GroupRecord = tuple[Key, Any, int]
-"""Key and value, and when it was written."""
+"""A decoded group record: key, value and timestamp."""
 
 
 @dataclass(slots=True)
 class GroupMetadataManager(StoredState):
-    """Nothing may be asked before `load` was called."""
+    """The groups and committed offsets of one partition of __consumer_offsets. Call `load` before using it."""
 
     context: CoordinatorContext = field(kw_only=True)
     groups: dict[str, AnyGroup] = field(default_factory=dict)
     offsets: dict[str, dict[tuple[str, int], OffsetValue]] = field(default_factory=dict)
-    still_since_ms: dict[str, int] = field(default_factory=dict)  # groups with partitions that nobody reads
+    still_since_ms: dict[str, int] = field(default_factory=dict)  # since when a group has had unconsumed partitions
     unheard: set[str] = field(default_factory=set)  # groups whose members have not found this coordinator yet
 
     def load(self, now_ms: int) -> int:
-        """Take over what the log says. Returns how many records could not be read; they are left alone."""
+        """Build the groups and offsets from the replayed records. Return the number of unreadable records skipped."""
         unreadable = 0
         groups: dict[str, list[GroupRecord]] = {}
         for record in self.latest.values():
@@ -61,7 +61,7 @@ class GroupMetadataManager(StoredState):
         return group
 
     def load_again(self, group_id: str, now_ms: int) -> None:
-        """A change of the group could not be stored. So the log says what it is."""
+        """Rebuild a group from the log's records, after one of its writes has failed."""
         found: list[GroupRecord] = []
         for record in self.latest.values():
             if group_id.encode() in (record.key or b""):
@@ -74,17 +74,17 @@ class GroupMetadataManager(StoredState):
             group.store_again()
 
     def known_group(self, group_id: str) -> AnyGroup:
-        """The group of this name. If there is none, it is an empty one, which is not kept."""
+        """Return the group, or a temporary empty one if it does not exist."""
         return self.groups.get(group_id) or ClassicGroup(group_id)
 
     def group(self, group_id: str) -> AnyGroup:
-        """The group of this name, or a new one."""
+        """Return the group, creating an empty one if it does not exist."""
         return self.groups.setdefault(group_id, self.known_group(group_id))
 
     def consumer_group(self, group_id: str, now_ms: int, *, joins: bool) -> MixedGroup:
-        """The group as one of the consumer protocol, which a member may join that speaks it.
+        """Return the group for a consumer-protocol request. If the member `joins`, create or convert it as needed.
 
-        Raises `KafkaError` if there is no such group.
+        Otherwise raise `KafkaError` if there is no such group of that protocol.
         """
         group = self.groups.get(group_id)
         if isinstance(group, MixedGroup):
@@ -97,44 +97,46 @@ class GroupMetadataManager(StoredState):
         return mixed
 
     def classic_group(self, group: MixedGroup, now_ms: int) -> ClassicGroup:
-        """The same group, of which no member needs the consumer protocol any more."""
+        """Convert a group to the classic protocol after its last consumer-protocol member has left, and return it."""
         classic = self.groups[group.group_id] = group.to_classic(now_ms)
         return classic
 
     # --- changes: records to append, and what to do when they are committed
 
     def commit(self, offsets: Iterable[tuple[Key, Any]]) -> None:
-        """These offsets are committed."""
+        """Apply offsets whose records have been committed to the log."""
         for key, value in offsets:
             assert isinstance(key, OffsetKey)
             self.offsets.setdefault(key.group, {})[key.topic, key.partition] = value
             self.group(key.group)
 
     def unstable(self, group_id: str) -> set[tuple[str, int]]:
-        """The partitions whose offset an open transaction is about to commit for the group."""
+        """Return the partitions for which the group has an offset commit pending in a transaction."""
         written = chain(*self.undecided.values(), *self.decided.values())
         keys = [read(record)[0] for record in written]
         return {(key.topic, key.partition) for key in keys if isinstance(key, OffsetKey) and key.group == group_id}
 
     def removed(self, keys: Iterable[Key]) -> None:
-        """The tombstones of these keys are committed."""
+        """Remove the offsets and groups whose tombstones have been committed to the log."""
         for key in keys:
             offsets = self.offsets.get(key.group, {})
             if isinstance(key, OffsetKey):
                 offsets.pop((key.topic, key.partition), None)
             if not offsets:
                 self.offsets.pop(key.group, None)
-            # A member may have joined since the tombstone was appended, and a commit may stand after it.
+            # Keep a group that has gained a member or an offset since the tombstone was appended.
             if not isinstance(key, OffsetKey) and not offsets and self._is_idle(key.group):
                 self.groups.pop(key.group, None)
 
     def keys_of_group(self, group_id: str) -> list[Key]:
-        """Everything that is stored of a group."""
+        """Return the keys of all of a group's records, including its offsets."""
         offsets = self.offsets.get(group_id, {})
         return [*(OffsetKey(group=group_id, topic=t, partition=p) for t, p in offsets), *self.group(group_id).keys()]
 
     def dead_since(self, before_ms: int) -> list[Key]:
-        """Everything of the groups that had no member and committed nothing since this time of the wall clock."""
+        """Return the record keys of all groups that have been empty and without commits since `before_ms`
+        (wall clock).
+        """
         keys: list[Key] = []
         for group_id, group in self.groups.items():
             commits = (committed.commit_timestamp_ms for committed in self.offsets.get(group_id, {}).values())
@@ -147,7 +149,7 @@ class GroupMetadataManager(StoredState):
         return group is None or group.is_idle
 
     def keys_of_offsets(self, which: Callable[[str, OffsetValue], bool]) -> list[OffsetKey]:
-        """The committed offsets for which `which`, given the topic's name, is true."""
+        """Return the keys of the committed offsets for which `which(topic, offset)` is true."""
         return [
             OffsetKey(group=group_id, topic=topic, partition=partition)
             for group_id, offsets in self.offsets.items()

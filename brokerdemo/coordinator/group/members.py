@@ -1,8 +1,8 @@
-"""The members of consumer groups of both protocols, as their coordinator knows them.
+"""The coordinator's state for group members, in both the classic and the consumer protocol.
 
-In the consumer protocol the coordinator decides on a target assignment for all members at once, and each member moves
-towards it on its own. It first gives up what it shall not have any longer, and gets the rest as soon as the former
-owners have given that up.
+In the consumer protocol, the coordinator computes a target assignment for all members at once, and each member
+converges on its target independently. It first revokes the partitions that it loses, and then receives each new
+partition as soon as the previous owner has revoked it.
 
 Kafka counterparts: ClassicGroupMember, ConsumerGroupMember, CurrentAssignmentBuilder.
 """
@@ -32,7 +32,10 @@ from brokerdemo.kafka.api.groups import DescribedGroupMember
 
 @dataclass(slots=True)
 class ClassicMember:
-    """`join` and `sync` are the replies that wait; `deadline_ms` is when its session ends."""
+    """A member of a classic group.
+
+    `join` and `sync` hold the callbacks of its waiting requests. `deadline_ms` is when its session expires.
+    """
 
     member_id: str
     instance_id: str | None
@@ -40,7 +43,7 @@ class ClassicMember:
     client_host: str
     session_timeout_ms: int
     rebalance_timeout_ms: int
-    protocols: dict[str, bytes]  # what it can use, with its subscription for each
+    protocols: dict[str, bytes]  # the supported protocols, each with its subscription
     deadline_ms: int = NEVER_MS
     assignment: bytes = b""
     join: Respond | None = None
@@ -50,15 +53,18 @@ class ClassicMember:
 
     @property
     def due_ms(self) -> int:
-        """When it counts as dead. A member that waits for an answer sends no heartbeats."""
+        """When the member's session expires.
+
+        It cannot while a request is waiting, since no heartbeats are sent then.
+        """
         return self.deadline_ms if self.join is None and self.sync is None else NEVER_MS
 
     def renew_session(self, now_ms: int) -> None:
-        """It is alive."""
+        """Restart the member's session timeout."""
         self.deadline_ms = now_ms + self.session_timeout_ms
 
     def update(self, asked: Join, now_ms: int) -> None:
-        """It waits for the next generation, with this subscription."""
+        """Apply a JoinGroup request to the member, and hold the response until the next generation."""
         request = asked.request
         self.client_id, self.client_host = asked.client_id, asked.client_host
         self.protocols = asked.protocols
@@ -70,15 +76,15 @@ class ClassicMember:
         self.join = asked.respond
 
     def partitions(self) -> tuple[list[tuple[str, int]], list[tuple[str, int]]]:
-        """Those that it was given, and those that it reads now."""
+        """Return the member's assigned partitions, and the partitions that it is currently consuming."""
         given = assigned_partitions(self.assignment)
-        # Before it joins, a member gives up everything, or with cooperative rebalancing nothing.
+        # Before rejoining, an eager member revokes everything, while a cooperative one reports what it keeps.
         waits = self.join is not None or self.owes_sync
         return given, owned_partitions(next(iter(self.protocols.values()), b"")) if waits else given
 
     @classmethod
     def load(cls, value: MemberValue, protocol: str, now_ms: int) -> "ClassicMember":
-        """The member as the last coordinator stored it. It has a whole session timeout to find this one."""
+        """Restore a member from its stored record, with a full session timeout to find this coordinator."""
         return cls(
             value.member_id,
             value.group_instance_id,
@@ -92,7 +98,7 @@ class ClassicMember:
         )
 
     def value(self, protocol: str, assignment: bytes) -> MemberValue:
-        """The member as it is stored."""
+        """Return the member's entry for the group's record in __consumer_offsets."""
         return MemberValue(
             member_id=self.member_id,
             group_instance_id=self.instance_id,
@@ -105,13 +111,13 @@ class ClassicMember:
         )
 
     def joined(self, protocol: str) -> JoinGroupResponseMember:
-        """The member as the group's leader sees it."""
+        """Return the member's entry for the group leader's JoinGroup response."""
         return JoinGroupResponseMember(
             member_id=self.member_id, group_instance_id=self.instance_id, metadata=self.protocols.get(protocol, b"")
         )
 
     def described(self, protocol: str | None) -> DescribedGroupMember:
-        """The member as administrators see it. `protocol` is None while the group has no assignment."""
+        """Return the member's DescribeGroups entry. `protocol` is None while the group has no assignment."""
         return DescribedGroupMember(
             member_id=self.member_id,
             group_instance_id=self.instance_id,
@@ -123,28 +129,31 @@ class ClassicMember:
 
 
 TopicPartition = tuple[bytes, int]
-"""Topic id and number."""
+"""A partition, identified by topic id and partition number."""
 Partitions = frozenset[TopicPartition]
 NO_PARTITIONS: Partitions = frozenset()
 
 
 class MemberState(enum.IntEnum):
-    """The numbers are those of Kafka's records."""
+    """A member's reconciliation state in the consumer protocol. The values are those in Kafka's records."""
 
     STABLE = 0
     UNREVOKED_PARTITIONS = 1
-    """It has not said yet that it gave up what it lost."""
+    """The member has not yet confirmed that it has revoked the partitions it lost."""
     UNRELEASED_PARTITIONS = 2
-    """Other members still own a part of what it shall have."""
+    """Other members still own part of this member's target assignment."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConsumerMember:
-    """`assigned` is what it may read, and `revoking` what it was told to give up. It owns both.
+    """A member of a group that uses the consumer protocol.
 
-    `previous_epoch` is what a member sends that has not got the response with its newest epoch. `classic` has the
-    protocols of a member that still uses the classic protocol. `assignment_epochs` has, for each partition that it
-    owns, the epoch in which it got the partition (KIP-1251).
+    Attributes:
+        classic: The member's protocols, if it still speaks the classic protocol.
+        previous_epoch: The epoch that the member sends if it missed the response with its current one.
+        assigned: The partitions that it may consume.
+        revoking: The partitions that it was told to revoke. It owns them until it confirms.
+        assignment_epochs: For each partition it owns, the epoch in which it received it (KIP-1251).
     """
 
     member_id: str
@@ -174,21 +183,21 @@ class ConsumerMember:
 
     @property
     def progress(self) -> tuple[object, ...]:
-        """What `assignment_value` stores, in a form that is cheap to compare."""
+        """The fields that `assignment_value` stores, in a form that is cheap to compare."""
         return self.epoch, self.previous_epoch, self.state, self.assigned, self.revoking, self.assignment_epochs
 
     def may_commit(self, epoch: int, partitions: Collection[TopicPartition]) -> bool:
-        """Return whether a commit that names `epoch` is valid.
+        """Return True if the member may commit offsets for `partitions` with the member epoch `epoch`.
 
-        A commit may cross the heartbeat that raises the member's epoch. An earlier epoch is therefore valid for the
-        partitions that the member has owned ever since: no other member can have read them meanwhile.
+        A commit can race with the heartbeat that increments the epoch. An earlier epoch is therefore valid for
+        partitions that the member has owned ever since, because no other member can have consumed them meanwhile.
         """
         if epoch >= self.epoch or not partitions:
             return epoch == self.epoch
         return all(self.assignment_epochs.get(part, self.epoch) <= epoch for part in partitions)
 
     def joining_again(self, member_id: str) -> "ConsumerMember":
-        """The member after it has stopped reading everything. A static member may have another member id now."""
+        """Return the member as it rejoins, with no partitions. A static member may have a new `member_id`."""
         return replace(
             self,
             member_id=member_id,
@@ -239,7 +248,7 @@ class ConsumerMember:
             assignment_epochs=epochs,
         )
 
-    # --- as it is stored
+    # --- conversion to and from records
 
     @classmethod
     def load(
@@ -317,7 +326,7 @@ def partitions_of(topics: Iterable[TopicPartitions | OwnedPartitions]) -> Partit
 
 
 def by_topic(partitions: Partitions) -> list[TopicPartitions]:
-    """The partitions as Kafka's messages and records have them."""
+    """Group partitions by topic id, as Kafka's messages and records do."""
     return [
         TopicPartitions(topic_id=topic_id, partitions=[number for _, number in numbers])
         for topic_id, numbers in groupby(sorted(partitions), key=lambda part: part[0])

@@ -1,11 +1,11 @@
-"""Members of the classic protocol in a group of the consumer protocol, and the change from one protocol to the other.
+"""Online migration between the group protocols: classic members in a consumer-protocol group.
 
-An application changes its protocol member by member. With the first member of the consumer protocol the group becomes
-one of that protocol. The members that still use the classic one get the same kind of assignment: they join and sync as
-ever, but the coordinator assigns, and answers at once. When the last member of the consumer protocol leaves, the group
-is a classic one again. Epochs and generations are one sequence.
+An application switches protocol one member at a time. The group is converted when the first consumer-protocol member
+joins. Classic members keep sending JoinGroup and SyncGroup, but the coordinator computes their assignments and responds
+without waiting for the others. The group is converted back when the last consumer-protocol member leaves. Epochs and
+generations form a single sequence.
 
-Kafka counterpart: the methods of GroupMetadataManager whose names have both protocols (KIP-848, online migration).
+Kafka counterpart: the upgrade and downgrade methods of GroupMetadataManager (KIP-848).
 """
 
 from collections.abc import Mapping
@@ -41,17 +41,17 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
 @dataclass(slots=True)
 class MixedGroup(ConsumerGroup):
-    """A group of the consumer protocol with members of both."""
+    """A consumer-protocol group that also accepts members that speak the classic protocol."""
 
     @property
     def is_classic(self) -> bool:
-        """Whether nobody is left who needs the consumer protocol."""
+        """True if the group has members and all of them use the classic protocol."""
         return bool(self.members) and all(member.classic is not None for member in self.members.values())
 
     # --- JoinGroup, SyncGroup, Heartbeat, LeaveGroup
 
     def join(self, asked: Join, now_ms: int, first_joins_wait_ms: int = 0) -> None:
-        """The member says what it wants and owns, and learns its epoch."""
+        """Handle a classic member's JoinGroup: record its subscription and partitions, and respond with its epoch."""
         rejected = partial(rejected_join, asked.request.member_id)
         try:
             response = self._join(asked, now_ms)
@@ -102,7 +102,7 @@ class MixedGroup(ConsumerGroup):
         )
 
     def _subscription(self, asked: Join) -> ConsumerSubscription:
-        """What the client asks for. Raises `KafkaError` if it does not fit the other classic members."""
+        """Parse a classic member's subscription. Raise `KafkaError` if it is incompatible with the other members."""
         others = [set(_protocols(one)) for one in self.members.values() if one.classic is not None]
         names = set(asked.protocols)
         if asked.request.protocol_type != self.protocol_type or not names.intersection(*others):
@@ -113,7 +113,7 @@ class MixedGroup(ConsumerGroup):
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL) from None
 
     def sync(self, request: SyncGroupRequest, respond: Respond, now_ms: int) -> None:
-        """The member learns which partitions it may read from now on."""
+        """Handle a classic member's SyncGroup: respond with the partitions that it may now consume."""
         rejected = partial(_rejected_sync, request)
         error = self._classic_error(request.member_id, request.group_instance_id, request.generation_id)
         if error is ErrorCode.NONE:
@@ -137,7 +137,7 @@ class MixedGroup(ConsumerGroup):
         self._answer(respond, response, rejected)
 
     def heartbeat(self, request: HeartbeatRequest, now_ms: int) -> ErrorCode:
-        """The member is alive. REBALANCE_IN_PROGRESS tells it to join again, because there is something new for it."""
+        """Handle a classic member's Heartbeat. Return REBALANCE_IN_PROGRESS if it must rejoin for a new assignment."""
         error = self._classic_error(request.member_id, request.group_instance_id, request.generation_id)
         if error is not ErrorCode.NONE:
             return error
@@ -159,7 +159,7 @@ class MixedGroup(ConsumerGroup):
         return error
 
     def leave(self, identity: MemberIdentity, now_ms: int) -> ErrorCode:
-        """A member goes, or an administrator removes a static member by its instance id alone."""
+        """Remove a member and return the error code. An administrator may give only a static member's instance id."""
         static = self.static_member(identity.group_instance_id)
         member_id = identity.member_id or (static.member_id if static is not None else "")
         error = self.member_error(member_id, identity.group_instance_id)
@@ -169,7 +169,7 @@ class MixedGroup(ConsumerGroup):
         return error
 
     def _encoded(self, member: ConsumerMember) -> bytes:
-        """The member's partitions as consumers of the classic protocol read them."""
+        """Encode the member's assigned partitions in the classic consumer's assignment format."""
         topics: dict[str, list[int]] = {}
         names = {topic_id: name for name, (topic_id, _) in self.topics.items()}
         for topic_id, number in sorted(member.assigned):
@@ -177,20 +177,20 @@ class MixedGroup(ConsumerGroup):
                 topics.setdefault(names[topic_id], []).append(number)
         return encode_assignment(topics)
 
-    # --- from one protocol to the other
+    # --- conversion between the protocols
 
     @classmethod
     def of_classic(cls, classic: ClassicGroup, context: CoordinatorContext, now_ms: int) -> "MixedGroup":
-        """The same group for a first member of the consumer protocol. Raises `KafkaError` if that cannot be.
+        """Convert a classic group for its first consumer-protocol member. Raise `KafkaError` if that is impossible.
 
-        The members go on with what they read. What a rebalance in progress would have given them never comes.
+        The members keep their current partitions, and any rebalance in progress is abandoned.
         """
         group = cls(classic.group_id, context=context, epoch=classic.generation)
         if classic.is_stored:
             group._change(GroupKey(group=classic.group_id), None)
         topics = context.topics
         if topics is None:
-            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # it does not know what the members read
+            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # the members' topic ids are not known yet
         known = {name: (topic.topic_id, len(topic.partitions)) for name, topic in topics.items()}
         for former in classic.members.values():
             try:
@@ -226,10 +226,11 @@ class MixedGroup(ConsumerGroup):
         return group
 
     def to_classic(self, now_ms: int) -> ClassicGroup:
-        """Return the group as a classic one, after the last member of the consumer protocol has left.
+        """Convert the group to a classic one, after the last consumer-protocol member has left.
 
-        The others must join again. Until then each keeps the epoch that it knows as its generation, so that it is told
-        of a rebalance, may still commit, and does not lose its partitions.
+        The remaining members must rejoin. Until then, each member's last epoch is accepted as its generation, so that
+        it
+        learns of the rebalance, can still commit, and does not lose its partitions.
         """
         members = [
             ClassicMember(

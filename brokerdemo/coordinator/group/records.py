@@ -1,7 +1,7 @@
-"""The records of the topic __consumer_offsets, in the formats of Apache Kafka, whose tools can read them.
+"""The records of the topic __consumer_offsets, in Apache Kafka's formats, so that Kafka's tools can read them.
 
-A group of the classic protocol is one record. A group of the consumer protocol has a record of its own for everything
-that changes by itself: its epoch, its target assignment, and what each member wants and owns.
+A classic group is a single record. A consumer-protocol group has separate records for the parts that change
+independently: its epoch, its target assignment, and each member's metadata and current assignment.
 
 Kafka counterpart: GroupCoordinatorRecordHelpers.
 """
@@ -14,8 +14,9 @@ from brokerdemo.kafka.api.group_membership import TopicPartitions
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, since, tagged, tagged_null
 
-# A record header that Kafka does not have: the id of the topic whose offset was committed. A topic that is deleted and
-# created again is another topic, and an offset in the old one means nothing there.
+# A record header that Kafka does not have: the id of the topic whose offset was committed. It keeps an offset from
+# being
+# applied to a recreated topic of the same name.
 TOPIC_ID = "topic.id"
 IN_NO_VERSION = LATEST + 1
 
@@ -29,13 +30,13 @@ class OffsetKey:
 
 @message
 class OffsetValue:
-    """How far a group has read a partition of the topic that had this id at the time."""
+    """A group's committed offset in one partition, with the id that the topic had at the time."""
 
     offset: Int64
     leader_epoch: Int32 = since(3, -1)
     metadata: str
     commit_timestamp_ms: Int64
-    topic_id: bytes = since(IN_NO_VERSION, b"")  # it has a record header
+    topic_id: bytes = since(IN_NO_VERSION, b"")  # stored in a record header
 
 
 # --- the classic protocol
@@ -78,7 +79,7 @@ class ConsumerGroupMetadataKey:
 
 @message
 class ConsumerGroupMetadataValue:
-    """Apache Kafka 4.1 adds a hash of the partition metadata."""
+    """The epoch of a consumer-protocol group. Apache Kafka 4.1 adds a hash of the partition metadata."""
 
     epoch: Int32
 
@@ -208,7 +209,7 @@ Key = (
     | ConsumerGroupRegularExpressionKey
 )
 Changes = list[tuple[Key, Any]]
-"""Keys with their new values. None removes what the key names."""
+"""Record keys with their new values. A value of None is a tombstone."""
 
 _FORMAT = RecordFormat(
     OFFSETS_TOPIC,
@@ -233,7 +234,7 @@ _FORMAT = RecordFormat(
 
 
 def records_of(changes: Changes, timestamp_ms: int) -> list[Record]:
-    """The records that make these changes."""
+    """Encode the changes as records for __consumer_offsets."""
     return [
         Record(
             None if value is None else _FORMAT.encode(value),
@@ -246,7 +247,7 @@ def records_of(changes: Changes, timestamp_ms: int) -> list[Record]:
 
 
 def read(record: Record) -> tuple[Key, Any]:
-    """Raises `ProtocolError` for what this module does not write."""
+    """Decode a record into its key and value. Raise `ProtocolError` for an unknown type or version."""
     key, value = _FORMAT.read(record)
     if isinstance(value, OffsetValue):
         value.topic_id = dict(record.headers).get(TOPIC_ID) or b""
