@@ -1,6 +1,6 @@
-"""Requests of administrators: consumer groups, new partitions, moves of replicas, and elections.
+"""An admin client for consumer groups, partitions, reassignments and leader elections.
 
-Each method raises `KafkaError` with the broker's own message. What a broker may answer a moment later is asked again.
+Each method retries after retriable errors, and raises `KafkaError` with the broker's message if it fails.
 Kafka counterpart: KafkaAdminClient.
 """
 
@@ -81,15 +81,15 @@ ANSWER_WITHIN_S = 3.0
 SOON_S = 1.0
 RETRY_S = 0.05
 CHANGED_TIMEOUT_MS = 30_000
-CHANGED_WITHIN_S = 35.0  # the broker answers before that
+CHANGED_WITHIN_S = 35.0  # longer than the timeout in the request
 ANY_MEMBER = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member of a group, and the partitions that it reads.
+    """A member of a consumer group and its assigned partitions.
 
-    In a group of the consumer protocol, `target` is what it shall read, and it moves there by epochs.
+    `epoch` and `target` (the target assignment) are set only in groups that use the consumer protocol.
     """
 
     member_id: str
@@ -102,7 +102,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class GroupDescription:
-    """A group with its members, and the offsets that it committed. A group of the classic protocol has no epoch."""
+    """A group's state, members and committed offsets. `epoch` is None for a classic group."""
 
     state: str
     protocol: str
@@ -113,20 +113,20 @@ class GroupDescription:
 
 @asynccontextmanager
 async def connected(bootstrap: Iterable[Address]) -> AsyncIterator["AdminClient"]:
-    """A client of the plain ports of these brokers."""
+    """Yield an `AdminClient` that connects to the plaintext ports of the `bootstrap` brokers."""
     async with trio.open_nursery() as nursery:
         yield AdminClient(Connections(bootstrap, ADMIN_CLIENT_ID, nursery))
         nursery.cancel_scope.cancel()
 
 
 class AdminClient:
-    """Works on any Kafka cluster."""
+    """Sends admin requests to a brokerdemo or Apache Kafka cluster."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
 
     async def _patiently(self, attempt: Callable[[], Awaitable[T]], answer_within_s: float = ANSWER_WITHIN_S) -> T:
-        """Try again while a broker is away, hangs, or says that it will know more in a moment."""
+        """Await `attempt`, retrying for up to `PATIENCE_S` after lost connections, timeouts and retriable errors."""
         until = trio.current_time() + PATIENCE_S
         while True:
             try:
@@ -150,7 +150,7 @@ class AdminClient:
     # --- topics
 
     async def cluster(self) -> tuple[MetadataResponse, dict[TopicPartition, MetadataResponsePartition]]:
-        """The brokers, and every partition."""
+        """Return the cluster's Metadata response, and its partitions indexed by (topic, partition)."""
 
         async def ask() -> MetadataResponse:
             return await self._connections.metadata(None)
@@ -159,14 +159,14 @@ class AdminClient:
         return found, {(str(t.name), p.partition_index): p for t in found.topics for p in t.partitions}
 
     async def create_partitions(self, topic: str, count: int) -> None:
-        """Raise the number of the topic's partitions to `count`."""
+        """Increase the topic's partition count to `count`."""
         wanted = CreatePartitionsTopic(name=topic, count=count, assignments=None)
         request = CreatePartitionsRequest(topics=[wanted], timeout_ms=CHANGED_TIMEOUT_MS, validate_only=False)
         (result,) = (await self._ask_any(CREATE_PARTITIONS, request, CHANGED_WITHIN_S)).results
         _check(result.error_code, result.error_message)
 
     async def offsets(self, timestamps: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
-        """The offset of the first record since each timestamp (ms), or EARLIEST or LATEST; -1 if there is none."""
+        """Return each partition's offset for a timestamp in ms, EARLIEST or LATEST; -1 if there is no such record."""
 
         async def ask() -> dict[TopicPartition, int]:
             _, partitions = await self.cluster()
@@ -199,7 +199,10 @@ class AdminClient:
         *,
         broker: int | None = None,
     ) -> Any:
-        """The response of the controller, or of `broker`. Each of its `results` has an error code and a message."""
+        """Send a request to the controller, or to `broker`, and return the response.
+
+        `results` extracts the parts of the response whose `error_code` and `error_message` are checked.
+        """
 
         async def ask() -> Any:
             metadata, _ = await self.cluster()
@@ -214,7 +217,7 @@ class AdminClient:
         return await self._patiently(ask, answer_within_s)
 
     async def move(self, replicas: Mapping[TopicPartition, list[int] | None]) -> dict[TopicPartition, KafkaError]:
-        """Begin to move partitions to these brokers; None cancels a move. Returns what was rejected."""
+        """Start reassigning partitions to the given replicas; None cancels. Return the errors of those that failed."""
         topics: dict[str, list[ReassignablePartition]] = defaultdict(list)
         for (topic, number), wanted in replicas.items():
             topics[topic].append(ReassignablePartition(partition_index=number, replicas=wanted))
@@ -231,14 +234,17 @@ class AdminClient:
         }
 
     async def moving(self) -> dict[TopicPartition, OngoingPartitionReassignment]:
-        """The partitions whose replicas are on their way."""
+        """Return the reassignments in progress, by partition."""
         response = await self.ask(LIST_PARTITION_REASSIGNMENTS, ListPartitionReassignmentsRequest())
         return {(topic.name, one.partition_index): one for topic in response.topics for one in topic.partitions}
 
     async def elect(
         self, partitions: Iterable[TopicPartition] | None, *, unclean: bool = False
     ) -> dict[TopicPartition, KafkaError | None]:
-        """Elect the preferred replicas, or with `unclean` any live ones. None means every partition that needs it."""
+        """Run preferred or `unclean` leader elections, and return each partition's error or None.
+
+        If `partitions` is None, elect a leader for every partition that needs one.
+        """
         topics: dict[str, list[int]] = defaultdict(list)
         for topic, number in partitions or ():
             topics[topic].append(number)
@@ -259,7 +265,7 @@ class AdminClient:
     # --- consumer groups
 
     async def groups(self) -> list[ListedGroup]:
-        """The groups of all brokers."""
+        """Return the groups of all coordinators, sorted by group id."""
         metadata, _ = await self.cluster()
         found: dict[str, ListedGroup] = {}
         for broker in metadata.brokers:
@@ -277,7 +283,7 @@ class AdminClient:
         return [found[name] for name in sorted(found)]
 
     async def _ask_coordinator(self, group: str, ask: Callable[[Any], Awaitable[T]], key_type: int = GROUP) -> T:
-        """Give `ask` the connection to the group's coordinator, again if another broker has taken over."""
+        """Call `ask` with a connection to the coordinator of `group`, retrying if the coordinator moves."""
 
         async def attempt() -> T:
             coordinator = await self._find_coordinator(group, key_type)
@@ -294,12 +300,12 @@ class AdminClient:
         return int(coordinator.node_id)
 
     async def coordinator(self, name: str) -> int | None:
-        """Broker id of the coordinator of a group or, if no group has this name, of a transactional id.
+        """Return the broker id that coordinates the group or, failing that, the transactional id `name`.
 
-        None if there is neither. A coordinator that does not answer counts as one that knows the name.
+        Return None if neither exists. A coordinator that does not respond is assumed to know the name.
         """
         _, partitions = await self.cluster()
-        topics = {topic for topic, _ in partitions}  # to ask without them would make them
+        topics = {topic for topic, _ in partitions}  # FindCoordinator would create a missing internal topic
         if OFFSETS_TOPIC in topics:
 
             async def ask() -> int | None:
@@ -321,13 +327,16 @@ class AdminClient:
         return None
 
     async def _answer_of(self, broker: int, api: Api[Any, Any], request: object) -> Any:
-        """The answer of one broker, None if it gives none soon."""
+        """Send a request to one broker and return its response, or None if there is none within `SOON_S`."""
         with trio.move_on_after(SOON_S), suppress(ConnectionEnded):
             return await (await self._connections.to_broker(broker)).request(api, request)
         return None
 
     async def group(self, name: str) -> GroupDescription:
-        """State, members and committed offsets. GROUP_ID_NOT_FOUND if there is no such group."""
+        """Describe a group and its committed offsets.
+
+        Raise `KafkaError` with GROUP_ID_NOT_FOUND if it does not exist.
+        """
 
         async def ask(coordinator: Any) -> GroupDescription:
             group = await _describe(coordinator, name)
@@ -345,7 +354,7 @@ class AdminClient:
         return await self._ask_coordinator(name, ask)
 
     async def commit(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Set a group's offsets. UNKNOWN_MEMBER_ID if the group has members, which commit their own."""
+        """Commit offsets for an empty group. Raise `KafkaError` with UNKNOWN_MEMBER_ID if it has members."""
         topics: dict[str, list[OffsetCommitRequestPartition]] = defaultdict(list)
         for (topic, number), offset in offsets.items():
             topics[topic].append(
@@ -365,7 +374,7 @@ class AdminClient:
         await self._ask_coordinator(group, ask)
 
     async def remove_group(self, name: str) -> None:
-        """Delete a group and its offsets. Members that it still has are removed first; they may join a new one."""
+        """Delete a group and its offsets, after removing its members. Running members may then recreate it."""
 
         async def ask(coordinator: Any) -> None:
             await _remove_members(coordinator, name)
@@ -376,7 +385,7 @@ class AdminClient:
         await self._ask_coordinator(name, ask)
 
     async def remove_members(self, name: str) -> None:
-        """Remove the members of a group, as the end of their sessions would. Its offsets stay."""
+        """Remove all members from a group, as session timeouts would. Its offsets are kept."""
         await self._ask_coordinator(name, lambda coordinator: _remove_members(coordinator, name))
 
     async def fence_producer(self, transactional_id: str) -> None:
@@ -391,7 +400,7 @@ class AdminClient:
         await self._ask_coordinator(transactional_id, ask, TRANSACTION)
 
     async def create_internal_topics(self) -> None:
-        """Have the brokers create the topics of the two coordinators, which they otherwise do at their first use."""
+        """Make the brokers create both coordinators' topics now, instead of on first use."""
         for key_type in (GROUP, TRANSACTION):
             await self._patiently(partial(self._find_coordinator, ADMIN_CLIENT_ID, key_type))
 
@@ -404,7 +413,7 @@ async def _remove_members(coordinator: Connection, name: str) -> None:
 
 
 async def _describe(coordinator: Connection, name: str) -> GroupDescription | None:
-    """A group of either protocol, without its offsets. None: there is none of this name."""
+    """Describe a group of either protocol, without its offsets. Return None if it does not exist."""
     if CONSUMER_GROUP_DESCRIBE.key in coordinator.versions:
         asked = ConsumerGroupDescribeRequest(group_ids=[name])
         (group,) = (await coordinator.request(CONSUMER_GROUP_DESCRIBE, asked)).groups

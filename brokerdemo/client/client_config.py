@@ -1,4 +1,4 @@
-"""The file of `--client-config`: a client.properties of Kafka's Java clients, or a kcat.conf of librdkafka."""
+"""Parses the file given with `--client-config`: a Java client.properties or a librdkafka kcat.conf."""
 
 import re
 from dataclasses import dataclass, field
@@ -13,12 +13,12 @@ SERVER_KEYS = ("bootstrap.servers", "metadata.broker.list")
 _SECURITY_KEYS = ("security.protocol", "ssl.", "sasl.", "enable.ssl.")
 _MEANT_AS_SERVERS = re.compile(r"(?i)bootstrap.?(server|url|broker)|broker.?list|^(bootstrap|brokers?|servers?)$")
 _LITERAL = {"sasl.username", "sasl.password", "ssl.ca.location", "ssl.certificate.location", "ssl.key.location"}
-"""Settings that only librdkafka has. Its tools know no escapes."""
+"""Settings that only librdkafka has. Their values are read literally, because its tools have no escapes."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientConfig:
-    """The settings in a file, and the line of each. Every error is a ClusterError that names the file."""
+    """The settings in a client config file, with their line numbers. Errors are `ClusterError`s that name the file."""
 
     path: str = ""
     settings: dict[str, str] = field(default_factory=dict, repr=False)
@@ -26,7 +26,7 @@ class ClientConfig:
 
     @classmethod
     def read(cls, path: str) -> Self:
-        """Read a file. An empty `path` stands for no file, and gives no settings."""
+        """Read a client config file. If `path` is empty, return a config without settings."""
         if not path:
             return cls()
         try:
@@ -47,7 +47,7 @@ class ClientConfig:
         return any(key.startswith(_SECURITY_KEYS) for key in self.settings)
 
     def login(self) -> Login:
-        """Return how to connect and authenticate."""
+        """Return the TLS and SASL configuration that the file describes."""
         try:
             return Login.of(self.settings)
         except ValueError as error:
@@ -56,10 +56,10 @@ class ClientConfig:
             raise self.error(str(error), max(blamed, key=len, default="")) from None
 
     def server_key(self) -> str:
-        """Return the key that names the cluster, or "" if the file has security settings only.
+        """Return the key that holds the bootstrap servers, or "" if the file has only security settings.
 
-        Raises ClusterError if the file may be meant for a cluster that it does not name, because a command would then
-        act on the local cluster.
+        Raise `ClusterError` if the file seems to be meant for another cluster but does not name it, because the command
+        would otherwise act on the local cluster.
         """
         if named := [key for key in SERVER_KEYS if self.settings.get(key)]:
             return named[0]

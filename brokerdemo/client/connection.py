@@ -1,4 +1,4 @@
-"""The brokers of a cluster, and one connection to each that is in use."""
+"""Client connections to Kafka brokers, and a pool with one connection per broker."""
 
 import secrets
 from collections import deque
@@ -24,7 +24,7 @@ from brokerdemo.kafka.sasl import (
 from coordination.faults.sockets import TcpStream, network
 
 PLAIN_PORT = Login()
-# A fetch that finds nothing new is answered after half of this.
+# Twice the time that a fetch waits when there are no new records.
 HANGS_AFTER_S = 1.0
 
 Address = tuple[str, int]
@@ -38,7 +38,7 @@ class ConnectionEnded(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Asked:
-    """A request without a response. It stays here if its sender gives up."""
+    """A request in flight. It stays queued even if the task that sent it is cancelled."""
 
     api: Api[Any, Any]
     since_s: float = field(default_factory=trio.current_time)
@@ -47,30 +47,30 @@ class _Asked:
 
 
 class Connection:
-    """One connection. Any number of tasks may send requests; the broker answers in the order of their arrival."""
+    """A connection to one broker. Any number of tasks may send requests, and responses arrive in request order."""
 
     def __init__(self, stream: trio.abc.Stream, client_id: str) -> None:
         self.ended = False
         self.versions: dict[int, int] = {}
-        """The newest version of each API key that the broker speaks."""
+        """The newest version that the broker supports, by API key."""
         self._stream = stream
         self._protocol = ClientConnection(client_id)
         self._sending = trio.Lock()
         self._waiting: deque[_Asked] = deque()
 
     def awaits(self, api: Api[Any, Any]) -> bool:
-        """Whether a request of this API has no response yet."""
+        """Return True if a request of this API is in flight."""
         return any(asked.api is api for asked in self._waiting)
 
     @property
     def hangs(self) -> bool:
-        """Whether the broker has owed a response for long."""
+        """True if the oldest request in flight has waited for more than `HANGS_AFTER_S`."""
         return bool(self._waiting) and trio.current_time() > self._waiting[0].since_s + HANGS_AFTER_S
 
     async def request(self, api: Api[Request, Response], body: Request, newest: int | None = None) -> Response:
-        """Send a request and wait for its response; ConnectionEnded when there will be none.
+        """Send a request and return its response. Raise `ConnectionEnded` if the connection is lost first.
 
-        Its version is the newest one that both sides speak, and at most `newest`.
+        The request uses the newest version that both sides support, up to `newest`.
         """
         version = min(api.last_version if newest is None else newest, self.versions.get(api.key, api.last_version))
         asked = _Asked(api)
@@ -83,7 +83,7 @@ class Connection:
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 raise ConnectionEnded from None
             except trio.Cancelled:
-                # The broker would take the next request for the rest of this one.
+                # The request may be half sent, so the connection cannot be used again.
                 self.ended = True
                 await trio.aclose_forcefully(self._stream)
                 raise
@@ -94,7 +94,7 @@ class Connection:
         return response
 
     async def receive(self) -> None:
-        """Hand out the responses until the connection ends."""
+        """Read responses and pass them to the waiting tasks, until the connection ends."""
         try:
             while data := await self._stream.receive_some():
                 for response in self._protocol.receive(data):
@@ -112,7 +112,7 @@ class Connection:
 
 
 class Connections:
-    """The brokers of a cluster by id, and a connection to each that was asked for. They live in `nursery`."""
+    """A pool of broker connections, opened on demand. Their receiving tasks run in `nursery`."""
 
     def __init__(
         self, bootstrap: Iterable[Address], client_id: str, nursery: trio.Nursery, login: Login = PLAIN_PORT
@@ -127,14 +127,14 @@ class Connections:
         self._opening: dict[Address, trio.Lock] = {}
 
     def another(self, nursery: trio.Nursery) -> "Connections":
-        """Connections of their own to the same brokers."""
+        """Return a new pool for the same brokers that shares no connections with this one."""
         another = Connections(self._addresses, self._client_id, nursery, self._login)
         another._by_broker = dict(self._by_broker)
         another._versions = self._versions
         return another
 
     def learn(self, metadata: MetadataResponse) -> None:
-        """Take the addresses of the brokers. A broker that is away keeps the address that it had."""
+        """Update the broker addresses from a Metadata response. Brokers that it omits keep their addresses."""
         for broker in metadata.brokers:
             address = (broker.host, broker.port)
             self._by_broker[broker.node_id] = address
@@ -142,17 +142,17 @@ class Connections:
                 self._addresses.append(address)
 
     async def to_broker(self, broker_id: int) -> Connection:
-        """The connection to this broker; ConnectionEnded when it cannot be reached."""
+        """Return the connection to a broker. Raise `ConnectionEnded` if it is unknown or unreachable."""
         address = self._by_broker.get(broker_id)
         if address is None:
             raise ConnectionEnded
         return await self._connect(address)
 
     async def to_any(self) -> Connection:
-        """A connection to a broker that has answered every metadata request so far; an open and quick one if possible.
+        """Return a connection with no Metadata request in flight, preferring one that is open and responsive.
 
-        A broker that hangs, or that holds back its answer until it knows a new leader, so delays no other request.
-        ConnectionEnded when the next broker in turn cannot be reached.
+        A broker that hangs, or that holds its response until an election, therefore delays no other request. Raise
+        `ConnectionEnded` if no connection is usable and the next broker in turn is unreachable.
         """
         known = [self._open.get(address) for address in self._addresses]
         usable = [one for one in known if one is not None and not one.ended and not one.awaits(METADATA)]
@@ -161,7 +161,7 @@ class Connections:
                 return connection
         for address, opened in zip(list(self._addresses), known, strict=True):
             if opened is None or opened.ended:
-                # The next one to be tried is another one.
+                # Rotate the addresses, so that the next attempt tries a different broker.
                 self._addresses.remove(address)
                 self._addresses.append(address)
                 try:
@@ -175,9 +175,9 @@ class Connections:
         return usable[0]
 
     async def metadata(self, topic: str | None, *, create: bool = False) -> MetadataResponse:
-        """Ask any broker for the topic, or for all (None), and learn the brokers' addresses.
+        """Fetch the metadata of one topic, or of all (None), from any broker, and update the broker addresses.
 
-        `create` lets a broker make a new topic.
+        `create` allows the broker to auto-create the topic.
         """
         connection = await self.to_any()
         topics = None if topic is None else [MetadataRequestTopic(name=topic)]
@@ -193,7 +193,7 @@ class Connections:
                 connection = Connection(await _open(address, self._login), self._client_id)
                 self._nursery.start_soon(connection.receive)
                 if address not in self._versions:
-                    # In version 0, which every broker answers.
+                    # Use version 0, which every broker supports.
                     spoken = await connection.request(API_VERSIONS, ApiVersionsRequest(), 0)
                     self._versions[address] = {api.api_key: api.max_version for api in spoken.api_keys}
                 connection.versions = self._versions[address]
@@ -204,7 +204,7 @@ class Connections:
 
 
 async def _open(address: Address, login: Login) -> trio.abc.Stream:
-    """ConnectionEnded says why the broker cannot be reached."""
+    """Open a TCP or TLS stream to a broker. Raise `ConnectionEnded` with the reason if that fails."""
     try:
         stream = TcpStream(await network.connect(*address))
         if login.tls is None:
@@ -219,7 +219,7 @@ async def _open(address: Address, login: Login) -> trio.abc.Stream:
 
 
 async def _authenticate(connection: Connection, login: Login) -> None:
-    """Prove who the client is. ConnectionEnded says why not."""
+    """Authenticate with SASL. Raise `ConnectionEnded` with the reason if that fails."""
     agreed = await connection.request(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=login.mechanism))
     if agreed.error_code:
         raise ConnectionEnded(f"the broker offers {', '.join(agreed.mechanisms)}, not {login.mechanism}")

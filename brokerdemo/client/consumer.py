@@ -1,10 +1,9 @@
-"""Consumer of one topic: decides which broker to ask for what, and follows the leaders.
+"""A sans-IO consumer of one topic: decides which requests to send to which broker, and follows leader changes.
 
-It takes the time, responses and ended connections, and returns requests (`take`) and records (`fetched`). Each broker
-has at most one request under way, because it answers the requests of a connection in their order, and a fetch may wait
-for new records.
+Its inputs are the time, responses and lost connections. Its outputs are requests (`take`) and records (`fetched`). It
+has at most one request in flight per broker, because a broker responds in order and a fetch may wait for new records.
 
-A topic that is deleted and made again is another topic, with another id. It is read from its first record.
+A topic that is deleted and recreated has a new id, and is read from its first record.
 """
 
 from collections.abc import Iterator, Mapping
@@ -31,7 +30,7 @@ from brokerdemo.kafka.schema import NO_UUID
 NS_PER_MS = 1_000_000
 RETRY_NS = 50 * NS_PER_MS
 FETCH_WAIT_MS = 500
-# A broker that takes longer hangs, and another one may lead its partitions by now.
+# A broker that takes longer is presumed to hang, and its partitions may have new leaders.
 SUSPECT_AFTER_NS = (FETCH_WAIT_MS + 250) * NS_PER_MS
 FETCH_BYTES_MAX = 16 << 20
 PARTITION_BYTES_MAX = 1 << 20
@@ -40,7 +39,7 @@ NEVER_NS = 1 << 63
 
 
 class Place(Enum):
-    """What the place to begin at is counted from."""
+    """How a `Begin` specifies the starting position."""
 
     START = auto()
     END = auto()
@@ -50,14 +49,14 @@ class Place(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """Where to begin. `number` is an offset, a distance from the end (`END`), or a time in milliseconds."""
+    """Where to start reading. Depending on `place`, `number` is an offset, a distance from the end, or a time in ms."""
 
     place: Place
     number: int = 0
 
 
 class Position(NamedTuple):
-    """Where a partition is read next, and the leader epoch of the record before."""
+    """The next offset to read in a partition, and the leader epoch of the last record read."""
 
     offset: int
     leader_epoch: int
@@ -65,7 +64,7 @@ class Position(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class AskOffsets:
-    """Send this request to this broker, and tell `offsets`. It is about the topic with this id."""
+    """An action: send this ListOffsets request to `broker`, and pass the response to `Consumer.offsets`."""
 
     broker: int
     request: ListOffsetsRequest
@@ -74,7 +73,7 @@ class AskOffsets:
 
 @dataclass(slots=True, eq=False)
 class Fetch:
-    """Send this request to this broker, and tell `fetched`."""
+    """An action: send this Fetch request to `broker`, and pass the response to `Consumer.fetched`."""
 
     broker: int
     request: FetchRequest
@@ -89,16 +88,16 @@ class _Partition:
     begin: Begin
     leader: Leader | None = None
     next_offset: int | None = None
-    """Of the next record; None while that is to be found out."""
+    """The next offset to fetch, or None until the starting position has been looked up."""
     last_epoch: int = NO_LEADER_EPOCH
     stop_offset: int | None = None
-    """Where reading ends, with `to_end`."""
+    """The offset at which reading stops, if the consumer was created with `to_end`."""
     asks: list[int] = field(default_factory=list)
-    """The timestamps to ask offsets for, before the first fetch. A request may name a partition once only."""
+    """The timestamps to look up before the first fetch. Each needs a ListOffsets request of its own."""
     found: dict[int, int] = field(default_factory=dict)
 
     def locate(self, begin: Begin) -> None:
-        """Find out where to begin."""
+        """Reset the position to `begin`, and queue the offset lookups that resolve it."""
         self.begin = begin
         self.next_offset = None
         self.asks = [EARLIEST, LATEST] + ([begin.number] if begin.place is Place.TIMESTAMP else [])
@@ -109,11 +108,13 @@ class _Partition:
 
 
 class Consumer:
-    """Reads partitions of `topic`, each from its place on; with `to_end` as far as the topic goes at the beginning.
+    """Reads partitions of one topic with read_committed isolation.
 
-    `whole`: these are all of its partitions, and if the topic is made again, all of the new one are read. `topic_id`
-    says which topic of this name the places belong to, where that is known. Records of transactions that were aborted
-    or are still open are left out.
+    Args:
+        begins: The starting position of each partition to read.
+        to_end: Stop at the end offsets that the partitions have when reading starts.
+        whole: `begins` covers all partitions, so if the topic is recreated, read all of the new one.
+        topic_id: The id of the topic that the positions refer to, if known.
     """
 
     def __init__(
@@ -126,13 +127,13 @@ class Consumer:
         topic_id: bytes = NO_UUID,
     ) -> None:
         self.topic = topic
-        self._topic_ids = [topic_id]  # of the topics that had this name, one after the other
+        self._topic_ids = [topic_id]  # the ids of the successive topics with this name
         self._to_end = to_end
         self._whole = whole
         self._partitions = {number: _Partition(number, begin) for number, begin in begins.items()}
         for partition in self._partitions.values():
             partition.locate(partition.begin)
-        self._asked_ns: dict[int, int] = {}  # brokers with a request under way, and since when
+        self._asked_ns: dict[int, int] = {}  # brokers with a request in flight, and its send time
         self._retry_ns: dict[int, int] = {}  # by broker
         self._metadata_ns = 0
         self._asking_metadata = False
@@ -140,29 +141,29 @@ class Consumer:
 
     @property
     def complete(self) -> bool:
-        """Everything was read that `to_end` asks for."""
+        """True if `to_end` was given and every partition has been read to its end."""
         return self._to_end and all(partition.complete for partition in self._partitions.values())
 
     @property
     def topic_id(self) -> bytes:
-        """The topic that is read; `NO_UUID` until a broker has told."""
+        """The id of the topic being read, or `NO_UUID` until a broker has reported it."""
         return self._topic_ids[-1]
 
     @property
     def began_again(self) -> bool:
-        """Whether the topic was deleted and made again meanwhile."""
+        """True if the topic was deleted and recreated while it was being read."""
         return len(self._topic_ids) > 1
 
     @property
     def positions(self) -> dict[int, Position]:
-        """Where each partition is read next, as far as it is known."""
+        """The current position in each partition whose position is known."""
         found = self._partitions.items()
         return {n: Position(p.next_offset, p.last_epoch) for n, p in found if p.next_offset is not None}
 
     # --- events
 
     def metadata(self, response: MetadataResponse | None, now_ns: int) -> None:
-        """Take the leaders that a broker knows; None when no broker answered."""
+        """Update the leaders from a Metadata response. Pass None if the request failed."""
         self._asking_metadata = False
         self._metadata_ns = now_ns + RETRY_NS
         if response is None:
@@ -173,14 +174,14 @@ class Consumer:
         elif topic.partitions and topic.topic_id not in self._topic_ids:
             self._begin_again(topic)
         if topic.topic_id != self.topic_id:
-            return  # there is none at the moment, or this broker knows only an earlier one
+            return  # the topic does not exist now, or this broker's metadata is stale
         for number, leader in leaders_of(topic):
             if number in self._partitions:
                 self._learn(self._partitions[number], leader)
         self._stale = any(partition.leader is None for partition in self._partitions.values())
 
     def _begin_again(self, topic: MetadataResponseTopic) -> None:
-        """Another topic has the name."""
+        """Restart from the beginning, because the topic was deleted and recreated."""
         self._topic_ids.append(topic.topic_id)
         start = Begin(Place.START)
         numbers = [found.partition_index for found in topic.partitions] if self._whole else list(self._partitions)
@@ -194,7 +195,7 @@ class Consumer:
             self._retry_ns.pop(leader.broker, None)
 
     def offsets(self, asked: AskOffsets, response: ListOffsetsResponse | None, now_ns: int) -> None:
-        """Take a broker's answer; None when the connection ended."""
+        """Process the ListOffsets response to `asked`. Pass None if the connection was lost."""
         answers = [] if response is None else response.topics[0].partitions
         self._answered(asked.broker, None if response is None else {answer.error_code for answer in answers}, now_ns)
         for answer in answers if asked.topic_id == self.topic_id else ():
@@ -209,19 +210,19 @@ class Consumer:
                     partition.stop_offset = partition.found[LATEST]
 
     def fetched(self, asked: Fetch, response: FetchResponse | None, now_ns: int) -> Iterator[tuple[int, Record]]:
-        """(partition, record) for each new record of a broker's answer; None when the connection ended.
+        """Process a Fetch response and yield (partition, record) for each new record. Pass None if it was lost.
 
-        Raises `CorruptBatchError`, and `KafkaError` for what no new leader will mend.
+        Raise `CorruptBatchError` for corrupt data, and `KafkaError` for an error that is not retriable.
         """
         answers = [] if response is None else [answer for topic in response.responses for answer in topic.partitions]
         self._answered(asked.broker, None if response is None else {answer.error_code for answer in answers}, now_ns)
         for answer in answers if asked.request.topics[0].topic_id == self.topic_id else ():
-            # What was read last is asked for last, so that a partition with much data does not keep others waiting.
+            # Move the partition to the end of the fetch order, so that a busy one cannot starve the others.
             partition = self._partitions[answer.partition_index] = self._partitions.pop(answer.partition_index)
             if answer.current_leader is not None:
                 self._learn(partition, Leader(answer.current_leader.leader_id, answer.current_leader.leader_epoch))
             if answer.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-                # Retention has deleted it meanwhile, or the topic was created again: the log's first record is next.
+                # The offset was deleted by retention, or the topic was recreated: continue at the log start.
                 partition.locate(Begin(Place.START))
             elif answer.error_code:
                 self._raise_if_lasting(answer.error_code)
@@ -234,7 +235,7 @@ class Consumer:
             return
         assert isinstance(data, (bytes, bytearray, memoryview))
         aborted = sorted(answer.aborted_transactions or (), key=lambda transaction: transaction.first_offset)
-        aborting: set[int] = set()  # the producers whose records are aborted from here on
+        aborting: set[int] = set()  # producers currently inside an aborted transaction
         for header, batch in record_batch.batches(data):
             while aborted and aborted[0].first_offset <= header.last_offset:
                 aborting.add(aborted.pop(0).producer_id)
@@ -263,7 +264,7 @@ class Consumer:
     # --- actions
 
     def take(self, now_ns: int) -> list[Action]:
-        """What to do now."""
+        """Return the requests to send now."""
         actions: list[Action] = []
         if now_ns >= self._suspect_ns():
             self._stale = True
@@ -283,7 +284,7 @@ class Consumer:
 
     @property
     def next_ns(self) -> int:
-        """When to call `take` again, unless an event comes first."""
+        """When `take` must be called again if no response arrives first."""
         retries = [
             self._retry_ns.get(partition.leader.broker, 0)
             for partition in self._partitions.values()
@@ -294,7 +295,7 @@ class Consumer:
         return min(retries, default=NEVER_NS)
 
     def _suspect_ns(self) -> int:
-        """The time from which on the leaders that are known may be the wrong ones."""
+        """Return the time at which a pending request is overdue, so that the metadata should be refreshed."""
         leaders = {partition.leader.broker for partition in self._partitions.values() if partition.leader is not None}
         return min((self._asked_ns[broker] for broker in leaders & self._asked_ns.keys()), default=NEVER_NS) + (
             SUSPECT_AFTER_NS

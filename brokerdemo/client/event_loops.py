@@ -1,4 +1,4 @@
-"""The loops that do what producer and consumer decide: they read the clock, and each request has a task of its own."""
+"""The trio loops that drive the sans-IO producer and consumer. Each request runs in its own task."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -23,11 +23,11 @@ FETCH_BY_NAME = 12  # later versions name topics by their id
 NS_PER_S = 1_000_000_000
 
 Deliver = Callable[[int, Iterator[tuple[int, Record]]], None]
-"""Called with a broker and the records that it sent, each with its partition."""
+"""A callback that receives a broker id and the (partition, record) pairs fetched from that broker."""
 
 
 class ProducerLoop:
-    """`report` is called with the producer's reports. The requests live in `nursery`."""
+    """Sends a `Producer`'s requests from tasks in `nursery`, and passes its reports to `report`."""
 
     def __init__(
         self, producer: Producer, connections: Connections, nursery: trio.Nursery, report: Callable[[Report], None]
@@ -40,20 +40,20 @@ class ProducerLoop:
         self._answered = trio.lowlevel.ParkingLot()
 
     def recheck(self) -> None:
-        """The producer has new records."""
+        """Wake the loop. Call this after adding records to the producer."""
         self._events.set()
 
     async def drain(self, waiting_max: int = 0) -> None:
-        """Wait until at most so many records are not acknowledged."""
+        """Wait until at most `waiting_max` records are unacknowledged."""
         await self.until(lambda: sum(self._producer.waiting) <= waiting_max)
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        """Wait for a condition that only the answer to a write can bring about."""
+        """Wait until `holds()` is true. It is checked again after each Produce request completes."""
         while not holds():
             await self._answered.park()
 
     async def run(self) -> None:
-        """Do what the producer decides, whenever something has happened or is due."""
+        """Carry out the producer's actions after each event or timer, until cancelled."""
         while True:
             self._events = trio.Event()
             for action in self._producer.take(time.monotonic_ns()):
@@ -105,7 +105,7 @@ class ProducerLoop:
 
 
 async def fetch_all(consumer: Consumer, connections: Connections, deliver: Deliver) -> None:
-    """Deliver records until the consumer is complete: for ever, unless it reads to the end only."""
+    """Run the consumer and pass its records to `deliver`. Return only if it was created with `to_end` and is done."""
     events = trio.Event()
 
     async def ask_metadata() -> None:

@@ -1,8 +1,9 @@
-"""A member of a consumer group: it shares the partitions of a topic with the others, and commits how far it has read.
+"""A consumer group member: shares a topic's partitions with the other members, and commits its offsets.
 
-The classic protocol, with the assignment that Java's clients call `range`. Whatever goes wrong, from a new coordinator
-to an expired session, the member joins again and goes on from the committed offsets: a record may be delivered twice,
-and is never left out. Kafka counterpart: ConsumerCoordinator, RangeAssignor.
+It uses the classic protocol and the `range` assignor. After any failure, from a coordinator change to an expired
+session, it rejoins and continues from the committed offsets, so delivery is at least once.
+
+Kafka counterpart: ConsumerCoordinator, RangeAssignor.
 """
 
 from collections.abc import Iterable
@@ -48,9 +49,9 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 SESSION_TIMEOUT_MS = 10_000
 REBALANCE_TIMEOUT_MS = 60_000
-# Heartbeats and commits: a rebalance is noticed this late at most.
+# The interval between heartbeats and commits, and so the longest delay in noticing a rebalance.
 INTERVAL_S = 0.5
-# After this time without an answer the session may be over, and another broker may coordinate the group.
+# After this long without a response, the session may have expired or the coordinator may have moved.
 ANSWER_WITHIN_S = SESSION_TIMEOUT_MS / 1000
 JOIN_WITHIN_S = REBALANCE_TIMEOUT_MS / 1000 + ANSWER_WITHIN_S
 RETRY_S = 0.05
@@ -61,7 +62,7 @@ Committed = dict[tuple[bytes, int], Position]  # by topic id and partition
 
 
 class GroupMember:
-    """`begin` holds for partitions in which the group has committed nothing. The connections live in `nursery`."""
+    """Consumes `topic` as a member of `group`. `begin` applies to partitions without a committed offset."""
 
     def __init__(self, group: str, topic: str, begin: Begin, connections: Connections, nursery: trio.Nursery) -> None:
         self._group = group
@@ -73,9 +74,9 @@ class GroupMember:
         self._generation = -1
 
     async def run(self, deliver: Deliver, *, to_end: bool) -> None:
-        """Deliver the records of this member's partitions until cancelled, or `to_end`. Then leave the group.
+        """Deliver records from the assigned partitions until cancelled or, with `to_end`, done. Then leave the group.
 
-        Raises `KafkaError` for what no further attempt will mend.
+        Raise `KafkaError` for an error that is not retriable.
         """
         try:
             while True:
@@ -87,7 +88,7 @@ class GroupMember:
                 await self._leave()
 
     async def _run_generation(self, deliver: Deliver, *, to_end: bool) -> bool:
-        """One generation of the group, from the join to the next rebalance. True when everything was read."""
+        """Join the group and consume until the next rebalance. Return True if everything has been read."""
         try:
             with trio.fail_after(ANSWER_WITHIN_S):
                 coordinator = await self._coordinator(self._to_coordinator)
@@ -143,7 +144,7 @@ class GroupMember:
                 return response
 
     async def _sync(self, coordinator: Connection, joined: JoinGroupResponse) -> list[int]:
-        """The partitions that this member gets; as the group's leader it assigns them first."""
+        """Send SyncGroup and return this member's partitions. The group leader first computes all assignments."""
         assignments = await self._assign(joined) if joined.leader == self._member_id else []
         request = SyncGroupRequest(
             group_id=self._group,
@@ -188,10 +189,10 @@ class GroupMember:
                 begins[one.partition_index] = Begin(Place.OFFSET, one.committed_offset)
         return begins
 
-    # --- taking part
+    # --- heartbeats and commits
 
     async def _stay(self, coordinator: Connection, consumer: Consumer, reading: trio.CancelScope) -> None:
-        """Send heartbeats and commits until there is a rebalance, and once more at the end."""
+        """Send heartbeats and commits until there is a rebalance, then stop the reading and commit once more."""
         committed: Committed = {}
         try:
             while True:
@@ -242,18 +243,18 @@ class GroupMember:
             try:
                 members = [MemberIdentity(member_id=self._member_id)]
                 request = LeaveGroupRequest(group_id=self._group, member_id=self._member_id, members=members)
-                # On another connection than its last request, which may be a join that waits for the other members.
+                # Use the other connection: the coordinator's may be blocked by a waiting JoinGroup.
                 await (await self._coordinator(self._connections)).request(LEAVE_GROUP, request)
             except (ConnectionEnded, _RejoinError):
-                pass  # its session ends soon
+                pass  # the session will expire instead
 
 
 class _RejoinError(Exception):
-    """The group goes on in another generation, or with another coordinator."""
+    """The member must rejoin, because the group is rebalancing or its coordinator has moved."""
 
 
 def ranges(partitions: int, members: int) -> Iterable[range]:
-    """Neighbouring partitions for each member; the first ones get one more where they do not come out even."""
+    """Yield a range of consecutive partitions for each member. The first members get any remainder."""
     begin = 0
     for number in range(members):
         end = begin + partitions // members + (number < partitions % members)

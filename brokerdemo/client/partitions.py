@@ -1,4 +1,4 @@
-"""Partitions as clients know them: who leads which one, and which one a record with a key belongs to."""
+"""Partition leaders as a client tracks them, and the partitioner that maps a key to a partition."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -15,23 +15,23 @@ class Leader(NamedTuple):
     epoch: int
 
     def replaces(self, known: "Leader | None") -> bool:
-        """Brokers lag behind each other: a lower epoch is old news."""
+        """Return True if this leader has a higher epoch than `known`. Brokers can report stale leaders."""
         return self.broker >= 0 and (known is None or self.epoch > known.epoch)
 
 
 @dataclass(slots=True)
 class AskMetadata:
-    """Ask any broker for the leaders, and tell `metadata`."""
+    """An action: request metadata from any broker, and pass the response to the `metadata` method."""
 
 
 def topic_in(response: MetadataResponse, name: str) -> MetadataResponseTopic:
-    """The topic of this name. It has no partitions where there is none."""
+    """Return the named topic from a Metadata response, or a topic without partitions if it is missing."""
     found = (described for described in response.topics if described.name == name)
     return next(found, MetadataResponseTopic(name=name, partitions=[]))
 
 
 def leaders_of(topic: MetadataResponseTopic) -> Iterator[tuple[int, Leader]]:
-    """(partition, leader) for each partition that has one."""
+    """Yield (partition, leader) for each partition that has a leader."""
     for found in topic.partitions:
         if found.leader_id >= 0:
             yield found.partition_index, Leader(found.leader_id, found.leader_epoch)
@@ -43,7 +43,7 @@ _MASK = 0xFFFFFFFF
 
 
 def partition_of(key: bytes, partitions: int) -> int:
-    """The partition that Java's clients choose, so that keys stay together.
+    """Return the partition for a key. It is the one that Java clients choose, so keys stay together.
 
     Kafka counterpart: BuiltInPartitioner.partitionForKey.
     """
@@ -51,7 +51,7 @@ def partition_of(key: bytes, partitions: int) -> int:
 
 
 def murmur2(data: bytes) -> int:
-    """MurmurHash2 with 32 bits and Kafka's seed, unsigned."""
+    """Return the unsigned 32-bit MurmurHash2 of `data`, with Kafka's seed."""
     whole = len(data) & ~3
     mixed = _SEED ^ len(data)
     for word in unpack_from(f"<{whole // 4}I", data):

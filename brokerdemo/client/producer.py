@@ -1,11 +1,11 @@
-"""Idempotent producer: decides which batch goes to which broker, and when to ask for metadata.
+"""A sans-IO idempotent producer: decides which batch to send to which broker, and when to refresh the metadata.
 
-It takes the time, responses and ended connections, and returns what to send (`take`). Each partition has at most one
-batch under way; records that are added meanwhile form the next one. A batch is sent again, byte for byte, until a
-leader has acknowledged it, so its producer id and sequence number let the brokers store it once.
+Its inputs are the time, responses and lost connections, and `take` returns the requests to send. Each partition has at
+most one batch in flight; records added meanwhile form the next one. A batch is retried unchanged until a leader
+acknowledges it, and its producer id and sequence number let the brokers store it only once.
 
-While a record waits, the producer tries again after a twentieth of the time waited so far: an outage is measured to
-about 5 %, and a long one costs the brokers little. Stock clients wait longer; `bench/failover.py` measures them.
+The retry backoff is a twentieth of the time that the record has waited so far. An outage is thus measured to about 5 %,
+and a long one puts little load on the brokers. Stock clients back off longer; `bench/failover.py` measures them.
 """
 
 from collections import deque
@@ -24,16 +24,16 @@ NS_PER_MS = 1_000_000
 RETRY_SHARE = 20
 RETRY_MIN_NS = 5 * NS_PER_MS
 RETRY_MAX_NS = 250 * NS_PER_MS
-# A healthy write takes a few milliseconds. One that takes longer may be with a leader that hangs or was replaced.
+# A healthy write takes a few milliseconds. After this long, suspect that the leader hangs or has been replaced.
 SUSPECT_AFTER_NS = 30 * NS_PER_MS
 BATCH_RECORDS_MAX = 5000
-BATCH_BYTES_MAX = 500_000  # brokers take 1 MiB by default; where it is less, batches are split
+BATCH_BYTES_MAX = 500_000  # brokers accept 1 MiB by default; a batch that is too large is split
 RECORD_OVERHEAD_BYTES = 50  # lengths, timestamp and offset, at most
 NEVER_NS = 1 << 63
 
 
 class Due(NamedTuple):
-    """A record, and since when it waits."""
+    """A queued record and the time at which it was added."""
 
     since_ns: int
     record: Record
@@ -41,20 +41,20 @@ class Due(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Batch:
-    """Records of one partition, ready to be sent any number of times."""
+    """An encoded batch for one partition, which can be sent any number of times."""
 
     partition: int
     data: bytes
     checksum: int
     count: int
     due_ns: int
-    """Since when the first of its records waits."""
+    """The time at which the batch's first record was added to the producer."""
     acked: bool = False
 
 
 @dataclass(slots=True, eq=False)
 class Send:
-    """Send this batch to this leader with acks=all, and tell `produced` what came of it."""
+    """An action: send this batch to this leader with acks=all, and pass the result to `Producer.produced`."""
 
     batch: Batch
     leader: Leader
@@ -63,13 +63,15 @@ class Send:
 
 @dataclass(slots=True)
 class AskProducerId:
-    """Ask any broker for a producer id, and tell `producer_id`."""
+    """An action: send InitProducerId to any broker, and pass the result to `Producer.producer_id`."""
 
 
 @dataclass(slots=True)
 class Report:
-    """Something that the user wants to know: `first_ack` of a leader or after a failure, `writes_refused` for lack of
-    replicas, `write_failed` for records that no broker will ever take.
+    """An event for the producer's user.
+
+    `event` is `first_ack` for the first acknowledgement from a new leader or after a failure, `writes_refused` when too
+    few replicas are in sync, or `write_failed` when records were dropped after a non-retriable error.
     """
 
     event: str
@@ -85,18 +87,18 @@ class _Partition:
     number: int
     leader: Leader | None = None
     due: deque[Due] = field(default_factory=deque)
-    """The records that no batch holds yet."""
+    """The queued records that are not in a batch yet."""
     batch: Batch | None = None
     attempt: Send | None = None
-    """The batch's last attempt, unless that has failed."""
+    """The attempt in flight for the current batch, or None if there is none."""
     retry_ns: int = 0
     bytes_max: int = BATCH_BYTES_MAX
     producer: tuple[int, int] | None = None
-    """Producer id and epoch."""
+    """The producer id and epoch used for this partition."""
     sequence: int = 0
     acked_by: Leader | None = None
     failed: bool = False
-    """An attempt has failed since the last acknowledgement."""
+    """True if an attempt has failed since the last acknowledgement."""
     rejected: bool = False
 
     @property
@@ -109,12 +111,12 @@ class _Partition:
 
 
 class Producer:
-    """Writes to the partitions of one topic."""
+    """Batches, sends and retries records for the partitions of one topic."""
 
     def __init__(self, topic: str, partitions: int) -> None:
         self.topic = topic
         self.acked = 0
-        """Records that were acknowledged so far."""
+        """The number of records acknowledged so far."""
         self._topic_id = NO_UUID
         self._partitions = [_Partition(number) for number in range(partitions)]
         self._metadata_ns = 0
@@ -122,7 +124,7 @@ class Producer:
         self._actions: list[Action] = []
 
     def grow(self, partitions: int) -> None:
-        """The topic has so many partitions now."""
+        """Increase the number of partitions that the producer writes to."""
         self._partitions += [_Partition(number) for number in range(len(self._partitions), partitions)]
 
     def leader(self, partition: int) -> Leader | None:
@@ -130,34 +132,34 @@ class Producer:
 
     @property
     def waiting(self) -> list[int]:
-        """How many records of each partition are not acknowledged."""
+        """The number of unacknowledged records in each partition."""
         return [partition.waiting for partition in self._partitions]
 
     def waiting_ns(self, since_ns: int, now_ns: int) -> int:
-        """How long the oldest unacknowledged record has waited; a wait before `since_ns` does not count."""
+        """Return how long the oldest unacknowledged record has waited, not counting the time before `since_ns`."""
         waits = [since for partition in self._partitions if (since := partition.waiting_since_ns) is not None]
         return now_ns - max(min(waits), since_ns) if waits else 0
 
     # --- events
 
     def add(self, partition: int, record: Record, now_ns: int) -> None:
-        """Take a record to be written."""
+        """Queue a record for a partition."""
         self._partitions[partition].due.append(Due(now_ns, record))
 
     def producer_id(self, producer: tuple[int, int] | None, now_ns: int) -> None:
-        """Take a producer id and its epoch; None when no broker gave one."""
+        """Accept the (producer id, epoch) from InitProducerId. Pass None if the request failed."""
         self._producer_id_ns = now_ns + RETRY_MIN_NS
         for partition in self._partitions:
             if partition.producer is None:
                 partition.producer = producer
 
     def metadata(self, response: MetadataResponse) -> None:
-        """Take the leaders that a broker knows."""
+        """Update the partition leaders from a Metadata response."""
         topic = topic_in(response, self.topic)
         if topic.partitions and topic.topic_id != self._topic_id:
             self._topic_id = topic.topic_id
             for partition in self._partitions:
-                partition.leader = None  # a topic that is made again may count its leader epochs from 0
+                partition.leader = None  # a recreated topic's leader epochs may restart at 0
         for number, leader in leaders_of(topic):
             if number < len(self._partitions):
                 self._learn(self._partitions[number], leader)
@@ -168,7 +170,7 @@ class Producer:
             partition.retry_ns = 0
 
     def produced(self, attempt: Send, response: PartitionProduceResponse | None, now_ns: int) -> None:
-        """Take a leader's answer to an attempt, also to one that was given up; None when the connection ended."""
+        """Process the response to an attempt, even a superseded one. Pass None if the connection was lost."""
         batch, partition = attempt.batch, self._partitions[attempt.batch.partition]
         error = ErrorCode.NETWORK_EXCEPTION if response is None else ErrorCode(response.error_code)  # type: ignore[call-arg]
         if error is ErrorCode.NONE:
@@ -192,14 +194,17 @@ class Producer:
         elif error in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) and batch.count > 1:
             self._split(partition, batch)
         elif not error.retriable:
-            # The broker will never take this batch. The next ones need a sequence of their own.
+            # The error is permanent. Drop the batch, and start a new sequence under a new producer id.
             self._report("write_failed", partition, attempt.leader, now_ns, error=error.name, records=batch.count)
             partition.batch = None
             partition.producer = None
             partition.sequence = 0
 
     def _split(self, partition: _Partition, batch: Batch) -> None:
-        """The topic takes smaller batches only. Nothing was written, so the sequence numbers are free."""
+        """Requeue the records of a batch that was too large, and halve the size limit.
+
+        Its sequence numbers are reused.
+        """
         partition.bytes_max = len(batch.data) // 2
         partition.due.extendleft(Due(batch.due_ns, one) for one in reversed([*record_batch.records(batch.data)]))
         partition.sequence = (partition.sequence - batch.count) & 0x7FFFFFFF
@@ -230,11 +235,11 @@ class Producer:
     # --- actions
 
     def take(self, now_ns: int) -> list[Action]:
-        """What to do now."""
+        """Return the requests to send and the reports to deliver now."""
         for partition in self._partitions:
             self._send(partition, now_ns)
         if self._needs_producer_id and now_ns >= self._producer_id_ns:
-            self._producer_id_ns = NEVER_NS  # until there is an answer
+            self._producer_id_ns = NEVER_NS  # until the response arrives
             self._actions.append(AskProducerId())
         if self._suspect_ns() <= now_ns and now_ns >= self._metadata_ns:
             self._metadata_ns = now_ns + _pause_ns(self.waiting_ns(0, now_ns))
@@ -244,7 +249,7 @@ class Producer:
 
     @property
     def next_ns(self) -> int:
-        """When to call `take` again, unless an event comes first."""
+        """When `take` must be called again if no response arrives first."""
         retries = [p.retry_ns for p in self._partitions if p.batch and p.attempt is None and p.leader is not None]
         if self._needs_producer_id:
             retries.append(self._producer_id_ns)
@@ -255,7 +260,7 @@ class Producer:
         return any(partition.producer is None for partition in self._partitions)
 
     def _suspect_ns(self) -> int:
-        """The time from which on the leaders that are known may be the wrong ones."""
+        """Return the time from which the metadata should be refreshed, because a write has failed or is overdue."""
         times = [NEVER_NS]
         for partition in self._partitions:
             if partition.waiting_since_ns is not None and (partition.leader is None or partition.producer is not None):
@@ -296,5 +301,5 @@ def _bytes_of(record: Record) -> int:
 
 
 def _pause_ns(waited_ns: int) -> int:
-    """The time until the next try of something that has been waited for so long."""
+    """Return the retry backoff for an operation that has already waited `waited_ns`."""
     return min(max(waited_ns // RETRY_SHARE, RETRY_MIN_NS), RETRY_MAX_NS)

@@ -1,8 +1,8 @@
-"""The way onto a broker's secure port: TLS and SASL, with the settings of Java's clients and those of librdkafka.
+"""Builds a client's TLS and SASL configuration from the properties of Java or librdkafka clients.
 
-(1) The content of a store tells its type. Java does the same: under the type JKS, its default, it reads PKCS#12, too.
-(2) A certificate in a trust store is trusted, also if it is not the root of an authority, and then nobody else is.
-(3) An error names the setting, and never a password.
+* A store's type is detected from its content. Java is similarly lenient: its default type, JKS, also reads PKCS#12.
+* Exactly the certificates in a trust store are trusted, even those that are not root certificates.
+* An error message names the setting, and never contains a password.
 """
 
 import os
@@ -37,7 +37,7 @@ _WITHOUT_EFFECT = {
     "ssl.keymanager.algorithm", "ssl.protocol", "ssl.provider", "ssl.secure.random.implementation",
     "ssl.trustmanager.algorithm",
 }  # fmt: skip
-"""Settings that choose among Java's implementations of the same thing."""
+"""Settings that only select among Java's implementations, and are therefore ignored."""
 _OF_OTHER_MECHANISMS = ("sasl.kerberos.", "sasl.login.refresh.", "sasl.oauthbearer.")
 _VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _JKS = b"\xfe\xed\xfe\xed"
@@ -46,7 +46,7 @@ _PEM = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTAL
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """Without arguments it is that of a plain port."""
+    """How a client connects: an optional TLS context and optional SASL credentials. The default is plaintext."""
 
     tls: ssl.SSLContext | None = None
     mechanism: str = ""
@@ -55,17 +55,17 @@ class Login:
 
     @classmethod
     def of(cls, settings: Settings) -> "Login":
-        """From the settings of a client, Java's or librdkafka's. Those about anything else are ignored.
+        """Build a login from Java or librdkafka client properties, ignoring those unrelated to security.
 
-        Raises `ValueError`.
+        Raise `ValueError` for an invalid or unsupported setting.
         """
         protocol = settings.get("security.protocol", "PLAINTEXT").upper()
         if protocol not in PROTOCOLS:
-            raise ValueError(f"security.protocol={protocol}: there are {', '.join(PROTOCOLS)}")
+            raise ValueError(f"security.protocol={protocol}: use one of {', '.join(PROTOCOLS)}")
         for name in settings:
             known = name in _KNOWN or name in _WITHOUT_EFFECT
             if name.startswith(("ssl.", "sasl.")) and not known and not name.startswith(_OF_OTHER_MECHANISMS):
-                raise ValueError(f"{name} is not supported; there are {', '.join(sorted(_KNOWN))}")
+                raise ValueError(f"{name} is not supported; the supported settings are {', '.join(sorted(_KNOWN))}")
         context = context_of(settings) if protocol.endswith("SSL") else None
         if not protocol.startswith("SASL"):
             return cls(context)
@@ -81,13 +81,13 @@ class Login:
 
 
 def _user_of(text: str) -> tuple[str, str]:
-    """User and password in a `sasl.jaas.config`: one login module, as a JAAS file has it."""
+    """Return the user name and password from a `sasl.jaas.config` value, which must have one login module."""
     try:
         (module,) = sasl.parse_jaas(f"KafkaClient {{ {text} }};")["KafkaClient"]
     except sasl.JaasError as error:
         raise ValueError(f"sasl.jaas.config: {error}") from None
     except ValueError:
-        raise ValueError("sasl.jaas.config: one login module is wanted") from None
+        raise ValueError("sasl.jaas.config: expected exactly one login module") from None
     if "tokenauth" in module.options:
         raise ValueError("sasl.jaas.config: delegation tokens (tokenauth) are not supported")
     if missing := {"username", "password"} - module.options.keys():
@@ -99,7 +99,7 @@ def _user_of(text: str) -> tuple[str, str]:
 
 
 def context_of(settings: Settings) -> ssl.SSLContext:
-    """The context that the settings describe. Raises `ValueError`."""
+    """Return the TLS context that the client properties describe. Raise `ValueError` if they are invalid."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Clients of Kafka accept certificates without the extensions that newer versions of Python insist on.
     context.verify_flags &= ~getattr(ssl, "VERIFY_X509_STRICT", 0)
@@ -116,7 +116,7 @@ def _choose_versions(context: ssl.SSLContext, settings: Settings) -> None:
     if names := settings.get(key, ""):
         known = sorted(_VERSIONS[name] for name in re.split(r"\s*,\s*", names.strip()) if name in _VERSIONS)
         if not known:
-            raise ValueError(f"{key}={names}: there are {', '.join(_VERSIONS)}")
+            raise ValueError(f"{key}={names}: use one of {', '.join(_VERSIONS)}")
         context.minimum_version, context.maximum_version = known[0], known[-1]
 
 
@@ -124,11 +124,11 @@ def _choose_checks(context: ssl.SSLContext, settings: Settings) -> None:
     key = "ssl.endpoint.identification.algorithm"
     algorithm = settings.get(key, "https").lower()
     if algorithm not in ("https", "none", ""):
-        raise ValueError(f"{key}={algorithm}: there are https and none")
+        raise ValueError(f"{key}={algorithm}: use https or none")
     key = "enable.ssl.certificate.verification"
     verify = settings.get(key, "true").lower()
     if verify not in ("true", "false"):
-        raise ValueError(f"{key}={verify}: there are true and false")
+        raise ValueError(f"{key}={verify}: use true or false")
     context.check_hostname = algorithm == "https" and verify == "true"
     context.verify_mode = ssl.CERT_REQUIRED if verify == "true" else ssl.CERT_NONE
 
@@ -164,7 +164,7 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
 
 
 def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
-    """Load the client's own certificate and its key, if there are any."""
+    """Load the client's certificate and private key, if they are configured."""
     password = settings.get("ssl.key.password") or settings.get("ssl.keystore.password", "")
     if place := settings.get("ssl.certificate.location"):
         key, pem = "ssl.certificate.location", read_text(place, legacy=JAVA)
@@ -182,12 +182,12 @@ def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
             pem = decode(content, place, legacy=JAVA)
     else:
         return
-    # OpenSSL reads keys from files only. This one can be read by its user alone, and is gone after some milliseconds.
+    # OpenSSL reads keys only from files. This one is readable only by its owner and is deleted right away.
     with tempfile.NamedTemporaryFile("w", encoding="ascii", errors="ignore") as file:
         file.write(_pem(pem))
         file.flush()
         try:
-            # A function, because OpenSSL would ask on the terminal for a password that is missing.
+            # Pass a function, or OpenSSL would prompt on the terminal for a missing password.
             context.load_cert_chain(file.name, password=lambda: password)
         except (ssl.SSLError, ValueError):
             raise ValueError(
@@ -196,10 +196,10 @@ def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
 
 
 def _pem(text: str) -> str:
-    """The blocks of a PEM text, in lines as OpenSSL wants them: in a file of properties they often are one line."""
+    """Rewrap the PEM blocks in `text` for OpenSSL. In a properties file they are often on a single line."""
     blocks = []
     for kind, body in _PEM.findall(text):
-        if ":" not in body:  # else it is a key with headers, whose lines have a meaning
+        if ":" not in body:  # a key with headers must keep its line breaks
             packed = "".join(body.split())
             body = "\n" + "\n".join(packed[at : at + 64] for at in range(0, len(packed), 64)) + "\n"
         blocks.append(f"-----BEGIN {kind}-----{body}-----END {kind}-----\n")
@@ -207,7 +207,7 @@ def _pem(text: str) -> str:
 
 
 def _is_pkcs12(content: bytes, key: str, place: str) -> bool:
-    """Whether it is PKCS#12, and not PEM. ValueError for Java's older format."""
+    """Return True if a store is PKCS#12 and False if it is PEM. Raise ValueError for Java's JKS format."""
     if content.startswith(_JKS):
         files = shlex.join(["-srckeystore", place, "-destkeystore", f"{Path(place).stem}.p12"])
         raise ValueError(
@@ -231,7 +231,7 @@ def _trusted_in_pkcs12(content: bytes, password: str) -> str:
 
 
 def _key_in_pkcs12(content: bytes, password: str) -> tuple[str, str]:
-    """The key and its certificates as PEM, and the password that the key has there."""
+    """Convert a PKCS#12 key store to PEM. Return the text and the random password that encrypts its key."""
     try:
         from cryptography.hazmat.primitives import serialization as form
         from cryptography.hazmat.primitives.serialization import pkcs12

@@ -1,4 +1,4 @@
-"""The client's side of a connection: requests out, and their responses in the same order."""
+"""The sans-IO client side of a Kafka connection: encodes requests, and decodes their responses in order."""
 
 import struct
 from collections import deque
@@ -32,9 +32,9 @@ class ClientConnection:
     def request(
         self, api: Api[RequestT, Any], body: RequestT, version: int | None = None, *, answered: bool = True
     ) -> bytes:
-        """The frame of a request, in the newest version unless told otherwise.
+        """Encode a request as a frame, by default in the API's newest version.
 
-        `answered` is False for a Produce request with acks=0, which gets no response.
+        Pass `answered=False` for a Produce request with acks=0, which gets no response.
         """
         version = api.last_version if version is None else version
         self._last_correlation_id = (self._last_correlation_id + 1) & 0x7FFFFFFF
@@ -52,15 +52,15 @@ class ClientConnection:
         return frame
 
     def space(self) -> memoryview:
-        """Memory to receive the next bytes into."""
+        """Return the buffer to receive the next bytes into."""
         return self._frames.space()
 
     def received(self, count: int) -> list[Any]:
-        """The responses that `count` more bytes in `space()` complete, in the order of the requests."""
+        """Return the responses completed by `count` more bytes in `space()`, in request order."""
         return self._responses(self._frames.received(count))
 
     def receive(self, data: bytes | bytearray) -> list[Any]:
-        """The responses that `data` completes, in the order of the requests."""
+        """Return the responses completed by `data`, in request order."""
         return self._responses(self._frames.receive(data))
 
     def _responses(self, frames: Iterator[memoryview]) -> list[Any]:

@@ -1,4 +1,4 @@
-"""The client ids of the cluster's own clients, which request faults and verdicts leave out."""
+"""The client ids of the cluster's own clients, which request faults and verdicts ignore."""
 
 import re
 from typing import Final

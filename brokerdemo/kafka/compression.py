@@ -1,4 +1,4 @@
-"""Compression of record batches: what clients send, brokers store, and log cleaners write again."""
+"""The compression codecs of record batches: gzip, snappy, lz4 and zstd."""
 
 import struct
 import zlib
@@ -6,10 +6,10 @@ from enum import IntEnum
 
 import cramjam
 
-# A batch of one megabyte can hold gigabytes of zeros. Reading one fails instead of taking the machine's memory.
+# A batch of one megabyte can decompress to gigabytes. The limit makes that fail instead of exhausting memory.
 MAX_DECOMPRESSED_BYTES = 256 << 20
 
-_GZIP = 31  # zlib's number for the largest window and a header of gzip
+_GZIP = 31  # zlib's `wbits` for the largest window with a gzip header
 _LENGTH = struct.Struct(">i")
 _XERIAL_MAGIC = b"\x82SNAPPY\x00"
 _XERIAL_VERSIONS = struct.pack(">ii", 1, 1)
@@ -44,7 +44,7 @@ class TooLargeError(ValueError):
 
 
 def decompress(compression: int, body: memoryview, bytes_max: int = MAX_DECOMPRESSED_BYTES) -> bytes:
-    """Raises `ValueError` for bytes that are no such thing, and `TooLargeError` for more than `bytes_max`."""
+    """Decompress a batch's records. Raise `ValueError` if they are corrupt, or `TooLargeError` beyond `bytes_max`."""
     try:
         match compression:
             case Compression.NONE:
@@ -65,15 +65,15 @@ def decompress(compression: int, body: memoryview, bytes_max: int = MAX_DECOMPRE
 
 
 def has_magic(compression: int, body: memoryview) -> bool:
-    """Whether the first bytes are those of this compression. Snappy of librdkafka begins with any bytes."""
+    """Return True if `body` starts with the codec's magic bytes. librdkafka's snappy has none."""
     magic = _MAGIC.get(compression)
     return magic is not None and body[: len(magic)] == magic
 
 
 def compress(compression: int, plain: bytes, level: int | None = None) -> bytes:
-    """Any client can read it.
+    """Compress records in a format that every Kafka client can read.
 
-    Without a level it is done quickly rather than well, because a log cleaner runs beside clients that wait.
+    Without a `level` the fastest one is used, because the log cleaner shares the event loop with client requests.
     """
     match compression:
         case Compression.NONE:
@@ -99,7 +99,7 @@ def _gunzip(body: memoryview, bytes_max: int) -> bytes:
 
 
 def _unsnappy(body: bytes, bytes_max: int) -> bytes:
-    """Java clients cut the records into blocks and put a header of their own before them; librdkafka does neither."""
+    """Decompress snappy data, either in the xerial block format of Java clients or raw, as librdkafka sends it."""
     if not body.startswith(_XERIAL_MAGIC):
         return bytes(cramjam.snappy.decompress_raw(body, max_output_size=bytes_max))
     plain = bytearray()

@@ -1,7 +1,7 @@
-"""Kafka's error codes, and the two exceptions of the protocol.
+"""Kafka's error codes, and the exceptions of the protocol.
 
 Kafka counterpart: org.apache.kafka.common.protocol.Errors. Codes of features that this project lacks (delegation
-tokens, quotas, KRaft voters, share groups) are left out; a client reads such a code as UNKNOWN_SERVER_ERROR.
+tokens, quotas, KRaft voters, share groups) are omitted; a client reads such a code as UNKNOWN_SERVER_ERROR.
 """
 
 from enum import IntEnum
@@ -9,7 +9,7 @@ from typing import Self
 
 
 class ProtocolError(Exception):
-    """The peer sent bytes that are not Kafka's protocol. The connection cannot go on."""
+    """The peer sent bytes that violate the Kafka protocol. The connection must be closed."""
 
 
 class KafkaError(Exception):
@@ -25,7 +25,7 @@ class KafkaError(Exception):
 
 
 class InvalidRecordsError(KafkaError):
-    """A batch is rejected because of some of its records. `reasons` has the number of each in the batch."""
+    """A batch was rejected because of individual records. `reasons` maps each one's index to its error message."""
 
     def __init__(self, code: "ErrorCode", reasons: dict[int, str]) -> None:
         super().__init__(code, next(iter(reasons.values())))
@@ -33,7 +33,7 @@ class InvalidRecordsError(KafkaError):
 
 
 class ErrorCode(IntEnum):
-    """The number on the wire, a message for people, and whether a client may send the same request again."""
+    """A Kafka error code, with a readable `message` and whether the request is `retriable`."""
 
     message: str
     retriable: bool
@@ -49,14 +49,14 @@ class ErrorCode(IntEnum):
     def _missing_(cls, value: object) -> "ErrorCode":
         return cls.UNKNOWN_SERVER_ERROR
 
-    UNKNOWN_SERVER_ERROR = -1, "The server met an error that it has no code for."
+    UNKNOWN_SERVER_ERROR = -1, "The server encountered an unexpected error."
     NONE = 0, "The request succeeded."
     OFFSET_OUT_OF_RANGE = 1, "The log does not hold this offset."
     CORRUPT_MESSAGE = 2, "A record batch has a wrong checksum, size or format.", True
     UNKNOWN_TOPIC_OR_PARTITION = 3, "This broker does not know the topic or partition.", True
     INVALID_FETCH_SIZE = 4, "The requested fetch size is invalid."
     LEADER_NOT_AVAILABLE = 5, "The partition has no leader at the moment.", True
-    NOT_LEADER_OR_FOLLOWER = 6, "This broker is not the leader of the partition, or no replica of it.", True
+    NOT_LEADER_OR_FOLLOWER = 6, "This broker is not the partition's leader, or not one of its replicas.", True
     REQUEST_TIMED_OUT = 7, "The request timed out.", True
     BROKER_NOT_AVAILABLE = 8, "The broker is not available."
     REPLICA_NOT_AVAILABLE = 9, "The replica is not available on this broker.", True
@@ -76,7 +76,7 @@ class ErrorCode(IntEnum):
         True,
     )
     INVALID_REQUIRED_ACKS = 21, "acks must be 0, 1 or -1 (all)."
-    ILLEGAL_GENERATION = 22, "The group has another generation by now."
+    ILLEGAL_GENERATION = 22, "The generation is not the group's current one."
     INCONSISTENT_GROUP_PROTOCOL = 23, "The member shares no protocol with the group."
     INVALID_GROUP_ID = 24, "The group id is not valid."
     UNKNOWN_MEMBER_ID = 25, "The group does not know this member."
@@ -118,22 +118,22 @@ class ErrorCode(IntEnum):
     NON_EMPTY_GROUP = 68, "The group still has members."
     GROUP_ID_NOT_FOUND = 69, "There is no group with this id."
     FETCH_SESSION_ID_NOT_FOUND = 70, "The broker does not know this fetch session.", True
-    INVALID_FETCH_SESSION_EPOCH = 71, "The fetch session has another epoch.", True
+    INVALID_FETCH_SESSION_EPOCH = 71, "The fetch session epoch is not the expected one.", True
     LISTENER_NOT_FOUND = 72, "The leader has no listener of the name that the client uses.", True
     TOPIC_DELETION_DISABLED = 73, "Topic deletion is disabled."
     FENCED_LEADER_EPOCH = 74, "The request's leader epoch is older than the broker's.", True
     UNKNOWN_LEADER_EPOCH = 75, "The request's leader epoch is newer than the broker's.", True
     UNSUPPORTED_COMPRESSION_TYPE = 76, "The client's version cannot read the compression of these records."
-    STALE_BROKER_EPOCH = 77, "The broker has registered again since; this is its earlier life."
+    STALE_BROKER_EPOCH = 77, "The broker epoch is stale: the broker has registered again since."
     OFFSET_NOT_AVAILABLE = 78, "The new leader does not know its high watermark yet.", True
     MEMBER_ID_REQUIRED = 79, "The member must join again with the id that this response gives it."
     PREFERRED_LEADER_NOT_AVAILABLE = 80, "The preferred leader is not available.", True
     GROUP_MAX_SIZE_REACHED = 81, "The group has as many members as the broker allows."
     FENCED_INSTANCE_ID = 82, "Another member has taken this group instance id."
     ELIGIBLE_LEADERS_NOT_AVAILABLE = 83, "No replica that may lead is available.", True
-    ELECTION_NOT_NEEDED = 84, "The partition already has the leader asked for.", True
+    ELECTION_NOT_NEEDED = 84, "The partition already has the requested leader.", True
     NO_REASSIGNMENT_IN_PROGRESS = 85, "The partition is not being reassigned."
-    GROUP_SUBSCRIBED_TO_TOPIC = 86, "The group is subscribed to the topic, so its offsets stay."
+    GROUP_SUBSCRIBED_TO_TOPIC = 86, "The offsets cannot be deleted while the group subscribes to the topic."
     INVALID_RECORD = 87, "A record is not valid for this topic."
     UNSTABLE_OFFSET_COMMIT = 88, "A transaction that commits these offsets is still open.", True
     THROTTLING_QUOTA_EXCEEDED = 89, "The client exceeds its quota.", True
@@ -144,10 +144,10 @@ class ErrorCode(IntEnum):
     TRANSACTIONAL_ID_NOT_FOUND = 105, "The coordinator does not know the transactional id."
     FETCH_SESSION_TOPIC_ID_ERROR = 106, "The fetch session mixes topic names and topic ids.", True
     NEW_LEADER_ELECTED = 108, "The partition has a newer leader."
-    FENCED_MEMBER_EPOCH = 110, "The member has another epoch; it must give up its partitions and join again."
+    FENCED_MEMBER_EPOCH = 110, "The member epoch is fenced; the member must give up its partitions and rejoin."
     UNRELEASED_INSTANCE_ID = 111, "Another member still uses this group instance id; it has to leave first."
     UNSUPPORTED_ASSIGNOR = 112, "The coordinator does not have this assignor."
-    STALE_MEMBER_EPOCH = 113, "The member has a newer epoch; it learns that from its next heartbeat."
+    STALE_MEMBER_EPOCH = 113, "The member epoch is stale; retry after the next heartbeat has updated it."
     MISMATCHED_ENDPOINT_TYPE = 114, "The request was sent to the wrong kind of endpoint."
     UNSUPPORTED_ENDPOINT_TYPE = 115, "The broker does not know this kind of endpoint."
     INVALID_REGULAR_EXPRESSION = 128, "The regular expression is not valid."

@@ -1,7 +1,7 @@
-"""Frames, headers, and numbers of variable length.
+"""The framing of Kafka's protocol: size prefixes, headers and varints.
 
-Each request and response is prefixed with its size, and starts with a correlation id. Numbers of variable length have
-seven bits in each byte, the lowest first: unsigned ones in the flexible versions of messages, signed ones in records.
+Each request and response is prefixed with its size, and has a correlation id in its header. A varint has seven bits per
+byte, lowest first. Flexible message versions use unsigned varints, and records use signed ones.
 """
 
 from collections.abc import Iterator, Sized
@@ -10,7 +10,7 @@ from typing import cast
 
 from brokerdemo.kafka.errors import ProtocolError
 
-Chunk = bytes | memoryview | Sized  # an object that has only a length stands for records that lie in a file
+Chunk = bytes | memoryview | Sized  # any other sized object is a slice of a log file
 
 FRAME_BYTES_MAX = 100 * 1024 * 1024  # Kafka's default of socket.request.max.bytes
 BLOCK_BYTES = 64 * 1024
@@ -22,7 +22,7 @@ RESPONSE_HEADERS = (Struct(">i"), Struct(">ix"))  # by version: correlation id, 
 ONE_BYTE = tuple(bytes([value]) for value in range(128))  # nearly every length is one of these
 SHIFT_MAX = 28  # of the fifth and last byte
 
-# What other protocols begin with, read as a size.
+# The first bytes of other protocols, to explain an invalid frame size.
 FOREIGN = {
     b"GET ": "HTTP",
     b"POST": "HTTP",
@@ -32,27 +32,28 @@ FOREIGN = {
 
 
 class FrameBuffer:
-    """Cuts a stream of bytes into frames.
+    """Splits a byte stream into size-prefixed frames, without copying them.
 
-    The owner of a socket receives into `space()` and takes the frames from `received(count)`. A frame is a view into
-    the memory that it arrived in. It stays valid as long as it is wanted, and its owner may change it: memory is only
-    used again when Python knows of no view into it. An owner that lets go of its frames before it receives more saves
-    the time to get and clear new memory, which is a tenth of what a megabyte of records costs.
+    The socket's owner receives into `space()` and then iterates over `received(count)`. Each frame is a writable view
+    of
+    the receive buffer and stays valid indefinitely, because a buffer is reused only when no view of it exists. Dropping
+    frames before the next receive avoids allocating a new buffer, which is a tenth of the cost of a megabyte of
+    records.
     """
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self.frame_bytes_max = frame_bytes_max
         self._memory = bytearray()
         self._block = memoryview(self._memory)
-        self._start = 0  # of the first frame that is not complete
-        self._end = 0  # of the bytes received
-        self._limit = 0  # of the bytes to receive
+        self._start = 0  # the start of the first incomplete frame
+        self._end = 0  # the end of the received bytes
+        self._limit = 0  # the end of the space offered for receiving
 
     def space(self) -> memoryview:
-        """Memory for the next bytes.
+        """Return the buffer to receive the next bytes into.
 
-        There is room for 64 KiB, and then for the rest of the frame. Above 1 MiB it is at most twice as large as what
-        has arrived, so that a peer cannot claim memory with a length alone.
+        It offers 64 KiB at first, and then room for the rest of the frame. Above 1 MiB the buffer is at most twice what
+        has arrived, so a peer cannot make it allocate memory by announcing a large size.
         """
         if self._end == self._limit:
             begun = self._end - self._start
@@ -66,7 +67,9 @@ class FrameBuffer:
         return self._block[self._end : self._limit]
 
     def _begin_again(self, wanted: int) -> None:
-        """Have the begun frame at the start of the memory, or of new memory, with room for `wanted` bytes."""
+        """Move the incomplete frame to the start of a buffer of at least `wanted` bytes, allocating one if
+        necessary.
+        """
         self._block.release()
         is_viewed = _is_viewed(self._memory)
         begun = memoryview(self._memory)[self._start : self._end]
@@ -77,7 +80,7 @@ class FrameBuffer:
         self._start, self._end = 0, len(begun)
 
     def received(self, count: int) -> Iterator[memoryview]:
-        """The frames that are complete once `count` more bytes lie in `space()`; ProtocolError after the last one."""
+        """Yield the frames completed by `count` more bytes in `space()`. Raise `ProtocolError` at an invalid size."""
         self._end += count
         while self._end - self._start >= SIZE.size:
             begin = self._start + SIZE.size
@@ -97,7 +100,7 @@ class FrameBuffer:
         return f"a frame has a size of {size} bytes; the largest allowed is {self.frame_bytes_max}"
 
     def receive(self, data: bytes | bytearray) -> Iterator[memoryview]:
-        """The frames that `data` completes, for a caller that has its bytes already."""
+        """Copy `data` into the buffer, and yield the frames that it completes."""
         rest = memoryview(data)
         while rest:
             space = self.space()
@@ -107,7 +110,7 @@ class FrameBuffer:
 
 
 def _is_viewed(memory: bytearray) -> bool:
-    """Whether a memoryview of it exists: Python lets nobody change the size of such memory."""
+    """Return True if a memoryview of `memory` exists, which Python reveals by refusing to resize it."""
     try:
         memory.append(0)
     except BufferError:
@@ -117,10 +120,11 @@ def _is_viewed(memory: bytearray) -> bool:
 
 
 def framed(header: bytes, chunks: list[Chunk], slices: list[int]) -> list[Chunk]:
-    """The frame of a header and a message's chunks: one piece of bytes, unless log slices lie between them.
+    """Assemble a frame from a header and a message's chunks: a single bytes object, unless it contains log slices.
 
-    `slices` names those chunks, as a compiled writer returns them. No piece is empty: the sender announces more after
-    each piece but the last, and the kernel holds back a piece for 200 ms if nothing follows.
+    `slices` holds the indexes of the log slices in `chunks`, as returned by a compiled writer. No piece of the result
+    is
+    empty: all but the last are sent with MSG_MORE, and the kernel would hold one back for 200 ms if nothing followed.
     """
     size = SIZE.pack(len(header) + sum(map(len, chunks)))
     chunks = [size, header, *chunks]
@@ -140,7 +144,7 @@ def _joined(chunks: list[Chunk]) -> bytes:
 
 
 def read_unsigned_varint(data: memoryview, position: int) -> tuple[int, int]:
-    """The number at `position`, and the position after it. It raises IndexError where the data ends."""
+    """Return the unsigned varint at `position` and the position after it. Raise IndexError if it is truncated."""
     byte = data[position]
     value = byte & 0x7F
     shift = 7
@@ -166,7 +170,7 @@ def unsigned_varint(value: int) -> bytes:
 
 
 def skip_tagged_fields(data: memoryview, position: int) -> int:
-    """The position after a section of tagged fields, none of which this side knows."""
+    """Skip a section of tagged fields, and return the position after it."""
     if data[position] == 0:
         return position + 1
     count, position = read_unsigned_varint(data, position)
@@ -178,12 +182,12 @@ def skip_tagged_fields(data: memoryview, position: int) -> int:
 
 
 def put_varint(out: bytearray, number: int) -> None:
-    """Append a signed number. Its sign becomes the lowest bit (zigzag encoding)."""
+    """Append a signed varint in zigzag encoding, which puts the sign in the lowest bit."""
     out += unsigned_varint((number << 1) ^ (number >> 63))
 
 
 def read_varint(data: bytes | bytearray | memoryview, position: int) -> tuple[int, int]:
-    """The signed number at `position`, and the position after it. It raises IndexError where the data ends."""
+    """Return the signed varint at `position` and the position after it. Raise IndexError if it is truncated."""
     byte = data[position]
     position += 1
     number = byte & 0x7F

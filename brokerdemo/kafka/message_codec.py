@@ -1,8 +1,8 @@
-"""Compiles a schema into the functions that read and write one version of a message.
+"""Compiles a message schema into Python functions that read and write one version of the message.
 
-A reader or writer of one version of a message is straight code without a call per field, and so several times faster
-than a loop over the schema. Neighbouring fields of fixed size are one `struct` call, together with the length of what
-follows them. `print(ReaderSource(ProduceRequest, 9, True).text())` shows one.
+The generated code is straight-line, with no call per field, and is several times faster than interpreting the schema.
+Adjacent fixed-size fields, and the length that follows them, share one `struct` call.
+`print(ReaderSource(ProduceRequest, 9, True).text())` shows an example.
 """
 
 import linecache
@@ -22,7 +22,7 @@ INTEGERS = "bhiq"
 
 
 def kind_of(annotation: Any) -> str:
-    """What a value of this type is on the wire: a character of the `struct` module, or one of VARIABLE."""
+    """Return the wire type of a field annotation: a `struct` format character, or one of `VARIABLE`."""
     if hasattr(annotation, "__metadata__"):
         return str(annotation.__metadata__[0])
     if hasattr(annotation, "__fields__"):
@@ -31,7 +31,7 @@ def kind_of(annotation: Any) -> str:
 
 
 def without_none(annotation: Any) -> tuple[Any, bool]:
-    """`X | None` as (X, True)."""
+    """Return (X, True) for the annotation `X | None`, and (X, False) for `X`."""
     arguments = get_args(annotation)
     if NoneType in arguments:
         return next(argument for argument in arguments if argument is not NoneType), True
@@ -39,7 +39,7 @@ def without_none(annotation: Any) -> tuple[Any, bool]:
 
 
 class Source:
-    """Python source that grows line by line, and the objects that it refers to by name."""
+    """A builder for generated Python source, with the namespace of objects that the source refers to."""
 
     def __init__(self, message: type, version: int, flexible: bool) -> None:
         self.title = f"{message.__name__} version {version}"
@@ -48,7 +48,7 @@ class Source:
         self.names: dict[str, Any] = {}
         self._lines: list[str] = []
         self._depth = 0
-        self._fixed: list[tuple[str, str]] = []  # neighbouring fields of fixed size: struct character, expression
+        self._fixed: list[tuple[str, str]] = []  # pending fixed-size fields: struct character, expression
 
     def text(self) -> str:
         return "\n".join(self._lines) + "\n"
@@ -76,7 +76,7 @@ class Source:
         return str(thing.__name__)
 
     def struct(self, method: str, fixed: list[tuple[str, str]]) -> tuple[str, int]:
-        """The name of a compiled struct's method for these fields, and their size."""
+        """Put a `Struct` method for these fields into the namespace. Return its name there and the packed size."""
         characters = "".join(character for character, _ in fixed)
         compiled = struct.Struct(">" + characters)
         name = f"{method}_{characters.replace('?', 'bool')}"
@@ -84,7 +84,7 @@ class Source:
         return name, compiled.size
 
     def fields(self, message: Any) -> dict[str, Field]:
-        """The fields that the version has."""
+        """Return the message's fields that exist in this version."""
         return {name: field for name, field in message.__fields__.items() if field.since <= self.version <= field.until}
 
 
@@ -96,16 +96,19 @@ SLICES = {"string": "{}.tobytes().decode('utf-8', 'replace')", "bytes": "bytes({
 
 @cache
 def reader(message: type, version: int, flexible: bool) -> Reader:
-    """A function that reads `message` at a position of a buffer. It raises ProtocolError and nothing else.
+    """Return a function that decodes `message` at a position in a buffer. It raises only `ProtocolError`.
 
-    Records are slices of the buffer, never copies.
+    Records are returned as slices of the buffer, never as copies.
     """
     function: Reader = ReaderSource(message, version, flexible).function("read")
     return function
 
 
 class ReaderSource(Source):
-    """A length that lies needs no check: no memory is taken for it, and reading fails where the data ends."""
+    """Generates the decoder for one version of a message.
+
+    Lengths need no validation: nothing is allocated for them in advance, and reading fails where the data ends.
+    """
 
     def __init__(self, message: type, version: int, flexible: bool) -> None:
         super().__init__(message, version, flexible)
@@ -168,7 +171,7 @@ class ReaderSource(Source):
             self.content(target, kind, annotation)
 
     def nullable_message(self, target: str, annotation: Any, is_null: str) -> None:
-        """A byte tells whether there is one."""
+        """Emit code that reads a presence byte and then, unless it says null, the nested message."""
         self._fixed.append(("b", "present"))
         self.read_fixed()
         with self.block(f"if present {is_null}:"):
@@ -202,7 +205,7 @@ class ReaderSource(Source):
             self.line(f"{items}.append({item})")
 
     def length(self, variable: str, character: str) -> None:
-        """Read the length of what follows: -1 for null."""
+        """Emit code that reads a length prefix into `variable`; -1 means null."""
         self._fixed.append(("B" if self.flexible else character, variable))
         self.read_fixed()
         if self.flexible:
@@ -261,13 +264,13 @@ Writer = Callable[[Any, list[Chunk]], list[int]]
 
 @cache
 def writer(message: type, version: int, flexible: bool) -> Writer:
-    """A function that appends a message's chunks to a list, and returns the positions of those that are no bytes."""
+    """Return a function that encodes `message` into a list of chunks, and returns the indexes of the log slices."""
     function: Writer = WriterSource(message, version, flexible).function("write")
     return function
 
 
 class _PackMany(dict[int, Callable[..., bytes]]):
-    """`pack` for an array of so many numbers."""
+    """A cache of `Struct.pack` functions for integer arrays, by array length."""
 
     def __init__(self, character: str) -> None:
         super().__init__()
@@ -325,7 +328,7 @@ class WriterSource(Source):
             self.content(value, source, kind, annotation)
 
     def nullable_message(self, source: str, annotation: Any, null: str) -> None:
-        """A byte tells whether there is one."""
+        """Emit code that writes a presence byte and then the nested message, unless it is None."""
         self.write_fixed()
         with self.block(f"if {source} is None:"):
             self.line(f"append({null})")
@@ -357,7 +360,7 @@ class WriterSource(Source):
                 self.write_fixed()
 
     def length(self, length: str, kind: str) -> None:
-        """Write the fixed fields so far, and the length of what follows them: -1 for null."""
+        """Emit code that writes the pending fixed-size fields and then a length prefix; -1 means null."""
         if not self.flexible:
             self._fixed.append(("h" if kind == "string" else "i", length))
             self.write_fixed()
@@ -379,7 +382,7 @@ class WriterSource(Source):
             self._fixed.clear()
 
     def packed(self, fixed: list[tuple[str, str]]) -> str:
-        """The expression for the bytes of these fields."""
+        """Return the source expression that packs these fixed-size fields."""
         if {character for character, _ in fixed} == {"x"}:
             return repr(bytes(len(fixed)))
         name, _ = self.struct("pack", fixed)

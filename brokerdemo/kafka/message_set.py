@@ -1,10 +1,10 @@
-"""Message sets: records as clients before Kafka 0.11 send and read them, in Produce 0 to 2 and Fetch 0 to 3.
+"""Legacy message sets: the record format of clients before Kafka 0.11, in Produce 0 to 2 and Fetch 0 to 3.
 
     offset int64 | size int32 | crc uint32 | magic int8 (0 or 1) | attributes int8 | timestamp int64 (magic 1) |
     key bytes | value bytes
 
-A compressed message has a whole message set as its value. Logs hold record batches only: what comes is converted before
-it is stored, and what goes is converted after it was read. Kafka counterpart: AbstractLegacyRecordBatch, RecordsUtil.
+A compressed message has a whole message set as its value. Logs hold only record batches, so messages are up-converted
+when produced and down-converted when fetched. Kafka counterpart: AbstractLegacyRecordBatch, RecordsUtil.
 """
 
 import struct
@@ -23,7 +23,7 @@ from brokerdemo.kafka.record_batch import (
     with_compression,
 )
 
-# Each message becomes an object, and many fit into a small compressed one.
+# A lower limit than for batches, because each decompressed message becomes a Python object.
 UNPACKED_BYTES_MAX = 16 << 20
 
 # Before magic 1, LZ4 frames have a wrong checksum in their header (KAFKA-3160). This header fits all of them: their
@@ -39,7 +39,7 @@ _LOG_APPEND_TIME = 1 << 3
 
 
 def to_batch(message_set: memoryview) -> memoryview:
-    """The messages as one record batch, compressed as they were. Raises `CorruptBatchError`."""
+    """Convert a message set to one record batch with the same compression. May raise `CorruptBatchError`."""
     try:
         codec = Compression.NONE
         found = []
@@ -60,7 +60,7 @@ def _unpacked(codec: Compression, message: Record) -> memoryview:
 
 
 def _messages(message_set: memoryview) -> Iterator[tuple[int, Record]]:
-    """The attributes and the content of each message."""
+    """Yield the attributes and the record of each message in a message set."""
     at = 0
     while at < len(message_set):
         _, size = _ENTRY.unpack_from(message_set, at)
@@ -93,10 +93,9 @@ def _bytes(data: memoryview) -> tuple[bytes | None, memoryview]:
 
 
 def from_batches(stored: bytes, magic: int, from_offset: int) -> bytes:
-    """The records from an offset on as uncompressed messages. They lose their headers.
+    """Convert record batches to an uncompressed message set that starts at `from_offset`. Headers are dropped.
 
-    A client skips what a compressed message has before the offset that it asked for. Here nothing is compressed, so it
-    takes the first message for the one at that offset.
+    Clients skip earlier offsets only inside a compressed message, so the records before `from_offset` must be left out.
     """
     message_set = bytearray()
     for header, batch in batches(stored):

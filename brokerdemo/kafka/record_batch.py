@@ -1,8 +1,7 @@
-"""Record batches of version 2: what producers send, brokers store, and consumers receive, as one and the same bytes.
+"""Record batches of version 2, the format in which records are produced, stored and fetched.
 
-A broker reads the 61 bytes of the header, checks the CRC-32C, and writes the batch to its log with a new base offset
-and partition leader epoch. Both fields lie before the bytes that the CRC covers, so a stored batch keeps its CRC, and
-the broker never decompresses a record.
+A broker reads the 61-byte header, checks the CRC-32C, and appends the batch with a new base offset and partition leader
+epoch. The CRC does not cover these two fields, so it stays valid and the records are stored as they arrived.
 
     base_offset int64 | batch_length int32 | partition_leader_epoch int32 | magic int8 | crc uint32 |
     attributes int16 | last_offset_delta int32 | base_timestamp int64 | max_timestamp int64 | producer_id int64 |
@@ -48,7 +47,7 @@ _DELETE_HORIZON = 1 << 6
 
 
 class CorruptBatchError(KafkaError):
-    """These bytes are not a record batch as its writer made it: a bad length, magic byte or checksum."""
+    """A record batch has an invalid length, magic byte or checksum."""
 
     def __init__(self, message: str) -> None:
         super().__init__(ErrorCode.CORRUPT_MESSAGE, message)
@@ -82,7 +81,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def compression(self) -> int:
-        """A value of `Compression`, or one of the numbers 5 to 7, which no client may send."""
+        """The batch's compression codec: a `Compression` value, or an invalid number from 5 to 7."""
         return self.attributes & _COMPRESSION_MASK
 
     @property
@@ -100,15 +99,15 @@ class BatchHeader(NamedTuple):
 
     @property
     def delete_horizon_ms(self) -> int | None:
-        """When compaction may remove the tombstones of the batch (KIP-534); None before its first compaction.
+        """When compaction may remove the batch's tombstones (KIP-534), or None if that has not been set.
 
-        It takes the place of the base timestamp, and the timestamps of the records count from it.
+        The horizon is stored in place of the base timestamp, so the records' timestamp deltas are relative to it.
         """
         return self.base_timestamp_ms if self.attributes & _DELETE_HORIZON else None
 
 
 class Record(NamedTuple):
-    """One record. `build` numbers its records itself and ignores `offset`."""
+    """A decoded record. `build` assigns offsets itself and ignores `offset`."""
 
     value: bytes | None
     key: bytes | None = None
@@ -121,10 +120,9 @@ class Record(NamedTuple):
 
 
 def read_header(buffer: Buffer, position: int = 0) -> BatchHeader:
-    """The header at `position`, of which all 61 bytes must be there.
+    """Decode the batch header at `position`. The buffer must hold all 61 bytes.
 
-    Raises `CorruptBatchError` for another magic byte or a length that no batch can have, so that the caller may
-    trust `size_bytes`.
+    Raise `CorruptBatchError` for a wrong magic byte or an impossible length, so the caller can trust `size_bytes`.
     """
     header = BatchHeader._make(_HEADER.unpack_from(buffer, position))
     if header.magic != MAGIC:
@@ -135,15 +133,15 @@ def read_header(buffer: Buffer, position: int = 0) -> BatchHeader:
 
 
 def is_transactional(batch: Buffer) -> bool:
-    """As `BatchHeader.is_transactional`, for a batch that nobody has checked yet."""
+    """Return True if the batch has the transactional flag. The batch need not have been validated."""
     return len(batch) >= HEADER_BYTES and bool(batch[_ATTRIBUTES_AT] & _TRANSACTIONAL)
 
 
 def batches(buffer: Buffer) -> Iterator[tuple[BatchHeader, memoryview]]:
-    """Each whole batch of `buffer` with its bytes (a view, no copy).
+    """Yield the header and a view of each complete batch in `buffer`.
 
-    A partial batch at the end is left out: a fetch ends wherever its byte limit fell. `check` compares checksums, this
-    function does not. Raises `CorruptBatchError` as `read_header` does.
+    A trailing partial batch, as a fetch's byte limit can produce, is skipped. Checksums are not verified; use `check`
+    for that. Raise `CorruptBatchError` for an invalid header.
     """
     view = memoryview(buffer)
     position, end = 0, len(view)
@@ -157,7 +155,7 @@ def batches(buffer: Buffer) -> Iterator[tuple[BatchHeader, memoryview]]:
 
 
 def check(header: BatchHeader, batch: Buffer) -> None:
-    """Compare the CRC-32C of `batch` with the one in its header. Raises `CorruptBatchError` where they differ."""
+    """Raise `CorruptBatchError` if the batch's CRC-32C does not match the one in its header."""
     found = crc32c(memoryview(batch)[_CRC_COVERS_FROM:])
     if found != header.crc:
         raise CorruptBatchError(
@@ -166,25 +164,25 @@ def check(header: BatchHeader, batch: Buffer) -> None:
 
 
 def stored_as(header: BatchHeader, batch: memoryview, base_offset: int, leader_epoch: int) -> tuple[bytes, memoryview]:
-    """The batch as a log stores it: a new first part of 16 bytes, and a view of the rest, ready for `writev`."""
+    """Return the batch with a new base offset and leader epoch, as a 16-byte prefix and a view for `writev`."""
     prefix = _PREFIX.pack(base_offset, header.batch_length, leader_epoch)
     return prefix, batch[MAGIC_AT:]
 
 
 def with_append_time(header: BatchHeader, batch: memoryview, now_ms: int) -> bytes:
-    """The batch of a topic with `message.timestamp.type=LogAppendTime`: all of its records get this time."""
+    """Return the batch with `now_ms` as the timestamp of all records, for `message.timestamp.type=LogAppendTime`."""
     attributes = header.attributes | _LOG_APPEND_TIME
     return _sealed(header._replace(attributes=attributes, max_timestamp_ms=now_ms), batch[HEADER_BYTES:])
 
 
 def with_compression(header: BatchHeader, batch: memoryview, compression: int, level: int | None) -> bytes:
-    """The batch of a topic whose `compression.type` is another than the producer's."""
+    """Return the batch recompressed with a different codec, for a topic that sets `compression.type`."""
     attributes = header.attributes & ~_COMPRESSION_MASK | compression
     return _sealed(header._replace(attributes=attributes), compress(compression, body_of(header, batch), level))
 
 
 def _sealed(header: BatchHeader, body: Buffer) -> bytes:
-    """The batch with the length and the checksum that belong to its header and body."""
+    """Serialize a header and body as a batch, filling in the length and the checksum."""
     batch = bytearray(HEADER_BYTES)
     batch += body
     _HEADER.pack_into(batch, 0, *header._replace(batch_length=len(batch) - LENGTH_OVERHEAD_BYTES))
@@ -206,7 +204,7 @@ def build(
     is_transactional: bool = False,
     is_control: bool = False,
 ) -> bytes:
-    """One uncompressed batch of at least one record, with consecutive offsets from `base_offset`."""
+    """Encode one or more records as an uncompressed batch, with consecutive offsets from `base_offset`."""
     records = list(records)
     if not records:
         raise ValueError("a record batch holds at least one record")
@@ -243,10 +241,7 @@ def build(
 
 
 def records(batch: Buffer) -> Iterator[Record]:
-    """The records of one batch, decompressed where needed.
-
-    Raises `CorruptBatchError` for records that cannot be read.
-    """
+    """Yield the records of a batch, decompressing it if necessary. Raise `CorruptBatchError` if they are malformed."""
     view = memoryview(batch)
     header = read_header(view)
     body = body_of(header, view)
@@ -277,7 +272,7 @@ def records(batch: Buffer) -> Iterator[Record]:
 
 
 def body_of(header: BatchHeader, batch: Buffer) -> bytes:
-    """The records of a batch as one piece, decompressed. Raises errors as `records` does."""
+    """Return the decompressed bytes of a batch's records. Raise `CorruptBatchError` if that fails."""
     try:
         return decompress(header.compression, memoryview(batch)[HEADER_BYTES : header.size_bytes])
     except ValueError as error:
@@ -288,7 +283,7 @@ def body_of(header: BatchHeader, batch: Buffer) -> bytes:
 
 
 class KeyedRecord(NamedTuple):
-    """What decides whether a record stays, and the place of the record in the batch's body."""
+    """The fields of a record that compaction needs, and its byte positions in the batch's body."""
 
     offset: int
     timestamp_ms: int
@@ -300,7 +295,7 @@ class KeyedRecord(NamedTuple):
 
 
 def keyed_records(header: BatchHeader, body: bytes) -> Iterator[KeyedRecord]:
-    """The records of a body (`body_of`), without their values. Raises `CorruptBatchError`."""
+    """Yield the records in a decompressed body, without copying their values. May raise `CorruptBatchError`."""
     at = 0
     try:
         for _ in range(header.record_count):
@@ -328,7 +323,7 @@ def keyed_records(header: BatchHeader, body: bytes) -> Iterator[KeyedRecord]:
 
 
 def with_timestamp_delta(record: KeyedRecord, body: bytes, delta_ms: int) -> bytes:
-    """The record as a batch holds it whose base timestamp is so much earlier."""
+    """Return the encoded record with its timestamp delta replaced by `delta_ms`."""
     one = bytearray(b"\x00")
     put_varint(one, delta_ms)
     one += body[record.after_timestamp : record.end]
@@ -340,13 +335,13 @@ def with_timestamp_delta(record: KeyedRecord, body: bytes, delta_ms: int) -> byt
 def with_records(
     header: BatchHeader, plain: bytes, kept: Sequence[KeyedRecord], delete_horizon_ms: int | None = None
 ) -> bytes:
-    """The batch with some of its records, which are `plain` together. Offsets, sequence numbers and compression stay.
+    """Rebuild a batch with only the `kept` records, encoded in `plain`. Offsets, sequences and codec are unchanged.
 
-    Where `delete_horizon_ms` is new, the timestamps in `plain` have to count from it. An empty batch is allowed: it
-    tells readers of the log how far its producer has come.
+    If `delete_horizon_ms` is given, the timestamp deltas in `plain` must be relative to it. The batch may be empty, in
+    which case it only preserves its producer's sequence numbers.
     """
     base_timestamp_ms = header.base_timestamp_ms if delete_horizon_ms is None else delete_horizon_ms
-    # An append time holds for all records, and stands where the highest timestamp does otherwise.
+    # With LogAppendTime, max_timestamp is the timestamp of every record and must not change.
     own_times = kept and not header.has_log_append_time
     packed = compress(header.compression, plain) if kept else b""
     attributes = header.attributes if kept else header.attributes & ~_COMPRESSION_MASK
@@ -368,7 +363,7 @@ def _put_bytes(out: bytearray, content: bytes | None) -> None:
 
 
 def _bytes(body: bytes, at: int) -> tuple[bytes | None, int]:
-    """(content or None for null, position after it)."""
+    """Read a length-prefixed field. Return its bytes (None for null) and the position after it."""
     size, at = read_varint(body, at)
     if size < 0:
         return None, at
@@ -395,7 +390,7 @@ class TxnMarker(NamedTuple):
 
 
 def build_marker(marker: TxnMarker, producer_id: int, producer_epoch: int, timestamp_ms: int) -> bytes:
-    """The control batch."""
+    """Encode a transaction marker as a control batch."""
     value = _MARKER_VALUE.pack(0, marker.coordinator_epoch)
     return build(
         [Record(value, _MARKER_KEY.pack(0, marker.committed), timestamp_ms)],
@@ -407,7 +402,7 @@ def build_marker(marker: TxnMarker, producer_id: int, producer_epoch: int, times
 
 
 def read_marker(batch: Buffer) -> TxnMarker:
-    """Raises `CorruptBatchError` for a control batch that is no marker."""
+    """Decode the transaction marker in a control batch. Raise `CorruptBatchError` if it has none."""
     record = next(records(batch), Record(None))
     try:
         _, committed = _MARKER_KEY.unpack_from(record.key or b"")

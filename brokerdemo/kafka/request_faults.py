@@ -23,12 +23,15 @@ from brokerdemo.kafka.errors import ErrorCode
 
 DURATION_MS_MAX: Final = 3_600_000
 KILL_CLIENT_AFTER_MS: Final = 250
-"""How long a client keeps running after its request is held, by default. The client thereby finishes everything that
-does not depend on the response, so the outcome does not depend on a race with its other connections."""
+"""The default delay between holding a client's request and killing the client.
+
+It lets the client finish everything that does not depend on the response, so that the outcome does not depend on a race
+with its other connections.
+"""
 
 
 class Action(StrEnum):
-    """What happens to the request."""
+    """What a request fault does to the request that triggers it."""
 
     DROP = "drop"
     ERROR = "error"
@@ -42,14 +45,14 @@ class Action(StrEnum):
 
 
 class LegalErrors(NamedTuple):
-    """The error names that Kafka can return for a request, through no mistake of the client."""
+    """The names of the errors that Kafka can return for a valid request of one API."""
 
     before: tuple[str, ...] = ()
     """Transient errors of a request that had no effect."""
     after: tuple[str, ...] = ()
     """Transient errors of a request that took effect."""
     lasting: tuple[str, ...] = ()
-    """Errors that a retry does not cure. The request had no effect."""
+    """Errors that persist across retries. The request had no effect."""
 
 
 _MOVED = ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
@@ -80,10 +83,10 @@ LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
     "AddOffsetsToTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, _GROUP)),
     "TxnOffsetCommit": LegalErrors(_COORDINATOR, _MOVED, (_TRANSACTIONAL_ID, _GROUP, _TOPIC)),
     "EndTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID,)),
-    # These requests take the faults of the connection and of processes, but no error.
+    # These requests support connection and process faults, but no injected errors.
     **dict.fromkeys(("Metadata", "OffsetForLeaderEpoch", "CreateTopics", "DeleteTopics"), LegalErrors()),
 }
-"""Every request that a fault can strike."""
+"""The APIs that faults can be injected into, each with the errors that Kafka can return for it."""
 
 _ONLY_AT: Final[Mapping[Action, tuple[str, ...]]] = {
     Action.KILL_LEADER_AHEAD: ("Produce",),
@@ -105,7 +108,7 @@ _SENTENCES: Final[Mapping[tuple[Action, bool], str]] = {
     (Action.EXPEL, False): "the member is first removed from its group",
     (Action.EXPIRE, False): "the transaction first times out",
 }
-"""Every valid combination of an action and `after`."""
+"""The description of each valid (action, `after`) pair. Any other pair is invalid."""
 _POINT = re.compile(r"(\w+)(?:#(\d{1,9}))?:(before|after):(\w+)(?:=([^@]+))?(?:@(.+))?")
 
 
@@ -158,7 +161,7 @@ class Point:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the point that `str()` writes as `text`. Without `#NTH` it is the first request."""
+        """Parse a point such as `Produce#3:after:drop`, the inverse of `str()`. `#NTH` defaults to 1."""
         match = _POINT.fullmatch(text.strip())
         if match is None:
             raise ValueError(f"{text!r} is not REQUEST#NTH:before|after:FAULT, such as 'Produce#3:after:drop'")
@@ -184,12 +187,12 @@ class Point:
 
     @property
     def effect(self) -> str:
-        """What happens to the request, as a clause: `it is rejected with NOT_COORDINATOR`."""
+        """The fault's effect as a clause, such as `it is rejected with NOT_COORDINATOR`."""
         return _SENTENCES[self.action, self.after].format(error=self.error, duration=format_ms(self.ms))
 
     @property
     def is_lasting(self) -> bool:
-        """True if a retry does not cure the fault, so that a correct program may exit because of it."""
+        """True if retrying cannot overcome the fault, so that a correct program may exit because of it."""
         return self.action is Action.EXPIRE or self.error in LEGAL_ERRORS[self.request].lasting
 
     @property
@@ -241,13 +244,13 @@ class RequestFacts(NamedTuple):
     topics: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
     acks: int | None = None
-    """Only a Produce request has it."""
+    """The `acks` of a Produce request, or None for any other request."""
     transactional: bool = False
-    """Whether the request names a transactional id."""
+    """True if the request has a transactional id."""
 
 
 def unmet_condition(point: Point, facts: RequestFacts) -> str:
-    """Return what the request lacks for Kafka to produce this fault at it, or an empty string."""
+    """Return what the request would need for Kafka to produce this fault, such as "acks=all"; or "" if it can."""
     needs_response = point.action in (Action.ERROR, Action.DELAY, Action.THROTTLE) or (
         point.action is Action.DROP and point.after
     )
@@ -268,7 +271,7 @@ def unmet_condition(point: Point, facts: RequestFacts) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A point that is armed in a cluster. It strikes `times` matching requests in a row, from the `nth` on."""
+    """A fault point that is armed in a cluster. It applies to `times` consecutive matching requests, from the `nth`."""
 
     point: Point
     group: str = ""
@@ -280,11 +283,11 @@ class Rule:
             raise ValueError(f"times={self.times!r} is not valid: a fault strikes at least once")
 
     def watches(self, client_id: str) -> bool:
-        """Return whether the rule looks at this client. An internal client has to be selected by name."""
+        """Return True if the rule considers this client. Internal clients count only when selected by name."""
         return client_id == self.client or not is_internal_client(client_id)
 
     def selects(self, facts: RequestFacts) -> bool:
-        """Return whether the request has the kind, topic, group and client id that the rule asks for."""
+        """Return True if the request matches the rule's API, topic, group and client id."""
         return (
             facts.request == self.point.request
             and self.client in ("", facts.client_id)
@@ -293,7 +296,7 @@ class Rule:
         )
 
     def strikes(self, ordinal: int) -> bool:
-        """Return whether the matching request with this number, counted from 1 over all brokers, is struck."""
+        """Return True if the fault applies to the matching request with this cluster-wide number, counted from 1."""
         return self.point.nth <= ordinal < self.point.nth + self.times
 
     def __str__(self) -> str:

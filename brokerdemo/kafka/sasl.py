@@ -1,6 +1,6 @@
-"""SASL, both sides: a client proves that it knows the password of a user.
+"""SASL authentication with PLAIN and SCRAM, for both the broker and the client.
 
-PLAIN sends the password itself. SCRAM (RFC 5802) proves it to both sides without sending it.
+PLAIN sends the password itself. With SCRAM (RFC 5802), both sides prove that they know it without sending it.
 
 Kafka counterpart: PlainSaslServer, ScramSaslServer.
 """
@@ -26,7 +26,7 @@ _SERVER_FIRST = re.compile(r"r=([^,]+),s=([^,]+),i=(\d+)(?:,.*)?")
 _CLIENT_FINAL = re.compile(r"(c=([^,]+),r=([^,]+)(?:,.*)?),p=([^,]+)")
 
 Passwords = Callable[[str], bytes | None]
-"""The password of a user; None for a user that does not exist."""
+"""A callback that returns a user's password, or None for an unknown user."""
 
 
 @message
@@ -68,13 +68,13 @@ SASL_AUTHENTICATE = Api(36, SaslAuthenticateRequest, SaslAuthenticateResponse, v
 
 
 class AuthenticationError(Exception):
-    """The client is not who it says. The text has no secret, and does not tell a wrong user from a wrong password."""
+    """Authentication failed. The message has no secrets, and is the same for a wrong user and a wrong password."""
 
 
 class Exchange:
-    """One authentication, the broker's side. `user` is empty until it has succeeded.
+    """The broker's side of one SASL authentication. `user` is empty until it has succeeded.
 
-    `nonce` is random text, new for each exchange; `salt_key` are random bytes that a server keeps.
+    `nonce` must be fresh random text for each exchange. `salt_key` is a random secret that the server keeps.
     """
 
     def __init__(self, mechanism: str, passwords: Passwords, nonce: str, salt_key: bytes) -> None:
@@ -83,23 +83,23 @@ class Exchange:
         self._passwords = passwords
         self._nonce = nonce
         self._salt_key = salt_key
-        self._first = ""  # of SCRAM: both sides' first messages
+        self._first = ""  # the first SCRAM messages of both sides
         self._claimed = ""
         self._binding = b""
 
     def step(self, token: bytes) -> bytes:
-        """The answer to the client's next token. Raises `AuthenticationError`."""
+        """Process the client's next token and return the reply. Raise `AuthenticationError` on failure."""
         try:
             if self.mechanism == PLAIN:
                 return self._plain(token)
             return (self._scram_final if self._first else self._scram_first)(token.decode()).encode()
         except (UnicodeDecodeError, binascii.Error):
-            raise AuthenticationError("a token that cannot be read") from None
+            raise AuthenticationError("malformed SASL token") from None
 
     def _plain(self, token: bytes) -> bytes:
         parts = token.split(b"\0")
         if len(parts) != 3:
-            raise AuthenticationError("a token that is not one of PLAIN")
+            raise AuthenticationError("malformed PLAIN token")
         user = parts[1].decode()
         if not hmac.compare_digest(self._passwords(user) or b"", parts[2]) or not parts[2]:
             raise _wrong()
@@ -109,7 +109,7 @@ class Exchange:
     def _scram_first(self, message: str) -> str:
         found = _CLIENT_FIRST.fullmatch(message)
         if found is None:
-            raise AuthenticationError("a first message that is not one of SCRAM without channel binding")
+            raise AuthenticationError("malformed first SCRAM message, or channel binding was requested")
         self._claimed = found[3].replace("=2C", ",").replace("=3D", "=")
         self._binding = message[: found.start(2)].encode()
         self._nonce = found[4] + self._nonce
@@ -119,14 +119,14 @@ class Exchange:
 
     @property
     def _salt(self) -> bytes:
-        """Each name has one, so that a user that does not exist looks like any other."""
+        """The salt for the claimed user. It is derived from the name, so unknown users look like known ones."""
         return hmac.digest(self._salt_key, self._claimed.encode(), "sha256")[:16]
 
     def _scram_final(self, message: str) -> str:
         found = _CLIENT_FINAL.fullmatch(message)
-        # The nonce is compared as a whole: a proof that was overheard is of no use (CVE-2024-56128).
+        # Compare the whole nonce, so that a captured proof cannot be replayed (CVE-2024-56128).
         if found is None or _bytes(found[2]) != self._binding or found[3] != self._nonce:
-            raise AuthenticationError("a final message that does not belong to the first one")
+            raise AuthenticationError("the final SCRAM message does not belong to the first one")
         password = self._passwords(self._claimed)
         digest = SCRAM[self.mechanism]
         salted = _salted(digest, password or b"", self._salt, ITERATIONS)
@@ -138,7 +138,7 @@ class Exchange:
 
 
 class ClientExchange:
-    """One authentication, the client's side. `nonce` is random text, new for each exchange."""
+    """The client's side of one SASL authentication. `nonce` must be fresh random text for each exchange."""
 
     def __init__(self, mechanism: str, user: str, password: str, nonce: str) -> None:
         self._mechanism = mechanism
@@ -148,7 +148,10 @@ class ClientExchange:
         self._nonce = nonce
 
     def tokens(self) -> Generator[bytes, bytes, None]:
-        """The tokens to send; each is answered with the broker's. Raises `AuthenticationError` for a false broker."""
+        """Yield the client's tokens, receiving each broker reply through `send`.
+
+        Raise `AuthenticationError` if the broker cannot prove that it knows the password.
+        """
         if self._mechanism == PLAIN:
             yield f"\0{self._user}\0{self._password}".encode()
             return
@@ -166,12 +169,12 @@ class ClientExchange:
 
 @lru_cache(maxsize=256)
 def _salted(digest: str, password: bytes, salt: bytes, iterations: int) -> bytes:
-    """It takes some milliseconds on purpose, and all clients of a user come back at once after a failover."""
+    """Return SCRAM's salted password. It is cached, because PBKDF2 is slow and clients reconnect in bursts."""
     return hashlib.pbkdf2_hmac(digest, password, salt, iterations)
 
 
 def _scram(salted: bytes, auth_message: bytes, digest: str) -> tuple[bytes, bytes]:
-    """The client's proof and the broker's signature for the messages of the exchange."""
+    """Return the client's proof and the broker's signature for the messages of a SCRAM exchange."""
     client_key = hmac.digest(salted, b"Client Key", digest)
     signature = hmac.digest(hashlib.new(digest, client_key).digest(), auth_message, digest)
     proof = bytes(a ^ b for a, b in zip(client_key, signature, strict=True))

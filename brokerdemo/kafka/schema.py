@@ -1,4 +1,4 @@
-"""How a Kafka message is declared: a class whose annotations are wire types and whose defaults name versions.
+"""Declares Kafka messages as classes: annotations give the wire types, and defaults give the version ranges.
 
     @message
     class TopicProduceData:
@@ -7,7 +7,7 @@
         partition_data: list[PartitionProduceData]
 
 One class serves every version. A field that a version lacks is not written, and has its default after reading.
-Fields stand in the order of the wire and have the names of Kafka's own schemas, in snake case.
+Fields are listed in wire order and have the names of Kafka's own schemas, in snake case.
 
 `str`, `bytes`, `bool` and `list` mean Kafka's STRING, BYTES, BOOLEAN and ARRAY (or their COMPACT forms: the API's
 first flexible version decides), `| None` means nullable, and a number is annotated with its width.
@@ -37,7 +37,7 @@ REQUIRED: Any = object()
 
 
 class Field:
-    """What a message declares of one field; `type` is its annotation."""
+    """The declaration of one message field: its default, version range and tag. `type` is its annotation."""
 
     __slots__ = ("default", "nullable_since", "since", "tag", "type", "until", "written_null")
 
@@ -61,32 +61,31 @@ class Field:
 
 
 def since(version: int, default: T, *, until: int = LATEST, nullable: int = 0) -> T:
-    """A field that exists from `version` on (to `until`), and may be null from version `nullable` on."""
+    """Declare a field that exists from `version` to `until`, and may be null from version `nullable` on."""
     return cast("T", Field(default, since=version, until=until, nullable_since=nullable))
 
 
 def until(version: int, default: T) -> T:
-    """A field whose last version is `version`."""
+    """Declare a field that exists up to and including `version`."""
     return cast("T", Field(default, until=version))
 
 
 def tagged(tag: int, version: int, default: T) -> T:
-    """A tagged field, from `version` on. It is written only where it differs from its default."""
+    """Declare a tagged field that exists from `version` on. It is written only if it differs from its default."""
     return cast("T", Field(default, since=version, tag=tag))
 
 
 def tagged_null(tag: int) -> Any:
-    """A tagged message that is written even if it is null: Kafka reads one that is absent as an empty message."""
+    """Declare a tagged message that is written even if null, because Kafka reads an absent one as empty."""
     return Field(None, tag=tag, written_null=True)
 
 
 @dataclass_transform(kw_only_default=True)
 def message(cls: type[T]) -> type[T]:
-    """Make a class with annotations a message: slots, a keyword-only constructor, equality and a repr.
+    """Turn an annotated class into a message, with slots, a keyword-only constructor, equality and a repr.
 
-    The standard library's `dataclass` does the same in 0.4 ms a class instead of 0.01. There are some 180 classes
-    here, and every process of a cluster waits for their import. The difference is that the constructor is compiled at
-    its first call.
+    The standard library's `dataclass` takes 0.4 ms per class for this, against 0.01 ms here, where the constructor is
+    compiled on its first call. That matters because every process of a cluster imports some 180 message classes.
     """
     fields = {}
     namespace = dict(cls.__dict__)
@@ -114,7 +113,7 @@ def _compile_constructor_and_call_it(self: Any, **values: Any) -> None:
         value = name
         if field.default is REQUIRED:
             parameters.append(name)
-        elif isinstance(field.default, list):  # a list of its own for every message
+        elif isinstance(field.default, list):  # each message gets its own list
             parameters.append(f"{name}=NOT_GIVEN")
             value = f"[] if {name} is NOT_GIVEN else {name}"
         else:

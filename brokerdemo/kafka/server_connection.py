@@ -1,7 +1,7 @@
-"""The server's side of a connection: bytes in, requests out, and the frames of their responses.
+"""The sans-IO server side of a Kafka connection: decodes requests and encodes their responses.
 
-A broker answers the requests of a connection in the order of their arrival. What is not Kafka's protocol, and an API or
-a version that the broker does not have, ends the connection, as with Apache Kafka.
+A broker responds to a connection's requests in arrival order. As with Apache Kafka, malformed data and an unsupported
+API or version close the connection.
 """
 
 import struct
@@ -31,7 +31,7 @@ from brokerdemo.kafka.frames import (
 
 @dataclass(slots=True)
 class Request:
-    """A request; `body` is an instance of `api.request`."""
+    """A decoded request. `body` is an instance of `api.request`."""
 
     api: Api[Any, Any]
     version: int
@@ -40,7 +40,9 @@ class Request:
     body: Any
 
     def frame(self, response: Any) -> list[Chunk]:
-        """The frame with the response to this request: bytes, and between them the log slices of a Fetch response."""
+        """Encode the response to this request as a frame: bytes, interleaved with the log slices of a Fetch
+        response.
+        """
         header = RESPONSE_HEADERS[self.api.response_header_version(self.version)]
         chunks: list[Chunk] = []
         slices = self.api.write_response(self.version, response, chunks)
@@ -49,14 +51,14 @@ class Request:
 
 @dataclass(slots=True)
 class Answer:
-    """The frame for a request that needs no handler (ApiVersions). It is sent when its turn comes."""
+    """A ready response frame for a request that needs no handler (ApiVersions). It must be sent in request order."""
 
     frame: list[Chunk]
 
 
 @dataclass(slots=True)
 class Violation:
-    """Why the connection must end. No event follows it."""
+    """A protocol violation, after which the connection must be closed. It is always the last event."""
 
     reason: str
 
@@ -79,17 +81,17 @@ class ServedApis:
 
 
 class ServerConnection:
-    """Turns the bytes of one client into events. `frames` takes the bytes."""
+    """Decodes one client's requests. Receive bytes through `frames`, and pass the complete frames to `events`."""
 
     def __init__(self, served: ServedApis, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self.frames = FrameBuffer(frame_bytes_max)
         self._served = served
         self._ended = False
         self.client_software = ""
-        """The name and version of the client library, if its ApiVersions request has told them (KIP-511)."""
+        """The name and version of the client library, if its ApiVersions request included them (KIP-511)."""
 
     def events(self, frames: Iterator[memoryview]) -> list[Event]:
-        """What the frames say that are complete."""
+        """Decode complete frames into requests, ready responses, or a final `Violation`."""
         events: list[Event] = []
         if self._ended:
             return events

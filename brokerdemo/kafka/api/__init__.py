@@ -1,7 +1,7 @@
-"""Kafka's APIs: the schemas of request and response, and the versions that a broker advertises.
+"""Kafka's APIs: the request and response schemas, and the versions that a broker advertises.
 
-What a broker does with a request is in the file of the same name in `broker/request_handlers/`. Where versions of
-Apache Kafka 4 are missing, the docstring of the request says which.
+The handler of a request is in the file of the same name in `broker/request_handlers/`. If Apache Kafka 4 has more
+versions of a request, its docstring lists them.
 """
 
 from collections.abc import Callable
@@ -37,11 +37,11 @@ Response = TypeVar("Response")
 Function = TypeVar("Function")
 
 API_VERSIONS_KEY = 18
-NEVER = 1 << 15  # no version is as high
+NEVER = 1 << 15  # higher than any version
 
 
 class Api(Generic[Request, Response]):
-    """One API key. Its versions are those that this project reads and writes, in both roles."""
+    """One Kafka API: its key, its request and response types, and the versions that this project supports."""
 
     def __init__(
         self,
@@ -67,11 +67,11 @@ class Api(Generic[Request, Response]):
         return f"{self.name} {self.first_version} to {self.last_version}"
 
     def flexible(self, version: int) -> bool:
-        """Whether this version has tagged fields, in its body and its request header, and variable-length sizes."""
+        """Return True if this version is flexible: it has tagged fields and compact (varint) lengths."""
         return version >= self.flexible_since
 
     def response_header_version(self, version: int) -> int:
-        """1, with tagged fields, in flexible versions. Any client must be able to read the header of ApiVersions: 0."""
+        """Return 1 for a flexible version, else 0. ApiVersions always uses 0, so that any client can read it."""
         return int(version >= self.flexible_since and self.key != API_VERSIONS_KEY)
 
     def read_request(self, version: int, data: memoryview, position: int = 0) -> Request:
@@ -83,7 +83,7 @@ class Api(Generic[Request, Response]):
         return response
 
     def write_request(self, version: int, request: Request, chunks: list[Chunk]) -> list[int]:
-        """Append the request's chunks; the result names those that are no bytes (see `message_codec.writer`)."""
+        """Encode a request into `chunks`, and return the indexes of any log slices (see `message_codec.writer`)."""
         return self._request_writers[version](request, chunks)
 
     def write_response(self, version: int, response: Response, chunks: list[Chunk]) -> list[int]:
@@ -91,7 +91,7 @@ class Api(Generic[Request, Response]):
 
 
 class _ByVersion(dict[int, Function]):
-    """The compiled function of each version, made when the version is first used."""
+    """A cache of compiled readers or writers by version. Each is compiled on first use."""
 
     def __init__(self, compiler: Callable[[type, int, bool], Function], message: type, flexible_since: int) -> None:
         super().__init__()
@@ -106,10 +106,10 @@ class _ByVersion(dict[int, Function]):
 
 @message
 class ApiVersionsRequest:
-    """ApiVersions (key 18): which APIs a broker has, and in which versions.
+    """ApiVersions (key 18): list the APIs and versions that a broker supports.
 
-    A client sends it first, in the newest version that it knows. A broker without that version answers with an error
-    and its list in version 0. Apache Kafka also has version 4, which corrects the smallest version of a feature.
+    A client sends it first, in the newest version that it knows. A broker without that version responds in version 0,
+    with an error and its list. Apache Kafka also has version 4, which corrects the minimum version of a feature.
     """
 
     client_software_name: str = since(3, "")

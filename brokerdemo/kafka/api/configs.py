@@ -1,4 +1,4 @@
-"""Settings of topics and brokers, and access control lists: reading and changing them."""
+"""The schemas of the APIs that read and change configs and access control lists."""
 
 from enum import IntEnum
 
@@ -7,7 +7,7 @@ from brokerdemo.kafka.schema import Int8, Int16, Int32, message, since
 
 
 class ConfigResource(IntEnum):
-    """What a setting belongs to."""
+    """The type of resource that a setting belongs to."""
 
     TOPIC = 2
     BROKER = 4
@@ -17,7 +17,7 @@ class ConfigResource(IntEnum):
 
 
 class ConfigType(IntEnum):
-    """What kind of value a setting has."""
+    """The data type of a setting, as DescribeConfigs reports it."""
 
     BOOLEAN = 1
     STRING = 2
@@ -39,7 +39,7 @@ class ConfigSource(IntEnum):
 
 
 class ConfigOperation(IntEnum):
-    """What IncrementalAlterConfigs does with a setting; the last two are for settings that are lists."""
+    """An operation of IncrementalAlterConfigs. APPEND and SUBTRACT apply only to list settings."""
 
     SET = 0
     DELETE = 1

@@ -1,8 +1,8 @@
 """Fetch (key 1): read record batches from partitions, as a consumer or as a follower.
 
-A follower names itself in `replica_id`, and from version 15 on in `replica_state` with its broker epoch (KIP-903).
-Up to version 3 the records are an old message set (see `message_set`). Apache Kafka also has versions 17 and 18, which
-only the replicas of KRaft use.
+A follower identifies itself in `replica_id`, or from version 15 on in `replica_state` with its broker epoch (KIP-903).
+Up to version 3 the records are a legacy message set (see `message_set`). Apache Kafka also has versions 17 and 18,
+which only KRaft replicas use.
 """
 
 from brokerdemo.kafka.api import Api
@@ -71,7 +71,7 @@ class FetchRequest:
 
     @property
     def replica(self) -> ReplicaState:
-        """The sender of any version's request; a consumer has the replica id -1."""
+        """The sender's replica id and epoch, whatever the request version. A consumer has the id -1."""
         return self.replica_state or ReplicaState(replica_id=self.replica_id)
 
 

@@ -1,5 +1,6 @@
-"""What the members of consumer groups ask: FindCoordinator, JoinGroup, LeaveGroup, SyncGroup, Heartbeat and
-ConsumerGroupHeartbeat; and the subscriptions and assignments in these requests.
+"""The schemas of the group membership APIs, and of the subscriptions and assignments that they carry.
+
+The APIs are FindCoordinator, JoinGroup, LeaveGroup, SyncGroup, Heartbeat and ConsumerGroupHeartbeat.
 """
 
 from collections.abc import Mapping
@@ -27,7 +28,7 @@ class FindCoordinatorRequest:
 
     @property
     def all_keys(self) -> list[str]:
-        """The keys of any version's request."""
+        """The requested coordinator keys, whatever the request version."""
         return self.coordinator_keys or [self.key]
 
 
@@ -53,7 +54,7 @@ class FindCoordinatorResponse:
 
     @classmethod
     def of(cls, coordinators: list[Coordinator]) -> Self:
-        """The response for any version; before version 4 it has one coordinator."""
+        """Build a response that is valid in every version. Before version 4 it holds only one coordinator."""
         first = coordinators[0]
         return cls(
             error_code=first.error_code,
@@ -76,7 +77,7 @@ class JoinGroupRequestProtocol:
 
 @message
 class JoinGroupRequest:
-    """JoinGroup (key 11): a member enters a consumer group, or takes part in its next generation."""
+    """JoinGroup (key 11): join a consumer group, or rejoin it for the next generation."""
 
     group_id: str
     session_timeout_ms: Int32
@@ -128,7 +129,7 @@ class LeaveGroupRequest:
 
     @property
     def all_members(self) -> list[MemberIdentity]:
-        """The members of any version's request."""
+        """The members that are leaving, whatever the request version."""
         return self.members or [MemberIdentity(member_id=self.member_id)]
 
 
@@ -157,7 +158,7 @@ class SyncGroupRequestAssignment:
 
 @message
 class SyncGroupRequest:
-    """SyncGroup (key 14): the leader of a consumer group hands over the assignment, and each member gets its part."""
+    """SyncGroup (key 14): the group leader submits all assignments, and each member receives its own."""
 
     group_id: str
     generation_id: Int32
@@ -182,7 +183,7 @@ SYNC_GROUP = Api(14, SyncGroupRequest, SyncGroupResponse, versions=(0, 5), flexi
 
 @message
 class HeartbeatRequest:
-    """Heartbeat (key 12): a member of a consumer group is alive, and learns whether the group rebalances."""
+    """Heartbeat (key 12): keep a member's session alive, and learn whether the group is rebalancing."""
 
     group_id: str
     generation_id: Int32
@@ -199,11 +200,11 @@ class HeartbeatResponse:
 HEARTBEAT = Api(12, HeartbeatRequest, HeartbeatResponse, versions=(0, 4), flexible_since=4)
 
 
-# Member epochs with a meaning of their own.
+# Special member epochs.
 JOIN = 0
 LEAVE = -1
 LEAVE_FOR_A_WHILE = -2
-"""A static member stops, and will come back."""
+"""The member epoch with which a static member leaves temporarily, keeping its assignment."""
 
 
 @message
@@ -214,9 +215,9 @@ class TopicPartitions:
 
 @message
 class ConsumerGroupHeartbeatRequest:
-    """ConsumerGroupHeartbeat (key 68): a member of a KIP-848 group joins, stays, learns its partitions, and leaves.
+    """ConsumerGroupHeartbeat (key 68): join, stay in or leave a KIP-848 group, and receive an assignment.
 
-    What is null, or -1, has not changed since the last heartbeat.
+    A field that is null or -1 is unchanged since the last heartbeat.
     """
 
     group_id: str
@@ -252,7 +253,7 @@ CONSUMER_GROUP_HEARTBEAT = Api(
 )
 
 
-# --- what consumers tell each other: ConsumerProtocolSubscription and ConsumerProtocolAssignment in Kafka
+# --- the payloads of classic consumers: ConsumerProtocolSubscription and ConsumerProtocolAssignment in Kafka
 
 SUBSCRIPTION_VERSION_MAX = 3
 
@@ -265,9 +266,9 @@ class ConsumerAssignmentTopic:
 
 @message
 class ConsumerSubscription:
-    """The `metadata` of a consumer that joins.
+    """The `metadata` that a consumer sends in JoinGroup.
 
-    `owned_partitions` is what it goes on reading meanwhile: nothing, or with cooperative rebalancing everything.
+    `owned_partitions` are those that it keeps during the rebalance: none if it is eager, all if it is cooperative.
     """
 
     version: Int16 = 0
@@ -289,7 +290,7 @@ class ConsumerAssignment:
 
 @message
 class _SubscribedTopics:
-    """How every subscription begins. kafka-go calls its own version 1, and sends the fields of version 0 only."""
+    """The prefix common to all subscription versions. kafka-go claims version 1 but sends only these fields."""
 
     version: Int16
     topics: list[str]
@@ -297,14 +298,14 @@ class _SubscribedTopics:
 
 @message
 class _AssignedTopics:
-    """How every assignment begins."""
+    """The prefix common to all assignment versions."""
 
     version: Int16
     topics: list[ConsumerAssignmentTopic]
 
 
 def read_subscription(metadata: bytes) -> ConsumerSubscription:
-    """All that a consumer says of itself. `ProtocolError` if it is not a consumer."""
+    """Decode a consumer's full subscription. Raise `ProtocolError` if the metadata is not a consumer's."""
     version = int.from_bytes(metadata[:2], signed=True)
     read = reader(ConsumerSubscription, min(max(version, 0), SUBSCRIPTION_VERSION_MAX), flexible=False)
     subscription: ConsumerSubscription = read(memoryview(metadata), 0)
@@ -312,7 +313,7 @@ def read_subscription(metadata: bytes) -> ConsumerSubscription:
 
 
 def subscribed_topics(metadata: bytes) -> list[str]:
-    """The topics named in a member's metadata; none if it is not a consumer's."""
+    """Return the topics in a member's subscription, or [] if the metadata is not a consumer's."""
     try:
         return list(reader(_SubscribedTopics, 0, flexible=False)(memoryview(metadata), 0).topics)
     except ProtocolError:
@@ -320,7 +321,7 @@ def subscribed_topics(metadata: bytes) -> list[str]:
 
 
 def owned_partitions(metadata: bytes) -> list[tuple[str, int]]:
-    """What a member of the classic protocol reads on while it waits for the next generation."""
+    """Return the partitions that a classic member keeps consuming during a rebalance, from its subscription."""
     try:
         return _pairs(read_subscription(metadata).owned_partitions)
     except ProtocolError:
@@ -328,7 +329,7 @@ def owned_partitions(metadata: bytes) -> list[tuple[str, int]]:
 
 
 def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
-    """(topic, partition) of each partition that a member reads; none if it is not a consumer."""
+    """Decode an assignment into (topic, partition) pairs, or [] if it is not a consumer's."""
     try:
         return _pairs(reader(_AssignedTopics, 0, flexible=False)(memoryview(assignment), 0).topics)
     except ProtocolError:
@@ -340,12 +341,12 @@ def _pairs(topics: list[ConsumerAssignmentTopic]) -> list[tuple[str, int]]:
 
 
 def encode_subscription(topics: list[str]) -> bytes:
-    """The metadata of a consumer that wants these topics."""
+    """Encode a subscription to `topics`, for JoinGroup."""
     return _encode(ConsumerSubscription(topics=topics))
 
 
 def encode_assignment(partitions: Mapping[str, list[int]]) -> bytes:
-    """What a member is told of its partitions, by topic."""
+    """Encode a member's partitions, given by topic, as its assignment for SyncGroup."""
     topics = [ConsumerAssignmentTopic(topic=topic, partitions=numbers) for topic, numbers in partitions.items()]
     return _encode(ConsumerAssignment(topics=topics))
 

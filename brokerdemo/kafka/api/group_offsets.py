@@ -1,4 +1,4 @@
-"""How far consumer groups have read: OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
+"""The schemas of the committed offset APIs: OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
 
 from typing import Self
 
@@ -23,7 +23,7 @@ class OffsetCommitRequestTopic:
 
 @message
 class OffsetCommitRequest:
-    """OffsetCommit (key 8): store how far a consumer group has read.
+    """OffsetCommit (key 8): commit the offsets of a consumer group.
 
     Version 9, for the members of KIP-848 groups, has the format of version 8. Apache Kafka also has version 10 (topic
     ids).
@@ -114,7 +114,7 @@ class OffsetFetchRequestGroup:
 
 @message
 class OffsetFetchRequest:
-    """OffsetFetch (key 9): how far consumer groups have read.
+    """OffsetFetch (key 9): read the committed offsets of consumer groups.
 
     Apache Kafka also has version 10 (topic ids).
     """
@@ -126,7 +126,7 @@ class OffsetFetchRequest:
 
     @property
     def all_groups(self) -> list[OffsetFetchRequestGroup]:
-        """The groups of any version's request."""
+        """The requested groups, whatever the request version."""
         return self.groups or [OffsetFetchRequestGroup(group_id=self.group_id, topics=self.topics)]
 
 
@@ -161,7 +161,10 @@ class OffsetFetchResponse:
 
     @classmethod
     def of(cls, groups: list[OffsetFetchResponseGroup]) -> Self:
-        """The response for any version; before version 8 it has one group, and before version 2 no error of it."""
+        """Build a response that is valid in every version. Before version 8 it holds only one group.
+
+        Before version 2 it has no group-level error code.
+        """
         first = groups[0]
         return cls(topics=first.topics, error_code=first.error_code, groups=groups)
 
@@ -182,7 +185,7 @@ class OffsetDeleteRequestTopic:
 
 @message
 class OffsetDeleteRequest:
-    """OffsetDelete (key 47): forget committed offsets of a consumer group."""
+    """OffsetDelete (key 47): delete committed offsets of a consumer group."""
 
     group_id: str
     topics: list[OffsetDeleteRequestTopic]

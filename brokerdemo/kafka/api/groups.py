@@ -1,4 +1,4 @@
-"""Consumer groups for administrators: ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups."""
+"""The schemas of the group admin APIs: ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.metadata import NOT_ASKED
@@ -54,7 +54,7 @@ class DescribedGroup:
     error_code: Int16 = 0
     error_message: str | None = since(6, None)
     group_id: str
-    group_state: str = "Dead"  # what Kafka says of a group that does not exist
+    group_state: str = "Dead"  # Kafka's state for a group that does not exist
     protocol_type: str = ""
     protocol_data: str = ""
     members: list[DescribedGroupMember] = since(0, [])
@@ -77,7 +77,7 @@ CONSUMER = 1
 
 @message
 class ConsumerGroupDescribeRequest:
-    """ConsumerGroupDescribe (key 69): epochs and members of KIP-848 groups, and what each member has and shall have."""
+    """ConsumerGroupDescribe (key 69): the epochs of KIP-848 groups, and each member's current and target assignment."""
 
     group_ids: list[str]
     include_authorized_operations: bool = False

@@ -1,10 +1,10 @@
-"""Looking up offsets by time, by place, and by leader epoch."""
+"""The schemas of ListOffsets and OffsetForLeaderEpoch, which look up offsets by timestamp, position or epoch."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message, since
 
-# Timestamps that ask for an offset by its place. MAX_TIMESTAMP: the record with the largest timestamp (version 7). The
-# last two ask for what is on the leader's own disk (version 8) and what is in tiered storage only (version 9).
+# Special timestamps. MAX_TIMESTAMP selects the record with the largest timestamp (version 7). The last two select the
+# earliest offset on the leader's own disk (version 8) and the latest offset in tiered storage (version 9).
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -3, -4, -5
 
 
@@ -78,10 +78,9 @@ class OffsetForLeaderTopic:
 
 @message
 class OffsetForLeaderEpochRequest:
-    """OffsetForLeaderEpoch (key 23): where a leader epoch ends in the leader's log (KIP-101).
+    """OffsetForLeaderEpoch (key 23): find the end offset of a leader epoch in the leader's log (KIP-101).
 
-    A follower, or a consumer after a change of leader, compares it with its own offsets and so finds out which of them
-    were truncated.
+    After a leader change, a follower or consumer compares it with its own position to detect truncation.
     """
 
     replica_id: Int32 = since(3, ANY_CONSUMER)

@@ -1,10 +1,10 @@
-"""What clients ask about the cluster: its brokers, the leaders of partitions, and the logs on disk."""
+"""The schemas of the APIs that describe the cluster: its brokers, partition leaders and log directories."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.schema import NO_UUID, Int8, Int16, Int32, Int64, Uuid, message, since
 
-# The operations that a client is authorized to do (KIP-430), one bit for each. There are no ACLs, so these are all
-# operations that Kafka knows for a thing.
+# The operations that a client is authorized for (KIP-430), one bit each. There are no ACLs, so each mask has every
+# operation that Kafka defines for the resource type.
 NOT_ASKED = -(1 << 31)
 
 _READ, _WRITE, _CREATE, _DELETE, _ALTER, _DESCRIBE, _CLUSTER_ACTION = (1 << bit for bit in range(3, 10))
@@ -25,8 +25,8 @@ class MetadataRequestTopic:
 class MetadataRequest:
     """Metadata (key 3): the brokers, and the leader, replicas and ISR of each partition.
 
-    No topics asked for means all of them: an empty list in version 0, null from version 1 on.
-    Apache Kafka also has version 13, which adds an error code for the whole response.
+    To request all topics, send an empty list in version 0 and null from version 1 on. Apache Kafka also has version 13,
+    which adds a top-level error code.
     """
 
     topics: list[MetadataRequestTopic] | None = since(0, None, nullable=1)
@@ -79,9 +79,9 @@ METADATA = Api(3, MetadataRequest, MetadataResponse, versions=(0, 12), flexible_
 
 @message
 class LeaderIdAndEpoch:
-    """What a broker that no longer leads a partition tells a client about the new leader (KIP-951).
+    """A hint about a partition's current leader, from a broker that no longer leads it (KIP-951).
 
-    Produce and Fetch responses carry it beside NOT_LEADER_OR_FOLLOWER, so that the client needs no metadata request.
+    Produce and Fetch responses include it with NOT_LEADER_OR_FOLLOWER, which saves the client a Metadata request.
     """
 
     leader_id: Int32 = -1
@@ -276,4 +276,4 @@ DESCRIBE_QUORUM = Api(55, DescribeQuorumRequest, DescribeQuorumResponse, version
 METADATA_LOG = DescribeQuorumRequest(
     topics=[QuorumTopic(topic_name="__cluster_metadata", partitions=[QuorumPartition(partition_index=0)])]
 )
-"""Asks for the quorum that holds the metadata, which is the only one."""
+"""A DescribeQuorum request for KRaft's metadata quorum, the only quorum that there is."""

@@ -1,4 +1,4 @@
-"""Moving replicas between brokers, and leaderships between replicas."""
+"""The schemas of the APIs for partition reassignment and leader election."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.schema import Int8, Int16, Int32, message, since

@@ -1,4 +1,4 @@
-"""Topics for administrators: CreateTopics, CreatePartitions, DeleteTopics and DeleteRecords."""
+"""The schemas of the topic admin APIs: CreateTopics, CreatePartitions, DeleteTopics and DeleteRecords."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.schema import NO_UUID, Int8, Int16, Int32, Int64, Uuid, message, since, tagged, until
@@ -29,7 +29,7 @@ class CreatableTopic:
 class CreateTopicsRequest:
     """CreateTopics (key 19): create topics, with replicas placed by the controller or named by the client.
 
-    Null for the `configs` of a response is valid, but Kafka's Java client ends with a NullPointerException on it.
+    Null for the `configs` of a response is valid, but Kafka's Java client throws a NullPointerException on it.
     """
 
     topics: list[CreatableTopic]
@@ -120,7 +120,7 @@ class DeleteTopicsRequest:
 
     @property
     def all_topics(self) -> list[DeleteTopicState]:
-        """The topics of any version's request."""
+        """The topics to delete, whatever the request version."""
         return self.topics or [DeleteTopicState(name=name) for name in self.topic_names]
 
 

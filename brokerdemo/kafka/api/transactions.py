@@ -1,4 +1,4 @@
-"""Transactions and producer ids: what producers ask of their coordinator, what administrators see, and the markers."""
+"""The schemas of the APIs for producer ids, transactions and transaction markers, and the related admin APIs."""
 
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since
@@ -36,7 +36,7 @@ class AddPartitionsToTxnTopic:
 
 @message
 class AddPartitionsToTxnRequest:
-    """AddPartitionsToTxn (key 24): a transaction is about to write to these partitions.
+    """AddPartitionsToTxn (key 24): add partitions to a transaction before writing to them.
 
     Apache Kafka also has versions 4 and 5, which only its brokers use.
     """
@@ -72,7 +72,7 @@ ADD_PARTITIONS_TO_TXN = Api(
 
 @message
 class AddOffsetsToTxnRequest:
-    """AddOffsetsToTxn (key 25): a transaction is about to commit offsets of a consumer group.
+    """AddOffsetsToTxn (key 25): add a group to a transaction before committing its offsets.
 
     Apache Kafka also has version 4 (TRANSACTION_ABORTABLE).
     """
@@ -146,10 +146,10 @@ LIST_TRANSACTIONS = Api(66, ListTransactionsRequest, ListTransactionsResponse, v
 
 @message
 class DescribeTransactionsRequest:
-    """DescribeTransactions (key 65): state, producer and partitions of transactional ids.
+    """DescribeTransactions (key 65): the state, producer and partitions of transactional ids.
 
-    Brokers use it as well: a leader asks whether a transaction is open before it takes the first records
-    of that transaction (KIP-890). Apache Kafka asks with AddPartitionsToTxn version 4.
+    Brokers use it too: a leader verifies that a transaction is open before it accepts its first records (KIP-890).
+    Apache Kafka uses AddPartitionsToTxn version 4 for that.
     """
 
     transactional_ids: list[str]
