@@ -26,6 +26,7 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, and `/workers` is its
 import re
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
+from functools import lru_cache
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
@@ -444,6 +445,13 @@ class PartitionState:
 
     @classmethod
     def decode(cls, value: bytes, znode: str = "state") -> "PartitionState":
+        try:
+            return _decode_shared_state(value)
+        except ZnodeValueError:
+            return cls._decode(value, znode)  # raises the error again, with the znode's path
+
+    @classmethod
+    def _decode(cls, value: bytes, znode: str = "state") -> "PartitionState":
         read = Reader(znode, value)
         leader, leader_epoch = read.whole("leader", NO_LEADER), read.whole("leader_epoch", 0)
         isr, controller_epoch = read.ids("isr"), read.whole("controller_epoch", 0)
@@ -462,6 +470,9 @@ class PartitionState:
         topic_id = read.text("topic_id", "")
         return cls(leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends)
 
+
+# The partitions of a large topic have few distinct states, and a state is immutable.
+_decode_shared_state = lru_cache(maxsize=256)(PartitionState._decode)
 
 _Record = TypeVar("_Record", FormerMember, LogEnd)
 

@@ -10,11 +10,11 @@
 Kafka counterpart: KafkaController.initializeControllerContext.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
 import trio
 
@@ -35,6 +35,11 @@ from brokerdemo.znodes import (
 T = TypeVar("T")
 # Enough to keep the connection busy. With thousands in flight, handling the replies would stall the event loop.
 READS_IN_FLIGHT = 128
+# The states of a larger topic are read with multiRead, which is several times cheaper but needs ZooKeeper 3.6.
+SINGLE_READS_MAX = 500
+READS_PER_BATCH = 250
+
+_ReadResult: TypeAlias = "tuple[bytes, coordination.Stat] | None"
 
 
 class ControllerContext:
@@ -177,22 +182,34 @@ class ControllerContext:
             if stat is not None:
                 version, self.topic_mzxids[name] = stat.version, stat.mzxid
 
-        async def read_state(partition: int) -> None:
-            state, stat = await self._read(znodes.state_path(name, partition), PartitionState.decode)
+        def add_state(partition: int, item: _ReadResult) -> None:
+            state, stat = self._decode(item, znodes.state_path(name, partition), PartitionState.decode)
             if state is not None and stat is not None:
                 states[partition] = (state, stat.version)
             elif stat is not None:
                 unreadable.add(partition)
 
+        async def read_state(partition: int) -> None:
+            add_state(partition, await self._get(znodes.state_path(name, partition)))
+
+        async def read_states(partitions: Sequence[int]) -> None:
+            if len(partitions) <= SINGLE_READS_MAX:
+                await side_by_side([partial(read_state, partition) for partition in partitions])
+                return
+            for batch in in_batches(partitions):
+                items = await self._zk.get_many([znodes.state_path(name, partition) for partition in batch])
+                for partition, item in zip(batch, items, strict=True):
+                    add_state(partition, item)
+
         guess = set(self._known(name))
-        await side_by_side([read_value, *(partial(read_state, partition) for partition in sorted(guess))])
+        await side_by_side([read_value, partial(read_states, sorted(guess))])
         if version < 0 or (topic is None and name not in self.view.deletions):
             self._topics.pop(name, None)
             return
         topic = topic or Topic("")
         unread = [partition for partition in topic.partitions if partition not in guess]
         if len(unread) <= READS_IN_FLIGHT:  # a larger number suggests a new topic; listing its children is faster
-            await side_by_side([partial(read_state, partition) for partition in unread])
+            await read_states(unread)
         found = states.keys() | unreadable
         partitions_node, partition_nodes = True, frozenset(found)
         if not topic.partitions.keys() <= found or name in self.view.deletions or not found:
@@ -202,20 +219,28 @@ class ControllerContext:
             except coordination.NoNodeError:
                 partitions_node, listed = False, []
             partition_nodes = frozenset(_ids(listed))
-            await side_by_side([partial(read_state, partition) for partition in sorted(partition_nodes - found)])
+            await read_states(sorted(partition_nodes - found))
         self._topics[name] = TopicView(
             topic, version, partitions_node, partition_nodes, dict(sorted(states.items())), frozenset(unreadable)
         )
 
     async def _read(self, path: str, decode: Callable[[bytes, str], T]) -> "tuple[T | None, coordination.Stat | None]":
-        """Return a znode's decoded value and its stat, or (None, None) if it does not exist.
+        """Return a znode's decoded value and its stat, or (None, None) if it does not exist."""
+        return self._decode(await self._get(path), path, decode)
 
-        A value that cannot be decoded is reported once and returned as None.
-        """
+    async def _get(self, path: str) -> _ReadResult:
         try:
-            value, stat = await self._zk.get(path)
+            return await self._zk.get(path)
         except coordination.NoNodeError:
+            return None
+
+    def _decode(
+        self, item: _ReadResult, path: str, decode: Callable[[bytes, str], T]
+    ) -> "tuple[T | None, coordination.Stat | None]":
+        """Decode a znode's value. A value that cannot be decoded is reported once and returned as None."""
+        if item is None:
             return None, None
+        value, stat = item
         try:
             return decode(value, path), stat
         except ZnodeValueError as error:
@@ -280,6 +305,11 @@ class ControllerContext:
 def _ids(names: Iterable[str]) -> list[int]:
     """Return the znode names that are valid broker or partition ids, as integers."""
     return [number for name in names if (number := znodes.parse_id(name)) is not None]
+
+
+def in_batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Split `items` into batches for one multiRead each."""
+    return (items[start : start + READS_PER_BATCH] for start in range(0, len(items), READS_PER_BATCH))
 
 
 async def side_by_side(reads: Sequence[Callable[[], Awaitable[None]]]) -> None:

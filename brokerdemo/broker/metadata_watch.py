@@ -13,13 +13,12 @@ state to the brokers; here they read it themselves.
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 
 import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.controller_context import side_by_side
+from brokerdemo.broker.controller_context import in_batches
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica_manager import ReplicaManager
@@ -189,18 +188,14 @@ class MetadataWatch:
             scope.cancel()  # discard pending reads, even if it was the topic's scope that was cancelled
 
     async def _read_changed_states(self) -> None:
-        async def read(topic: str, number: int, watch: trio.CancelScope) -> None:
-            item = None
-            if not watch.cancel_called:
-                with suppress(coordination.NoNodeError):
-                    item = await self._zk.get(znodes.state_path(topic, number))
-            if not watch.cancel_called:
-                self._apply_state(topic, number, item)
-
         while True:
             await self._state_changed.wait()
-            changed, self._changed_states, self._state_changed = self._changed_states, {}, trio.Event()
-            await side_by_side([partial(read, *where, watch) for where, watch in changed.items()])
+            changed, self._changed_states, self._state_changed = list(self._changed_states.items()), {}, trio.Event()
+            for batch in in_batches(changed):
+                items = await self._zk.get_many([znodes.state_path(*where) for where, _ in batch])
+                for (where, watch), item in zip(batch, items, strict=True):
+                    if not watch.cancel_called:
+                        self._apply_state(*where, item)
 
     def _apply_state(self, topic: str, number: int, item: "tuple[bytes, coordination.Stat] | None") -> None:
         if item is None:

@@ -34,6 +34,8 @@ RETRY_FIRST_S = 0.005
 RETRY_MAX_S = 0.5
 # Extra backoff per rejected partition: a leader needs longer to see thousands of elections, and retries slow it down.
 RETRY_EACH_S = 0.0005
+# With more rejected partitions than this, retries are collected into a few large requests instead of many small ones.
+MANY_REJECTED = 100
 
 
 def question(replica: Replica) -> FetchPartition:
@@ -219,6 +221,8 @@ class ReplicaFetcher:
                     self._due.add(key)
             if self._due:
                 self._ask()
+            if len(self._rejected) > MANY_REJECTED:
+                await trio.sleep(min(RETRY_MAX_S, RETRY_EACH_S * len(self._rejected)))
 
     def _ask(self) -> None:
         """Send an incremental fetch request for the due partitions. The session remembers the others."""

@@ -25,6 +25,7 @@ READ_WITHIN_S = 1.0
 # Each znode that was read extends that time, so that a large cluster is not mistaken for a silent service.
 READ_EXTENSION_S = 0.003
 RETRY_AFTER_S = 0.2
+REREAD_PAUSE_S = 0.0001  # for each partition
 SOURCE = "znodes"
 """Of the events that are made of changed znodes."""
 
@@ -109,6 +110,14 @@ class CoordinationClient:
                 str(error),
                 "brokerdemo status, then again",
             ) from error
+
+    async def wait_for_change(self, after: int) -> None:
+        """Wait until the state is worth reading again, given the log's `last_seq` from before the last read.
+
+        A large cluster emits thousands of events in a recovery. Reading it after each would slow the recovery down.
+        """
+        await self._log.wait_change(after=after)
+        await trio.sleep(REREAD_PAUSE_S * len(self.last_known.partitions))
 
     async def read(self) -> cluster_state.ClusterState:
         """The state of the cluster now; ClusterError 6 when the service does not answer within a second."""

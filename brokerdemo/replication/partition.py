@@ -257,10 +257,15 @@ class Partition:
         self._advance_high_watermark()
 
     def is_level(self, replica: int) -> bool:
-        """Return True if a follower has every record and is in or joining the ISR, so it needs no response."""
+        """Return whether further fetches of this follower can change nothing until the log grows.
+
+        That is so if it has every record, and is in the ISR or eligible for it. Eligibility needs the registration of
+        the follower's broker, which the leader may read only after the first fetch.
+        """
         remote = self._remotes.get(replica)
-        is_member = replica in self.isr or replica in self._may_have_joined
-        return remote is not None and remote.log_end_offset == self.log_end_offset and is_member
+        if remote is None or remote.log_end_offset != self.log_end_offset:
+            return False
+        return replica in self.isr or self.live.get(replica) == remote.broker_epoch
 
     def _caught_up_ms(self, replica: int, remote: Remote) -> int:
         """Return the last time at which a follower had all of the leader's records.

@@ -23,6 +23,7 @@ from coordination.client.operations import (
     ANY_VERSION,
     Acl,
     CreateContainer,
+    MultiRead,
     Operation,
     Result,
     Stat,
@@ -35,6 +36,7 @@ from coordination.client.watches import TreeWatch, WatchStream
 from coordination.errors import (
     BadArgumentsError,
     ConnectionClosedError,
+    KeeperError,
     NoAuthError,
     NodeExistsError,
     NoNodeError,
@@ -300,6 +302,29 @@ class Client:
         """
         value, stat = await self._read(path, serialization.GetData, False)
         return value or b"", Stat._make(stat)
+
+    async def get_many(self, znode_paths: Sequence[str]) -> list[tuple[bytes, Stat] | None]:
+        """Return the value and Stat of each znode, read with one multiRead request (ZooKeeper 3.6 or later).
+
+        The reply must fit into the server's limit, so read a few hundred small znodes at a time.
+
+        Returns:
+            One item for each path, in order; None for a znode that does not exist.
+
+        Raises:
+            NoAuthError: One of the znodes may not be read.
+        """
+        request = MultiRead([self._session.servers.server_path(paths.validate(path)) for path in znode_paths])
+        results = await self._session.until_answered(self._session.submit_request, "/", request)
+        items: list[tuple[bytes, Stat] | None] = []
+        for path, result in zip(znode_paths, results, strict=True):
+            if isinstance(result, NoNodeError):
+                items.append(None)
+            elif isinstance(result, KeeperError):
+                raise type(result)(path)
+            else:
+                items.append((result[0] or b"", Stat._make(result[1])))
+        return items
 
     async def exists(self, path: str) -> Stat | None:
         """Return a znode's Stat, or None if it does not exist."""

@@ -14,7 +14,7 @@ from kazoo.security import ACL, OPEN_ACL_UNSAFE, Id
 
 from coordination import paths
 from coordination.errors import BadArgumentsError, MultiError, from_code
-from coordination.wire import opcodes
+from coordination.wire import opcodes, replies, requests
 
 ANY_VERSION = -1
 HEADER_BYTES = 8  # xid and type
@@ -182,6 +182,22 @@ class AddWatch(WatchRequest):
 
 class RemoveWatches(WatchRequest):
     type = opcodes.REMOVE_WATCHES
+
+
+@dataclass(frozen=True, slots=True)
+class MultiRead:
+    """A multiRead of the data of these znodes."""
+
+    server_paths: Sequence[str]
+    type = opcodes.MULTI_READ
+
+    def serialize(self) -> bytes:
+        reads = requests.MultiRead(0, [requests.GetData(0, path, watch=False) for path in self.server_paths])
+        return requests.encode(reads)[int_struct.size + HEADER_BYTES :]
+
+    @classmethod
+    def deserialize(cls, buffer: bytes, offset: int) -> list[replies.ReadResult]:
+        return replies.multi_read(buffer, offset, len(buffer))
 
 
 class CreateContainer(serialization.Create2):

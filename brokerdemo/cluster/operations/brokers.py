@@ -192,7 +192,7 @@ class _Restart:
                         while all(due["broker"] != broker.broker_id for due in seen.replica_moves_due()):
                             await log.wait_change()
                 return
-            await log.wait_change(after=before)
+            await self.context.coordination.wait_for_change(before)
 
 
 async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Request) -> None:

@@ -184,7 +184,7 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Any:
                 left = moving
                 request.step("moving", f"{left} partitions are not complete yet" if left else "complete")
             if left:
-                await context.log.wait_change(after=seen)
+                await context.coordination.wait_for_change(seen)
     if left != 0:
         raise ClusterError(
             Code.TIMED_OUT, f"the replicas have not all moved within {within_ms:.0f} ms",
