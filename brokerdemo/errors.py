@@ -9,6 +9,8 @@ import errno
 from collections.abc import Mapping
 from typing import Any
 
+from coordination.exception_groups import leaves
+
 
 class Code(enum.IntEnum):
     """The exit codes of all commands. They also classify a `ClusterError`."""
@@ -87,11 +89,10 @@ _ENVIRONMENT_ERRORS = {
 
 def cause(error: BaseException) -> ClusterError | None:
     """Return the first error that a user can act on in an exception or exception group, or None if it is a bug."""
-    if isinstance(error, ClusterError):
-        return error
-    if isinstance(error, OSError) and error.errno in _ENVIRONMENT_ERRORS:
-        what = f"{error.filename}: {error.strerror}" if error.filename else str(error.strerror)
-        return ClusterError(Code.ENVIRONMENT, what, "", _ENVIRONMENT_ERRORS[error.errno])
-    if isinstance(error, BaseExceptionGroup):
-        return next((found for inner in error.exceptions if (found := cause(inner)) is not None), None)
+    for leaf in leaves(error):
+        if isinstance(leaf, ClusterError):
+            return leaf
+        if isinstance(leaf, OSError) and leaf.errno in _ENVIRONMENT_ERRORS:
+            what = f"{leaf.filename}: {leaf.strerror}" if leaf.filename else str(leaf.strerror)
+            return ClusterError(Code.ENVIRONMENT, what, "", _ENVIRONMENT_ERRORS[leaf.errno])
     return None

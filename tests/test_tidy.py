@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent
 # From the bottom up. A package or module imports only from the layers below its own, so there can be no cycle.
 LAYERS = {
     "coordination": [
-        "durations errors faults moved_modules ports properties secret",
+        "durations errors exception_groups faults moved_modules ports properties secret tls_connection",
         "durable_file paths wire",
         "auth connect_string storage text_files tree zab",
         "client processors tls",

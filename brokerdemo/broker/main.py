@@ -58,6 +58,7 @@ from brokerdemo.settings.model import Settings
 from brokerdemo.settings.startup import StartSettings
 from brokerdemo.znodes import THIS_REGISTRATION, Worker
 from coordination.durable_file import replace_file
+from coordination.exception_groups import first_leaf
 from coordination.storage.directory_lock import DirectoryLock
 from coordination.storage.errors import DirectoryLockedError, StorageError
 
@@ -101,7 +102,7 @@ def run(start: StartSettings, log_level: str | None = None) -> int:
         code = trio.run(_process, start, channel)
     except* StorageError as group:
         code = EXIT_CONFLICT if group.subgroup(DirectoryLockedError) else EXIT_ENVIRONMENT
-        _give_up(channel, code, f"broker {start.broker_id} cannot start: {_first(group)}")
+        _give_up(channel, code, f"broker {start.broker_id} cannot start: {first_leaf(group)}")
     finally:
         channel.flush_log()
     return code
@@ -275,18 +276,18 @@ class Broker:
                 ) as zk:
                     await self._session(zk)
             except* coordination.NotConnectedError as group:
-                self._channel.log("warning", "coordination_unreachable", reason=str(group.exceptions[0]))
+                self._channel.log("warning", "coordination_unreachable", reason=str(first_leaf(group)))
             except* coordination.SessionExpiredError:
                 self._fence.fence("the session expired")
                 self._channel.emit("session_expired")
             except* (IdTakenError, OtherClusterError) as group:
-                code = _give_up(self._channel, EXIT_CONFLICT, str(_first(group)))
+                code = _give_up(self._channel, EXIT_CONFLICT, str(first_leaf(group)))
             except* (coordination.AuthFailedError, coordination.NoAuthError, coordination.RemoteProtocolError) as group:
                 code = _give_up(
                     self._channel,
                     EXIT_ENVIRONMENT,
                     f"broker {self._id} cannot use the coordination service at {self._start.connect}: "
-                    f"{_first(group)}. Check the address and what runs there",
+                    f"{first_leaf(group)}. Check the address and what runs there",
                 )
             finally:
                 self._fence.detach()
@@ -410,11 +411,3 @@ class Broker:
                 return
             except OUTCOME_UNKNOWN:
                 await zk.wait_for(coordination.ConnectionState.CONNECTED)
-
-
-def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the first leaf exception of a possibly nested group."""
-    found: BaseException = group
-    while isinstance(found, BaseExceptionGroup):
-        found = found.exceptions[0]
-    return found

@@ -22,6 +22,7 @@ from brokerdemo.replication.fetch_session import NEW_SESSION, FetchSessionHandle
 from brokerdemo.replication.leader_epochs import NO_EPOCH, EpochEnd, truncation_offset
 from brokerdemo.replication.partition import Role
 from brokerdemo.znodes import Worker
+from coordination.exception_groups import first_leaf
 from coordination.faults.sockets import TcpSocket, TcpStream, network
 
 MAX_WAIT_MS = 500  # replica.fetch.wait.max.ms
@@ -139,7 +140,7 @@ class ReplicaFetcher:
             except* (OSError, ProtocolError) as group:
                 metadata.set_reachable(self.leader, False)
                 self._manager.channel.log(
-                    "info", "replica_fetch_ended", leader=self.leader, reason=str(group.exceptions[0])
+                    "info", "replica_fetch_ended", leader=self.leader, reason=str(first_leaf(group))
                 )
 
     def _registered_again(self, tried: LiveBroker) -> bool:

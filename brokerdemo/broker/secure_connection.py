@@ -33,6 +33,7 @@ from brokerdemo.kafka.server_connection import Request, ServedApis, ServerConnec
 from brokerdemo.settings.startup import CERTIFICATE, USERS
 from coordination import Secret
 from coordination.faults.sockets import RECEIVE_BYTES, TcpSocket, network
+from coordination.tls_connection import TlsConnection
 
 # The most data that is encrypted ahead of what the socket has accepted.
 SEND_BYTES = 64 * 1024
@@ -41,44 +42,31 @@ HANDSHAKE_S = 10.0
 UNKNOWN_CLIENT_FRAME_BYTES_MAX = 512 * 1024
 
 
-class TlsSocket(TcpSocket):
-    """The server side of a TLS connection on an accepted file descriptor. Call `shake_hands` first.
-
-    It is not an `ssl.SSLSocket`, because injected network faults must hold back the encrypted bytes
-    (`coordination.faults`).
-    """
+class SecureSocket(TcpSocket):
+    """An accepted socket that encrypts what is sent and decrypts what is received. Call `shake_hands` first."""
 
     def __init__(self, fd: int, context: ssl.SSLContext) -> None:
         super().__init__(fileno=fd)
-        self._received, self._encrypted = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._received, self._encrypted, server_side=True)
-        self._unsent = b""
-        self._taken = 0  # the number of plaintext bytes that `_unsent` represents
+        self._tls = TlsConnection(context)
+        self._taken = 0  # the number of plaintext bytes that are encrypted, but not yet reported as sent
         self.may_have_more = True
         """True if input may be buffered inside the TLS layer, where polling the socket would not reveal it."""
 
     def shake_hands(self) -> bool:
         """Continue the handshake. Return True when it is done, or False if it needs input. Raise OSError on failure."""
         try:
-            self._tls.do_handshake()
-            return True
-        except ssl.SSLWantReadError:
-            return False
+            return self._tls.shake_hands()
         finally:
-            self._flush()  # a few kilobytes, which fit a new connection's send buffer
+            self._tls.flush(super().send)  # a few kilobytes, which fit a new connection's send buffer
 
     def receive(self) -> None:
         """Pass the available input to the TLS layer. Raise BlockingIOError if there is none."""
-        data = self.recv(RECEIVE_BYTES)
-        if data:
-            self._received.write(data)
-        else:
-            self._received.write_eof()
+        self._tls.receive_data(self.recv(RECEIVE_BYTES))
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
         while True:
             try:
-                count: int = self._tls.read(nbytes or len(buffer), buffer)  # type: ignore[assignment]
+                count: int = self._tls.ssl_object.read(nbytes or len(buffer), buffer)  # type: ignore[assignment]
                 self.may_have_more = count > 0
                 return count
             except ssl.SSLWantReadError:
@@ -90,19 +78,14 @@ class TlsSocket(TcpSocket):
     def send(self, data: Any, flags: int = 0) -> int:
         """Encrypt and send data, and return the bytes consumed. After BlockingIOError, retry with the same data."""
         if not self._taken:
-            self._taken = self._tls.write(memoryview(data)[:SEND_BYTES])
-        self._flush()
+            self._taken = self._tls.encrypt(memoryview(data)[:SEND_BYTES])
+        self._tls.flush(super().send)
         taken, self._taken = self._taken, 0
         return taken
 
     def send_file(self, fd: int, position: int, length: int) -> int:
         data = os.pread(fd, min(length, SEND_BYTES), position)
         return self.send(data) if data else 0
-
-    def _flush(self) -> None:
-        self._unsent += self._encrypted.read()
-        while self._unsent:
-            self._unsent = self._unsent[super().send(self._unsent) :]
 
 
 class Security:
@@ -162,14 +145,14 @@ class SecureConnection(Connection):
     async def _shake_hands(self) -> None:
         context, peer = self._security.context, self._socket.peer
         if context is not None:
-            self._socket = secured = TlsSocket(self._socket.detach(), context)
+            self._socket = secured = SecureSocket(self._socket.detach(), context)
             network.add(secured, peer)
             while not secured.shake_hands():
                 await network.wait_readable(secured)
                 secured.receive()
 
     async def _wait_readable(self) -> None:
-        if isinstance(self._socket, TlsSocket) and self._socket.may_have_more:
+        if isinstance(self._socket, SecureSocket) and self._socket.may_have_more:
             await trio.lowlevel.checkpoint()
         else:
             await super()._wait_readable()

@@ -43,6 +43,7 @@ from brokerdemo.harness.waiting import NotInTime
 from brokerdemo.harness.watch import expectations
 from brokerdemo.judge.advice import ACKS_ALL, advise, portability_warnings
 from brokerdemo.judge.reads import Member
+from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
 OUTPUT = "output.txt"
@@ -93,7 +94,7 @@ def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome]
         try:
             return trio.run(certification.run, notify)
         except BaseExceptionGroup as group:  # of the nursery of the feed
-            raise cause(group) or group.exceptions[0] from None
+            raise cause(group) or first_leaf(group) from None
 
 
 class _Certification:

@@ -19,6 +19,7 @@ from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.znodes import check_topic_name
+from coordination.exception_groups import leaves
 
 T = TypeVar("T")
 
@@ -47,9 +48,7 @@ def run(main: Callable[[], Awaitable[T]]) -> T:
         return trio.run(main)
     except BaseExceptionGroup as group:
         found = cause(group)
-        other: BaseException | None = group.subgroup(KafkaError)
-        while isinstance(other, BaseExceptionGroup):
-            other = other.exceptions[0]
+        other = next((leaf for leaf in leaves(group) if isinstance(leaf, KafkaError)), None)
         if found is None and other is not None:
             found = ClusterError(Code.CONFLICT, "this cannot go on", str(other))
         if found is None:

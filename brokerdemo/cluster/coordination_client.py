@@ -18,6 +18,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import Event, partition_name
+from coordination.exception_groups import first_leaf
 
 # Within what a stock ensemble grants.
 OWN_SESSION_TIMEOUT_MS = 10_000
@@ -56,7 +57,7 @@ class CoordinationClient:
             self._zk_error = ClusterError(
                 Code.ENVIRONMENT,
                 f"no coordination service answers at {self.connect}",
-                str(group.exceptions[0]),
+                str(first_leaf(group)),
                 "start it, or leave out --connect for the embedded one",
             )
             self._zk_ready.set()

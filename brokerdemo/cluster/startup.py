@@ -32,6 +32,7 @@ from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name, some
+from coordination.exception_groups import first_leaf
 
 OFFLINE_CHECK_S = 1.0
 LEFTOVERS_END_WITHIN_S = 5.0
@@ -266,7 +267,7 @@ class Startup:
             await load.change(self._context, self._options.load_per_s)
         except* (ClusterError, coordination.CoordinationError) as group:
             if not self._context.brokers.stopping:
-                print(f"the prober was not started: {group.exceptions[0]}", file=sys.stderr, flush=True)
+                print(f"the prober was not started: {first_leaf(group)}", file=sys.stderr, flush=True)
 
     async def _make_topics(self, since: int) -> list[dict[str, Any]]:
         wanted = self._options.initial_topics

@@ -28,6 +28,7 @@ from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.harness.waiting import NotInTime
 from brokerdemo.observe.sequence_diagram import Message
+from coordination.exception_groups import leaves
 
 PASSED = "passed"
 STEPS_SHOWN = 17
@@ -141,10 +142,8 @@ def _connected(cluster: str, rng: random.Random) -> Cluster:
 
 def _first(error: BaseException) -> BaseException:
     """The first exception in a group, or `error` itself; a verdict comes before all others."""
-    if not isinstance(error, BaseExceptionGroup):
-        return error
-    found = [_first(inner) for inner in error.exceptions]
-    return next((one for one in found if isinstance(one, Failed)), found[0])
+    errors = leaves(error)
+    return next((leaf for leaf in errors if isinstance(leaf, Failed)), errors[0])
 
 
 # --- marking submissions

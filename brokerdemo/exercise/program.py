@@ -37,6 +37,7 @@ import trio
 import coordination
 import coordination.discovery
 import coordination.recipes
+from coordination.exception_groups import first_leaf
 
 OUTPUT_BYTES_MAX = 4 << 20
 ERROR_CHARACTERS_MAX = 300
@@ -144,8 +145,7 @@ async def run(function: Callable[..., Any], check: ModuleType, hosts: str, ask: 
 
 def describe(error: BaseException, file: str = "") -> str:
     """Return a text such as `NameError: name 'x' is not defined (lock.py, line 7)`, with advice on common mistakes."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_leaf(error)
     if isinstance(error, Unfinished):
         return str(error)
     if isinstance(error, OSError) and error.errno == errno.EFBIG:
@@ -205,8 +205,7 @@ def report_position(ask: Ask, file: str) -> None:
 
 def _print_traceback(error: BaseException, file: str) -> None:
     """Print a traceback with only the student's own lines."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_leaf(error)
     if frames := [at for at in traceback.extract_tb(error.__traceback__) if at.filename == file]:
         sys.stderr.writelines([*traceback.format_list(frames), *traceback.format_exception_only(error)])
 

@@ -16,6 +16,7 @@ from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.waiting import NotInTime
+from coordination.exception_groups import first_leaf
 
 WRITE_EVERY_S = 0.005
 TWO_LEADERS_S = 1
@@ -33,7 +34,7 @@ def run(place: StateDir, acks: str, report: Callable[[str], None]) -> Count:
     try:
         return trio.run(_run, cluster, "demo", acks, report)
     except (NotInTime, BaseExceptionGroup, LookupError) as error:
-        reason = error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error
+        reason = first_leaf(error)
         if not isinstance(reason, NotInTime | LookupError):
             raise reason from None
         what = "the experiment needs a healthy cluster in which demo/0 has three replicas"

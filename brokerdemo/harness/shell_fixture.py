@@ -23,6 +23,7 @@ from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.program import client_access
 from brokerdemo.harness.waiting import NotInTime
 from brokerdemo.harness.watch import Seen, WatchStart, judge
+from coordination.exception_groups import first_leaf
 
 STEADY_WITHIN = "30s"
 
@@ -131,8 +132,5 @@ def _run(work: Callable[[], Awaitable[_T]]) -> _T:
     try:
         return trio.run(work)
     except* NotInTime as group:
-        error: BaseException = group
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        what, _, events = str(error).partition("\n")
+        what, _, events = str(first_leaf(group)).partition("\n")
         raise ClusterError(Code.TIMED_OUT, what, events, "brokerdemo status") from None

@@ -34,6 +34,7 @@ from brokerdemo.harness.request_faults import SelectedRequest
 from brokerdemo.harness.view import ConfigChange
 from brokerdemo.harness.waiting import ASK_AGAIN_S, Condition, NotInTime, wants_view
 from brokerdemo.harness.watch import WatchStart
+from coordination.exception_groups import first_leaf
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -308,8 +309,7 @@ class Brokers:
 
 
 def _message_of(error: BaseException) -> str:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_leaf(error)
     return str(error) if _explains(error) else f"{type(error).__name__}: {error}"
 
 

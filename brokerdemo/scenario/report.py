@@ -25,6 +25,7 @@ from brokerdemo.observe.metrics import Value
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.thresholds import NoValue, Sample, Verdict, is_maximum, judge, summary
+from coordination import exception_groups
 from coordination.durable_file import replace_file
 
 SCHEMA = "brokerdemo.result/1"
@@ -43,7 +44,7 @@ class Trouble:
     @classmethod
     def of(cls, error: Exception) -> "Trouble":
         """Classify an exception from a scenario: an AssertionError is a failure, anything else is "could not run"."""
-        leaves = list(_leaves(error))
+        leaves = exception_groups.leaves(error)
         if all(isinstance(leaf, AssertionError) for leaf in leaves):
             where = traceback.extract_tb(leaves[0].__traceback__)
             own = Path(__file__).parent
@@ -54,14 +55,6 @@ class Trouble:
         if all(isinstance(leaf, ClusterError) for leaf in leaves):
             return cls("could_not_run", "story", str(leaves[0]))
         return cls("could_not_run", "story", "".join(traceback.format_exception(error)).rstrip())
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaves(inner)
-    else:
-        yield error
 
 
 @dataclass(slots=True)

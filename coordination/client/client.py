@@ -42,6 +42,7 @@ from coordination.errors import (
     NoNodeError,
     SessionExpiredError,
 )
+from coordination.exception_groups import leaves
 from coordination.secret import Secret
 from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.wire.opcodes import CONTAINER, PERSISTENT_SEQUENTIAL
@@ -616,10 +617,8 @@ class Client:
 
 def _lost_session() -> object:
     """Return the session of the SessionExpiredError currently being handled, or None if there is no such error."""
-    errors: list[BaseException | None] = [sys.exception()]
-    for error in errors:
-        if isinstance(error, BaseExceptionGroup):
-            errors.extend(error.exceptions)
-        elif isinstance(error, SessionExpiredError) and error.session is not None:
+    handled = sys.exception()
+    for error in leaves(handled) if handled is not None else ():
+        if isinstance(error, SessionExpiredError) and error.session is not None:
             return error.session
     return None

@@ -35,7 +35,7 @@ from kazoo.protocol.serialization import SASL, Connect, Sync, Watch
 from kazoo.protocol.states import KeeperState
 
 from coordination.auth import sasl
-from coordination.client.kazoo_sockets import BufferedSocket, TlsSocket, WakeupTokens
+from coordination.client.kazoo_sockets import BufferedSocket, EncryptedSocket, WakeupTokens
 from coordination.client.watches import WatchTable
 from coordination.faults.sockets import network
 from coordination.secret import Secret
@@ -154,7 +154,7 @@ class KazooHandler:
         if self._tls is None:
             new = BufferedSocket(family, self._note_received)
         else:
-            new = TlsSocket(family, self._note_received, self._tls, hostname or host)
+            new = EncryptedSocket(family, self._note_received, self._tls, hostname or host)
         self._socket = new
         try:
             # Each server gets an equal share of the session timeout, so that one unreachable server cannot use it all

@@ -24,6 +24,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from coordination.faults.sockets import TcpSocket
+from coordination.tls_connection import TlsConnection
 
 READ_AHEAD_BYTES = 64 * 1024
 # With more than this in the buffer it is sent at once, so that the server can begin.
@@ -92,26 +93,24 @@ class BufferedSocket(TcpSocket):
             super().close()
 
 
-class TlsSocket(BufferedSocket):
-    """The same with TLS, whose records are made in memory: the buffers stay, and so does the number of system calls."""
+class EncryptedSocket(BufferedSocket):
+    """A `BufferedSocket` with TLS. Encryption happens in memory, so it needs no further system calls."""
 
     def __init__(self, family: int, heard: Callable[[], None], context: ssl.SSLContext, host: str) -> None:
         super().__init__(family, heard)
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self._tls = TlsConnection(context, host)
 
     def begin(self, timeout_s: float) -> None:
-        """The handshake.  ssl.SSLError: one side rejects the other's certificate."""
+        """Perform the handshake. Raise `ssl.SSLError` if one side rejects the other's certificate."""
         deadline_s = time.monotonic() + timeout_s
         while True:
             try:
-                self._tls.do_handshake()
-                return
-            except ssl.SSLWantReadError:
-                self.flush(timeout_s)
+                if self._tls.shake_hands():
+                    return
             except ssl.SSLError:
                 self.flush(timeout_s)  # the alert that tells the server why
                 raise
+            self.flush(timeout_s)
             answer = select.poll()
             answer.register(self, select.POLLIN)
             if not answer.poll(max(deadline_s - time.monotonic(), 0) * 1000):
@@ -119,26 +118,23 @@ class TlsSocket(BufferedSocket):
             received = TcpSocket.recv(self, READ_AHEAD_BYTES)
             if not received:
                 raise ConnectionResetError("the server ended the TLS handshake")
-            self._incoming.write(received)
+            self._tls.receive_data(received)
 
     def flush(self, timeout_s: float) -> None:
         if self._behind:
-            self._tls.write(self._behind)
-        self._behind = bytearray(self._outgoing.read())
+            self._tls.encrypt(self._behind)
+            self._behind.clear()
+        self._tls.flush(self.send)  # puts the encrypted bytes into the buffer
         super().flush(timeout_s)
 
     def _opened(self, received: bytes) -> bytes:
         if not received:
             return b""
-        self._incoming.write(received)
-        opened = bytearray()
-        try:
-            while piece := self._tls.read(READ_AHEAD_BYTES):
-                opened += piece
-        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
-            if not opened:
-                raise  # the end, or not one whole record yet, and kazoo waits again
-        return bytes(opened)
+        self._tls.receive_data(received)
+        plaintext = self._tls.decrypt()
+        if plaintext is None:
+            raise ssl.SSLWantReadError(ssl.SSL_ERROR_WANT_READ, "no complete record")  # kazoo waits and reads again
+        return plaintext
 
 
 class WakeupTokens:

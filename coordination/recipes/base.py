@@ -26,6 +26,7 @@ from coordination.errors import (
     NotConnectedError,
     SessionExpiredError,
 )
+from coordination.exception_groups import first_leaf, leaves
 
 T = TypeVar("T")
 
@@ -98,12 +99,6 @@ async def beside(task: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
         raise next((error for error in errors if not isinstance(error, trio.Cancelled)), errors[0])
 
 
-def leaves(error: BaseException) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for inner in error.exceptions for leaf in leaves(inner)]
-    return [error]
-
-
 # The maximum number of reads that `all_at_once` has in flight.
 READS_AT_ONCE = 500
 
@@ -146,7 +141,7 @@ async def all_at_once(read: Callable[[str], Awaitable[T]], wanted: list[str]) ->
                 for path in wanted[start : start + READS_AT_ONCE]:
                     nursery.start_soon(add, path)
         except BaseExceptionGroup as group:
-            raise leaves(group)[0] from None
+            raise first_leaf(group) from None
         if errors:
             raise errors[0]
     return [(path, results[path]) for path in wanted]

@@ -25,6 +25,7 @@ from starlette.responses import FileResponse, HTMLResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from coordination.exception_groups import first_leaf
 from coordination.processors.stats import Histogram
 from coordination.properties import is_loopback
 from coordination.secret import Secret
@@ -185,7 +186,7 @@ async def serve_http(
     try:
         await serve(application, settings, shutdown_trigger=partial(trio.sleep_forever))  # type: ignore[arg-type]
     except* Exception as failures:
-        server_log.write("http_failed", name=name, what=str(failures.exceptions[0]))
+        server_log.write("http_failed", name=name, what=str(first_leaf(failures)))
 
 
 TOKEN_LENGTH_MIN = 16

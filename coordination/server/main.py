@@ -17,6 +17,7 @@ from contextlib import ExitStack, suppress
 
 import trio
 
+from coordination.exception_groups import first_leaf
 from coordination.processors.audit import AUDIT, INVOKED, SERVER_START, SERVER_STOP, SUCCESS
 from coordination.processors.pipeline import Pipeline
 from coordination.properties import ALL_ADDRESSES, ALL_ADDRESSES_IPV6, is_loopback
@@ -60,9 +61,7 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
         print(error, file=sys.stderr)
         return EXIT_PORT
     except (StorageError, ConfigError, BaseExceptionGroup) as failure:
-        reason: BaseException = failure
-        while isinstance(reason, BaseExceptionGroup):
-            reason = reason.exceptions[0]
+        reason = first_leaf(failure)
         if isinstance(reason, ConfigError):
             print(f"Cannot use the settings: {reason.located(config.places)}", file=sys.stderr)
             return EXIT_SETTINGS

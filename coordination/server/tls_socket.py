@@ -19,6 +19,7 @@ from coordination.auth import acl
 from coordination.server.ensemble_config import MemberTlsSettings, tls_error_of_members
 from coordination.server.server_config import ConfigError
 from coordination.server.server_log import ServerLog
+from coordination.tls_connection import TlsConnection
 from coordination.zab.quorum_peer import QuorumPeer
 
 RECEIVE_BYTES = 65536
@@ -86,17 +87,9 @@ class ReloadedContext:
 
 
 class TlsSocket:
-    __slots__ = (
-        "_client_hosts",
-        "_in",
-        "_object",
-        "_out",
-        "_received_any",
-        "_sock",
-        "_unsent",
-        "certificate",
-        "established",
-    )
+    """A non-blocking socket with TLS, which checks the peer's certificate against its host."""
+
+    __slots__ = ("_client_hosts", "_received_any", "_sock", "_tls", "certificate", "established")
 
     def __init__(
         self,
@@ -111,10 +104,8 @@ class TlsSocket:
         accepted the connection.
         """
         self._sock = sock
-        self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = TlsConnection(context, server_host)
         accepted = server_host is None
-        self._object = context.wrap_bio(self._in, self._out, server_side=accepted, server_hostname=server_host)
-        self._unsent = b""
         self._received_any = not accepted
         self._client_hosts = client_hosts
         self.established = False
@@ -125,7 +116,7 @@ class TlsSocket:
     @property
     def pending(self) -> bool:
         """Whether there are encrypted bytes that the socket has not taken yet."""
-        return bool(self._unsent) or self._out.pending > 0
+        return self._tls.has_unsent
 
     def receive(self) -> bytes | None:
         """Return decrypted bytes: b"" at the end of the stream, None if only TLS's own records came.
@@ -142,53 +133,37 @@ class TlsSocket:
             self._received_any = True
             if data[:1] != HANDSHAKE:
                 raise ssl.SSLError("plain bytes came to the TLS port: the client must speak TLS, or use the plain port")
-        self._in.write(data)
+        self._tls.receive_data(data)
         try:
             if not self.established and not self._shake_hands():
                 return None
-            return self._decrypt()
+            return self._tls.decrypt()
         finally:
             self.flush()  # this sends the alert, too, that tells the client what went wrong
 
     def _shake_hands(self) -> bool:
-        try:
-            self._object.do_handshake()
-        except ssl.SSLWantReadError:
+        if not self._tls.shake_hands():
             return False
-        self.certificate = self._object.getpeercert(binary_form=True)
+        self.certificate = self._tls.ssl_object.getpeercert(binary_form=True)
         if self._client_hosts and self.certificate is not None:
-            _check_hosts(self._object.getpeercert() or {}, self._client_hosts)
+            _check_hosts(self._tls.ssl_object.getpeercert() or {}, self._client_hosts)
         self.established = True
         return True
-
-    def _decrypt(self) -> bytes | None:
-        plain: list[bytes] = []
-        try:
-            while piece := self._object.read(RECEIVE_BYTES):
-                plain.append(piece)
-        except ssl.SSLWantReadError:
-            return b"".join(plain) or None
-        except ssl.SSLZeroReturnError:
-            pass
-        return b"".join(plain)  # the client has sent close_notify: these are its last bytes, if any
 
     def send(self, data: bytes) -> int:
         """Encrypt and send; return how many of these bytes were taken, 0 while the socket is full."""
         if not self.flush() or not self.established or not data:
             return 0
-        taken = self._object.write(memoryview(data)[:SEND_BYTES])
+        taken = self._tls.encrypt(memoryview(data)[:SEND_BYTES])
         self.flush()
         return taken
 
     def flush(self) -> bool:
         """Send what is encrypted already; return whether nothing is left."""
-        self._unsent += self._out.read()
-        while self._unsent:
-            try:
-                sent = self._sock.send(self._unsent)
-            except BlockingIOError:
-                return False
-            self._unsent = self._unsent[sent:]
+        try:
+            self._tls.flush(self._sock.send)
+        except BlockingIOError:
+            return False
         return True
 
     def send_close_notify(self) -> None:
@@ -196,7 +171,7 @@ class TlsSocket:
         if not self.established:
             return
         try:
-            self._object.unwrap()
+            self._tls.ssl_object.unwrap()
         except (ssl.SSLError, OSError):
             pass
         try:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from brokerdemo.broker.secure_connection import TlsSocket
+from brokerdemo.broker.secure_connection import SecureSocket
 
 HOST = "localhost"
 PATIENCE_S = 20
@@ -21,11 +21,11 @@ def authority() -> trustme.CA:
     return trustme.CA()
 
 
-def wait_readable(broker: TlsSocket) -> None:
+def wait_readable(broker: SecureSocket) -> None:
     assert select.select([broker], [], [], PATIENCE_S)[0]
 
 
-def wait_writable(broker: TlsSocket) -> None:
+def wait_writable(broker: SecureSocket) -> None:
     assert select.select([], [broker], [], PATIENCE_S)[1]
 
 
@@ -50,7 +50,7 @@ def test_input_behind_the_handshake_and_a_peer_that_reads_slowly(authority: trus
     thread = threading.Thread(target=peer)
     thread.start()
     ours.setblocking(False)
-    with TlsSocket(ours.detach(), server) as broker:
+    with SecureSocket(ours.detach(), server) as broker:
         while not broker.shake_hands():
             wait_readable(broker)
             broker.receive()
