@@ -1,7 +1,9 @@
 """Reads and writes the JSON values of the cluster's znodes, with errors that name the znode and the field."""
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache, wraps
+from typing import TypeVar, cast
 
 VALUE_VERSION = 1
 _MISSING = object()
@@ -28,6 +30,28 @@ def to_json(extra: Mapping[str, object], **fields: object) -> bytes:
     overlap = extra.keys() & fields.keys()
     assert not overlap, f"known fields {sorted(overlap)} among the unknown ones"
     return json.dumps({"version": VALUE_VERSION, **fields, **extra}, separators=(",", ":")).encode()
+
+
+_Decode = TypeVar("_Decode", bound=Callable[..., object])
+
+
+def cached_by_value(size: int) -> Callable[[_Decode], _Decode]:
+    """Cache the `decode(cls, value, znode)` of an immutable record by `value` alone. `znode` only appears in errors."""
+
+    def decorate(decode: _Decode) -> _Decode:
+        cached = lru_cache(size)(decode)
+
+        @wraps(decode)
+        def decode_cached(cls: type, value: bytes, *args: str, **kwargs: str) -> object:
+            try:
+                return cached(cls, value)
+            except ZnodeValueError:
+                pass
+            return decode(cls, value, *args, **kwargs)  # raises again, with the znode's path
+
+        return cast("_Decode", decode_cached)
+
+    return decorate
 
 
 def _from_json(znode: str, value: bytes) -> object:

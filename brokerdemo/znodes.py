@@ -26,12 +26,11 @@ Kafka counterpart: ZkData (`/master` is its `/controller`, and `/workers` is its
 import re
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
-from functools import lru_cache
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
 from brokerdemo.znode_value import VALUE_VERSION as VALUE_VERSION
-from brokerdemo.znode_value import Reader, to_json
+from brokerdemo.znode_value import Reader, cached_by_value, to_json
 from brokerdemo.znode_value import ZnodeValueError as ZnodeValueError
 
 MASTER = "/master"
@@ -353,6 +352,7 @@ class Topic:
         return to_json(extra, topic_id=self.topic_id, partitions=partitions)
 
     @classmethod
+    @cached_by_value(8)  # a large topic is expensive to decode, and rarely changes between two reads
     def decode(cls, value: bytes, znode: str = TOPICS) -> "Topic":
         read = Reader(znode, value)
         topic_id = read.text("topic_id", "")
@@ -444,14 +444,8 @@ class PartitionState:
         )
 
     @classmethod
+    @cached_by_value(256)  # the partitions of a large topic have few distinct states
     def decode(cls, value: bytes, znode: str = "state") -> "PartitionState":
-        try:
-            return _decode_shared_state(value)
-        except ZnodeValueError:
-            return cls._decode(value, znode)  # raises the error again, with the znode's path
-
-    @classmethod
-    def _decode(cls, value: bytes, znode: str = "state") -> "PartitionState":
         read = Reader(znode, value)
         leader, leader_epoch = read.whole("leader", NO_LEADER), read.whole("leader_epoch", 0)
         isr, controller_epoch = read.ids("isr"), read.whole("controller_epoch", 0)
@@ -470,9 +464,6 @@ class PartitionState:
         topic_id = read.text("topic_id", "")
         return cls(leader, leader_epoch, isr, controller_epoch, epochs, topic_id, read.rest(), former, log_ends)
 
-
-# The partitions of a large topic have few distinct states, and a state is immutable.
-_decode_shared_state = lru_cache(maxsize=256)(PartitionState._decode)
 
 _Record = TypeVar("_Record", FormerMember, LogEnd)
 

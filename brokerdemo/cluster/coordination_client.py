@@ -26,7 +26,9 @@ READ_WITHIN_S = 1.0
 # Each znode that was read extends that time, so that a large cluster is not mistaken for a silent service.
 READ_EXTENSION_S = 0.003
 RETRY_AFTER_S = 0.2
-REREAD_PAUSE_S = 0.0001  # for each partition
+# The pause between two reads of a changing cluster, for each partition beyond those of a small cluster.
+REREAD_PAUSE_S = 0.0002
+SMALL_CLUSTER_PARTITIONS = 100
 SOURCE = "znodes"
 """Of the events that are made of changed znodes."""
 
@@ -118,7 +120,7 @@ class CoordinationClient:
         A large cluster emits thousands of events in a recovery. Reading it after each would slow the recovery down.
         """
         await self._log.wait_change(after=after)
-        await trio.sleep(REREAD_PAUSE_S * len(self.last_known.partitions))
+        await trio.sleep(REREAD_PAUSE_S * max(0, len(self.last_known.partitions) - SMALL_CLUSTER_PARTITIONS))
 
     async def read(self) -> cluster_state.ClusterState:
         """The state of the cluster now; ClusterError 6 when the service does not answer within a second."""

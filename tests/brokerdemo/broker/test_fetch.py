@@ -151,6 +151,23 @@ async def test_a_follower_joins_the_isr_though_it_asks_nothing_new(apis: Any) ->
     assert [change.isr for change in written] == [(1, 2)]
 
 
+async def test_partitions_are_not_repeated_while_an_earlier_isr_write_is_in_flight(apis: Any) -> None:
+    """With thousands of partitions, every response would otherwise list all of them."""
+    manager = apis.replica_manager
+    manager.isr_writer.write = lambda *_: None
+    apis.metadata.epochs |= {2: FOLLOWER_EPOCH, 3: 30}
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2, 3)), state(isr=(1,)), 1)
+    manager.follower_fetched(manager.replicas["t", 0], 3, 30, 0)  # broker 3 joins first
+    follower = Follower(apis)
+    assert follower.news({0: 0}) == {0: (0, False)}
+    assert follower.news({}) == {}
+
+    written: list[PartitionState] = []
+    manager.isr_writer.write = lambda _, change: written.append(change.state)
+    manager.isr_written(manager.replicas["t", 0], 2)
+    assert [change.isr for change in written] == [(1, 2, 3)]
+
+
 async def test_a_follower_that_left_and_came_back_counts_though_it_asks_nothing_new(apis: Any) -> None:
     """The leader forgets how far a replica is that it has no more."""
     follower = Follower(apis)

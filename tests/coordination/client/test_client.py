@@ -34,6 +34,17 @@ async def test_create2_tells_the_stat_of_its_own_txn(zk: coordination.Client, ro
     assert stat.ephemeral_owner == zk.session_id
 
 
+async def test_get_many_reads_several_znodes_in_order(zk: coordination.Client, root: str) -> None:
+    await zk.create(f"{root}/a", b"one")
+    await zk.create(f"{root}/b")
+    items = await zk.get_many([f"{root}/b", f"{root}/missing", f"{root}/a"])
+    assert items == [await zk.get(f"{root}/b"), None, await zk.get(f"{root}/a")]
+
+    await zk.create(f"{root}/secret", acl=[(2, "world", "anyone")])
+    with pytest.raises(coordination.NoAuthError, match="secret"):
+        await zk.get_many([f"{root}/a", f"{root}/secret"])
+
+
 async def test_an_empty_value_is_bytes(zk: coordination.Client, root: str) -> None:
     await zk.create(f"{root}/a")
     assert (await zk.get(f"{root}/a"))[0] == b""
