@@ -159,9 +159,9 @@ class WatchStream(Generic[T]):
     its `async with` block. The item is None while the znode does not exist.
 
     The latest state is always delivered, but changes that happen faster than they are read are merged into one item. A
-    reconnect alone yields no item; deleting and recreating the znode does. Cancelling the wait for an item loses
-    nothing. When the session ends, iterating raises SessionExpiredError, or ConnectionClosedError if the client was
-    closed.
+    reconnect alone yields no item, and neither does a znode that is created and deleted again between two reads.
+    Deleting and recreating it does. Cancelling the wait for an item loses nothing. When the session ends, iterating
+    raises SessionExpiredError, or ConnectionClosedError if the client was closed.
 
     Attributes:
         path: The watched znode.

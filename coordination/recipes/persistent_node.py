@@ -57,13 +57,9 @@ class PersistentNode(Block):
                 await self._own.delete()
 
     async def _keep(self) -> None:
-        is_first = True
-        async with self._zk.watch_exists(self.path) as changes:
-            async for stat in changes:
-                while stat is None or is_first:
-                    value = self.value
-                    self._own = await OwnZnode.put(self._zk, self.path, value, ephemeral=self._ephemeral)
-                    if value == self.value:
-                        break
-                is_first = False
+        while True:
+            value = self.value
+            self._own = await OwnZnode.put(self._zk, self.path, value, ephemeral=self._ephemeral)
+            if value == self.value:  # otherwise `set` was called meanwhile
                 self._present.set()
+                await self._zk.wait_until_deleted(self.path)

@@ -9,6 +9,7 @@ import trio
 import coordination
 from coordination import ConnectionState
 from coordination.client.operations import Stat
+from coordination.recipes.base import OwnZnode
 from coordination.recipes.cache import (
     Change,
     ChildrenCache,
@@ -153,6 +154,25 @@ async def test_settings_keep_the_last_good_value(zk: coordination.Client, path: 
             while config.error is None:
                 await zk.exists(path)
         assert config.value == 2
+
+
+async def test_a_persistent_node_is_recreated_if_deleted_right_after_its_creation(
+    zk: coordination.Client, other: coordination.Client, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A watch that saw no znode before and sees none afterwards reports no change."""
+    put = OwnZnode.put
+
+    async def put_and_delete(*arguments: Any, **options: Any) -> OwnZnode:
+        monkeypatch.undo()
+        own = await put(*arguments, **options)
+        await other.delete(path)
+        return own
+
+    monkeypatch.setattr(OwnZnode, "put", put_and_delete)
+    async with PersistentNode(zk, path), other.watch_exists(path) as changes:
+        with trio.fail_after(10):
+            while await anext(changes) is None:
+                pass
 
 
 async def test_a_persistent_node_comes_back(zk: coordination.Client, other: coordination.Client, path: str) -> None:
