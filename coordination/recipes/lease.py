@@ -1,4 +1,4 @@
-"""A right that ends at a set time and outlives its holder's session, for work that one program does at a time."""
+"""A lease: an exclusive right that lasts for a fixed time, independent of its holder's session."""
 
 import json
 from collections.abc import AsyncIterator
@@ -15,7 +15,7 @@ from coordination.recipes.base import Block, OwnZnode
 
 
 class LeaseExpiredError(CoordinationError):
-    """The lease ran out before its block ended. The block was cancelled, and another holder may have the lease."""
+    """A `Lease` expired before its block finished. The block was cancelled, and the lease may have a new holder."""
 
 
 def lease_value(holder: str, duration_ms: int) -> bytes:
@@ -23,8 +23,9 @@ def lease_value(holder: str, duration_ms: int) -> bytes:
 
 
 def free_in_ms(value: bytes, written_at_ms: int, now_ms: int, holder: str) -> int:
-    """How long another holder's lease lasts; 0 for a lease that `holder` may take. Both times are the server's. What no
-    holder can have written is free.
+    """Return the milliseconds until `holder` may take the lease stored in `value`, or 0 if it may take it now.
+
+    Both times are on the server's clock. A malformed value counts as a free lease.
     """
     try:
         lease = json.loads(value)
@@ -34,28 +35,52 @@ def free_in_ms(value: bytes, written_at_ms: int, now_ms: int, holder: str) -> in
 
 
 class Lease(Block):
-    """`if await Lease(zk, "/cleanup", holder, duration_ms=3_600_000).obtain(): ...`
+    """An exclusive right that lasts for a fixed time, even if the holder's session or process ends.
 
-    The holder keeps the lease until its time is over, also when its program ends; `obtain` again renews it. All times
-    are taken from the server's clock, so the clients' clocks may differ. `async with lease:` waits for the lease, and
-    when the time is over it cancels the block and raises `LeaseExpiredError`. kazoo counterpart: NonBlockingLease.
+        if await Lease(zk, "/cleanup", "host1", duration_ms=3_600_000).obtain():
+            ...
+
+    `async with lease:` waits for the lease, and cancels the block if the lease expires. Exiting the block does not
+    release the lease. Expiry is decided by the server's clock, so the clients' clocks need not agree. kazoo
+    counterpart:
+    NonBlockingLease.
+
+    Args:
+        zk: The client.
+        path: The lease's znode.
+        holder: Identifies this holder. Clients that use the same name share the lease.
+        duration_ms: How long the lease lasts after each successful `obtain`.
+        raise_on_expiry: Raise `LeaseExpiredError` from `async with` when the lease expires inside the block. If false,
+            execution continues after the block, as with `trio.move_on_after`; check `cancelled_caught`.
+
+    Attributes:
+        fencing_token: A number that increases each time any holder obtains or renews the lease; 0 until this one does.
+        cancelled_caught: True if the most recent `async with` block was cancelled because the lease expired.
     """
 
-    def __init__(self, zk: Client, path: str, holder: str, *, duration_ms: int) -> None:
+    def __init__(self, zk: Client, path: str, holder: str, *, duration_ms: int, raise_on_expiry: bool = True) -> None:
         self.fencing_token = 0
+        self.cancelled_caught = False
         self._zk = zk
         self._path = paths.validate(path)
         self._holder = holder
         self._duration_ms = duration_ms
+        self._raise_on_expiry = raise_on_expiry
         self._ends_at_s = 0.0
         self._blocks: set[trio.CancelScope] = set()
 
     async def obtain(self) -> bool:
-        """True if the lease is this holder's for `duration_ms` from now on."""
+        """Try to obtain or renew the lease for `duration_ms`, without waiting for another holder.
+
+        Inside `async with lease:`, a renewal also extends the block's deadline.
+
+        Returns:
+            True on success, False if another holder has the lease.
+        """
         return await self._try() == 0
 
     async def _try(self) -> int:
-        """0 if the lease was obtained, otherwise how long to wait before the next try, in ms."""
+        """Try once to obtain the lease. Return 0 on success, or else the milliseconds until it expires."""
         new = lease_value(self._holder, self._duration_ms)
         while True:
             began_s = trio.current_time()
@@ -73,7 +98,7 @@ class Lease(Block):
                     continue
                 executed = Executed(own.czxid, 0, 0, "")
             except BadVersionError:
-                continue  # another client was quicker
+                continue  # lost a race with another client
             self.fencing_token = executed.zxid
             self._ends_at_s = began_s + self._duration_ms / 1000
             for block in self._blocks:
@@ -81,13 +106,14 @@ class Lease(Block):
             return 0
 
     async def _give_back(self, executed: Executed) -> None:
-        """For a caller that was cancelled before it could know that it has the lease."""
+        """Release a lease that was obtained after its caller had been cancelled."""
         _, stat = await self._zk.get(self._path)
         if stat.mzxid == executed.zxid:
             await self._zk.set(self._path, lease_value(self._holder, 0), stat.version)
 
     @asynccontextmanager
     async def _run(self) -> AsyncIterator[None]:
+        self.cancelled_caught = False
         while wait_ms := await self._try():
             with trio.move_on_after(wait_ms / 1000):
                 async with self._zk.watch_exists(self._path) as changes:
@@ -99,8 +125,10 @@ class Lease(Block):
                 yield
             finally:
                 self._blocks.remove(block)
-        if block.cancelled_caught:
+        self.cancelled_caught = block.cancelled_caught
+        if block.cancelled_caught and self._raise_on_expiry:
             raise LeaseExpiredError(
                 f"the lease {self._path} expired after {self._duration_ms} ms, so its block was cancelled; "
-                "raise duration_ms, or renew the lease with obtain() inside the block"
+                "increase duration_ms, renew the lease with obtain() inside the block, "
+                "or pass raise_on_expiry=False to continue after the block"
             )

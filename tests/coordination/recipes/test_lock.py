@@ -203,6 +203,17 @@ async def test_a_lease_outlives_its_session(zk: coordination.Client, other: coor
             await trio.sleep_forever()  # the block ends with the lease
 
 
+async def test_a_lease_can_cancel_its_block_without_raising(zk: coordination.Client, path: str) -> None:
+    lease = Lease(zk, path, "me", duration_ms=50, raise_on_expiry=False)
+    with trio.fail_after(10):
+        async with lease:
+            await trio.sleep_forever()
+    assert lease.cancelled_caught
+    async with lease:
+        pass
+    assert not lease.cancelled_caught
+
+
 @pytest.mark.parametrize("kind", ["read", "lease"])
 async def test_lost_replies(other: coordination.Client, unlucky: coordination.Client, path: str, kind: str) -> None:
     if kind == "lease":
