@@ -1,4 +1,4 @@
-"""`python -m coordination`, and the console script; and what every process of ours needs from the system."""
+"""The entry point for `python -m coordination` and the console script, and the process setup that both packages use."""
 
 import os
 import sys
@@ -10,17 +10,19 @@ error: Windows cannot run this itself, but its Linux can: type `wsl --install` i
 the start menu, and install and run brokerdemo there."""
 
 FILES_MAX = 1 << 20
-"""More than a server needs. Programs that close every possible descriptor when they start take long beyond this."""
+"""The soft limit on open files to request. Higher limits slow down programs that close every descriptor at startup."""
 OPEN_MAX = 10_240
-"""macOS may name no hard limit, and still reject a high soft limit. This one it accepts in every release."""
+"""The fallback limit. macOS may report no hard limit and still reject a high soft limit, but always accepts
+this one.
+"""
 
 
 def prepare() -> None:
-    """Prepare a process of ours: open missing standard streams, and raise its limit of open files. Exits on Windows.
+    """Open any closed standard streams and raise the limit on open files. On Windows, exit with an error.
 
-    This is its first call, before any other import. A shell gives 1024 open files on most of Linux and 256 on macOS,
-    which a cluster of five brokers exceeds. The hard limit is far higher, and a process may raise its own soft limit up
-    to there. Its children inherit that.
+    Call this first, before any other import. The default soft limit is 1024 open files on most Linux systems and 256 on
+    macOS, which a cluster of five brokers exceeds. A process may raise its soft limit up to the much higher hard limit,
+    and its children inherit the new value.
     """
     if not hasattr(os, "fork"):
         print(WINDOWS, file=sys.stderr)
@@ -40,7 +42,9 @@ def prepare() -> None:
 
 
 def _open_standard_streams() -> None:
-    """Put /dev/null in place of a closed stdin, stdout or stderr. The next file or pipe would otherwise become it."""
+    """Open /dev/null for a closed stdin, stdout or stderr, so that the next file opened does not take its
+    descriptor.
+    """
     while (fd := os.open(os.devnull, os.O_RDWR)) <= 2:
         os.set_inheritable(fd, True)
         stream = open(fd, "w" if fd else "r", closefd=False)  # noqa: SIM115
@@ -57,7 +61,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def preload() -> None:
-    """Import what `serve` needs. A process that forks servers calls this first, so that they start within ms."""
+    """Import the server's modules in advance, so that servers forked from this process start within milliseconds."""
     from coordination.cli import preload
 
     preload()

@@ -1,6 +1,6 @@
-"""The command line `coordination`: `serve`, and the commands of `coordination.tools`.
+"""The `coordination` command: `serve`, plus the subcommands in `coordination.tools`.
 
-It uses argparse and imports late, because the start of a server is part of the start of a cluster.
+It uses argparse and lazy imports because the server's startup time adds to that of every cluster.
 """
 
 import argparse
@@ -22,7 +22,7 @@ examples:
 
 
 def milliseconds(text: str) -> int:
-    """The argument type of a duration, with ms as the unit of a number without one."""
+    """Parse a positive duration for argparse and return milliseconds. A number without a unit is milliseconds."""
     try:
         value = duration_ms(text, bare="ms")
     except ValueError as error:
@@ -132,13 +132,13 @@ def _serve(options: argparse.Namespace) -> int:
 
 
 def _my_id(data_dir: str | None) -> str | None:
-    """Return the first line of the file `myid` of an ensemble's member, or None if there is none."""
+    """Return the first line of the `myid` file in `data_dir`, or None if there is no such file."""
     file = None if data_dir is None else Path(data_dir, "myid")
     return read_text(file).partition("\n")[0].strip() if file is not None and file.is_file() else None
 
 
 def _with_directories(words: list[str]) -> list[str]:
-    """For `doctor`: replace a zoo.cfg by the directories that it names."""
+    """Rewrite the arguments of `doctor`, replacing a zoo.cfg path with the data and log directories that it sets."""
     file = next((word for word in words if not word.startswith("-") and Path(word).is_file()), None)
     if file is None:
         return words
@@ -147,7 +147,7 @@ def _with_directories(words: list[str]) -> list[str]:
     try:
         settings = parse_properties(read_text(file, legacy=JAVA))
     except TextFileError:
-        return words  # not a zoo.cfg, and `doctor` will say that it is not a directory either
+        return words  # not a zoo.cfg; `doctor` will report that it is not a directory
     if "dataDir" not in settings:
         return words
     logs = ["--log-dir", settings["dataLogDir"]] if settings.get("dataLogDir") and "--log-dir" not in words else []
@@ -156,9 +156,7 @@ def _with_directories(words: list[str]) -> list[str]:
 
 
 def preload() -> None:
-    """Import what `serve` needs. A process that forks servers calls this first, so that they start within
-    milliseconds.
-    """
+    """Import the server's modules in advance, so that servers forked from this process start within milliseconds."""
     import coordination.server.main  # noqa: F401
 
 

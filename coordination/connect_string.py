@@ -1,4 +1,4 @@
-"""Connect strings: `host:port,[::1]:port,host/chroot`.
+"""Parses ZooKeeper connect strings such as `host:port,[::1]:port,host/chroot`.
 
 ZooKeeper counterpart: ConnectStringParser.
 """
@@ -13,7 +13,9 @@ DEFAULT_PORT = 2181
 
 @dataclass(frozen=True, slots=True)
 class ConnectString:
-    """The servers in the given order, and the chroot, which is empty for none."""
+    """A parsed connect string: the server addresses in their original order, and the chroot (empty if there
+    is none).
+    """
 
     text: str
     addresses: tuple[tuple[str, int], ...]
@@ -21,26 +23,27 @@ class ConnectString:
 
     @property
     def hosts(self) -> str:
-        """The servers as text, each with its port."""
+        """The comma-separated `host:port` list, without the chroot."""
         return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in self.addresses)
 
     def server_path(self, path: str) -> str:
-        """Return the path with the chroot, as the server knows it."""
+        """Convert a client path to a server path by prepending the chroot."""
         if not self.chroot:
             return path
         return self.chroot if path == "/" else self.chroot + path
 
     def client_path(self, path: str) -> str:
-        """Return the path without the chroot. A path outside the chroot stays as it is."""
+        """Convert a server path to a client path by removing the chroot. A path outside the chroot is unchanged."""
         if not self.chroot or not paths.is_under(path, self.chroot):
             return path
         return path[len(self.chroot) :] or "/"
 
 
 def parse(text: str) -> ConnectString:
-    """Parse a connect string. The default port is 2181, and a port alone is one of this machine.
+    """Parse a connect string. The port defaults to 2181, and a bare port number means localhost.
 
-    LocalProtocolError: the message says what is wrong.
+    Raises:
+        LocalProtocolError: The string is malformed.
     """
     hosts, slash, chroot = text.strip().partition("/")
     if slash and chroot:
@@ -56,7 +59,7 @@ def parse(text: str) -> ConnectString:
 
 def _address(part: str, text: str) -> tuple[str, int]:
     if part.isascii() and part.isdigit():
-        part = f"localhost:{part}"  # a port of this machine
+        part = f"localhost:{part}"
     host, port = part, ""
     if part.startswith("["):
         host, bracket, port = part[1:].partition("]")

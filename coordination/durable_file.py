@@ -1,4 +1,4 @@
-"""Files that are replaced as a whole, and whose names survive a crash."""
+"""Helpers for syncing, renaming and atomically replacing files so that the result survives a crash."""
 
 import errno
 import fcntl
@@ -12,27 +12,27 @@ _FULL_SYNC = getattr(fcntl, "F_FULLFSYNC", None)
 
 
 def fsync(fd: int) -> None:
-    """Make a file durable, given its descriptor.
+    """Flush a file to stable storage.
 
-    On macOS `os.fsync` leaves the data in the drive's own cache, which a power failure empties. F_FULLFSYNC empties it
-    in time. It takes some milliseconds, and is what Apache ZooKeeper gets from Java there.
+    On macOS, `os.fsync` leaves the data in the drive's cache, where a power failure loses it, so this uses F_FULLFSYNC.
+    That takes a few milliseconds, and is also what Java does for Apache ZooKeeper there.
     """
     if _FULL_SYNC is not None:
         try:
             fcntl.fcntl(fd, _FULL_SYNC)
             return
         except OSError as error:
-            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # a network drive
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # unsupported, as on a network drive
                 raise
     os.fsync(fd)
 
 
 datasync = getattr(os, "fdatasync", fsync)
-"""The same without the time stamps. The length is included."""
+"""Like `fsync`, but may skip metadata such as timestamps. The file's length is still flushed."""
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in a directory durable. A new, renamed or removed file survives a crash only after this."""
+    """Fsync a directory. Creating, renaming or deleting a file is durable only after this."""
     fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fsync(fd)
@@ -41,7 +41,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def rename(source: Path, target: Path) -> None:
-    """Rename a file within its directory, durably. `target` is replaced if it exists."""
+    """Rename a file within its directory, replacing `target` if it exists, and fsync the directory."""
     source.replace(target)
     sync_directory(target.parent)
 
@@ -49,11 +49,15 @@ def rename(source: Path, target: Path) -> None:
 def replace_file(
     path: str | Path, content: str | bytes, *, sync: bool = True, mode: int = 0o666, like: os.stat_result | None = None
 ) -> None:
-    """Write a whole file, so that a reader finds the old content or the new content and nothing in between.
+    """Replace a file atomically, so that a reader sees either the old content or the new content.
 
-    With `sync` the new content also survives a power failure when the call returns. Without it the call takes
-    microseconds, and the guarantee covers the end of the process but not of the machine. `mode` is subject to the
-    umask. With `like` the file gets exactly that file's mode instead, and its owner as far as this process may.
+    Args:
+        path: The file to create or replace.
+        content: The new content.
+        sync: Also make the new content survive a power failure. Without it the call takes microseconds, and protects
+            against a crash of the process but not of the machine.
+        mode: The new file's permissions, subject to the umask.
+        like: Copy the exact permissions from this stat result instead, and the owner if this process is allowed to.
     """
     path = Path(path)
     unfinished = path.with_name(f".{path.name}.tmp")

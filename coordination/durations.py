@@ -1,6 +1,6 @@
-"""Durations as people write them: `250ms`, `1.5s`, `1 s`, `1m30s`. Text in, milliseconds out.
+"""Parses durations such as `250ms`, `1.5s`, `1 s` and `1m30s` into milliseconds.
 
-A number without a unit means milliseconds, as in the settings of ZooKeeper and Kafka. Below 100 it is rejected:
+A number without a unit means milliseconds, as in ZooKeeper's and Kafka's settings. Such a number is rejected below 100:
 3 probably means seconds, and a timeout that is wrong by a factor of 1000 looks like a broken cluster.
 """
 
@@ -14,9 +14,9 @@ _MS_MAX = 1 << 50
 
 
 def parse_ms(text: str | float, *, bare: str = "") -> int:
-    """Whole milliseconds; ValueError, with what to write instead, for what is no duration.
+    """Parse a duration and return whole milliseconds. Raise ValueError if `text` is not a valid duration.
 
-    `bare` is the unit of numbers without one, for an option that has always had one.
+    If `bare` is given, it is the unit of numbers without one, and small numbers are accepted.
     """
     written = str(text).strip()
     if _NUMBER.fullmatch(written):
@@ -27,5 +27,5 @@ def parse_ms(text: str | float, *, bare: str = "") -> int:
         raise ValueError(f"{written!r} is not a duration: write it like 250ms, 2s or 1m")
     total_ms = sum(float(number) * _UNIT_MS[unit] for number, unit in _PART.findall(written))
     if total_ms > _MS_MAX:
-        raise ValueError(f"{written[:20]!r} is longer than anybody waits")
+        raise ValueError(f"{written[:20]!r} is too long for a duration")
     return round(total_ms)

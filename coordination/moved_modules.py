@@ -1,8 +1,7 @@
-"""Keeps the names of released modules importable after their contents have moved to another module.
+"""Keeps the old names of released modules importable after their contents have moved.
 
-Programs import such a name, and some list a package with `pkgutil`. Both ask the finder of each entry of the package's
-`__path__`. So the package gets one more entry, which is not a directory, and whose finder knows the earlier names.
-The present module is imported only when a program asks for it.
+Both `import` and `pkgutil` consult the finder of each entry in a package's `__path__`. So the package gets one extra
+entry, which is not a real directory and whose finder knows the old names. The new module is imported only on demand.
 """
 
 import sys
@@ -13,7 +12,10 @@ from types import ModuleType
 
 
 def keep_importable(package: str, earlier_names: Mapping[str, str]) -> None:
-    """`earlier_names` has each present module with the names that it had in `package`, separated by spaces."""
+    """Make old submodule names of `package` import the modules that replaced them.
+
+    `earlier_names` maps the full name of each current module to its old names in `package`, separated by spaces.
+    """
     search_path = sys.modules[package].__path__
     entry = f"{search_path[0]}/<moved>"
     search_path.append(entry)
@@ -22,7 +24,7 @@ def keep_importable(package: str, earlier_names: Mapping[str, str]) -> None:
 
 
 class _Importer:
-    """A path entry finder, and the loader of what it finds."""
+    """A path entry finder and loader that resolves old module names to the current modules."""
 
     def __init__(self, present: Mapping[str, str]) -> None:
         self._present = present
@@ -34,7 +36,7 @@ class _Importer:
         return ModuleSpec(fullname, self) if fullname in self._present else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """Python creates an empty module, which `exec_module` replaces."""
+        """Let Python create a default module, which `exec_module` then replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
         sys.modules[module.__name__] = import_module(self._present[module.__name__])

@@ -1,9 +1,9 @@
-"""Znode paths: validation, parents, names.
+"""Functions for validating, splitting and joining znode paths.
 
 ZooKeeper counterparts: PathUtils, ZKUtil.
 
-A valid path is absolute, and has no empty, `.` or `..` name and no trailing slash. The characters that are not allowed
-are those of PathUtils.validatePath.
+A valid path is absolute, and has no empty, `.` or `..` component and no trailing slash. The forbidden characters are
+the same as in PathUtils.validatePath.
 """
 
 import re
@@ -12,7 +12,7 @@ from coordination.errors import BadArgumentsError
 
 SEQUENCE_DIGITS = 10
 
-# One match validates a path quickly. `_FAULT` finds the reason after it has failed.
+# `_VALID` is the fast check. `_FAULT` runs only after that fails, to find the reason.
 # Characters beyond U+FFFF are invalid because Java's validatePath sees their surrogates.
 _BAD = "\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff\U00010000-\U0010ffff"
 _VALID = re.compile(rf"/|(?:/(?!\.{{1,2}}(?:/|\Z))[^/{_BAD}]+)+")
@@ -27,7 +27,7 @@ def is_valid(path: str) -> bool:
 
 
 def why_invalid(path: str) -> str:
-    """Return what PathUtils.validatePath finds wrong with `path`, or an empty string."""
+    """Return ZooKeeper's error message for an invalid path, or an empty string if `path` is valid."""
     if is_valid(path):
         return ""
     if not path:
@@ -43,7 +43,7 @@ def why_invalid(path: str) -> str:
 
 
 def validate(path: str) -> str:
-    """Return `path`. BadArgumentsError: it is not a znode path."""
+    """Return `path` unchanged. Raise BadArgumentsError if it is not a valid znode path."""
     if _VALID.fullmatch(path) is None:
         raise BadArgumentsError(path, why_invalid(path))
     return path
@@ -55,7 +55,7 @@ def parent_of(path: str) -> str:
 
 
 def name_of(path: str) -> str:
-    """Return the last name of a path, which is empty for the root."""
+    """Return the last component of a path, or an empty string for the root."""
     return path[path.rfind("/") + 1 :]
 
 
@@ -64,10 +64,10 @@ def join(parent: str, name: str) -> str:
 
 
 def with_sequence(path: str, number: int) -> str:
-    """Return the name of a sequential znode. A negative number, after an overflow, appears as in Java."""
+    """Append a ten-digit sequence number to `path`. A negative number, after an overflow, is formatted as in Java."""
     return f"{path}{number:0{SEQUENCE_DIGITS}d}"
 
 
 def is_under(path: str, top: str) -> bool:
-    """Tell whether `path` is `top` or below it."""
+    """Return whether `path` is `top` or one of its descendants."""
     return path == top or top == "/" or path.startswith(top + "/")

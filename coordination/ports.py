@@ -9,10 +9,11 @@ _LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def check_free(host: str, port: int) -> None:
-    """Raise OSError if a server could not listen on this address, with EADDRINUSE if another program does.
+    """Raise OSError if a server cannot listen on this address. The errno is EADDRINUSE if the port is taken.
 
-    Servers set SO_REUSEADDR, so that they can restart at once. On macOS that also lets them bind 127.0.0.1:2181 while
-    another program listens on *:2181, and take its clients. So a port that can be bound must also refuse connections.
+    Servers set SO_REUSEADDR so that they can restart immediately. On macOS that also lets them bind 127.0.0.1:2181
+    while
+    another program listens on *:2181, and steal its clients. So a free port must also refuse connections.
     """
     family, kind, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
     with socket.socket(family, kind) as trial:
@@ -24,6 +25,6 @@ def check_free(host: str, port: int) -> None:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.settimeout(PROBE_TIMEOUT_S)
         target = (_LOOPBACK_OF.get(str(address[0]), address[0]), *address[1:])
-        # A socket that happens to get `port` as its own port connects to itself.
+        # If the probe's ephemeral port happens to be `port`, it connects to itself.
         if probe.connect_ex(target) == 0 and probe.getsockname()[1] != port:
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))

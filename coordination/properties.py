@@ -1,8 +1,8 @@
-"""Properties files, such as zoo.cfg: their format, and their values as numbers, ports, flags, sizes and log levels.
+"""Parses Java properties files such as zoo.cfg, and converts their values to numbers, flags, sizes and log levels.
 
 Java counterpart: java.util.Properties. ZooKeeper counterpart: the parsing in QuorumPeerConfig.
 
-A key ends at `=`, `:` or a blank. `#` and `!` begin comments. A line that ends with an odd number of backslashes
+A key ends at `=`, `:` or whitespace. `#` and `!` begin comments. A line that ends with an odd number of backslashes
 continues on the next line. `\\t`, `\\n`, `\\r`, `\\f` and `\\uXXXX` are escapes; before any other character a
 backslash is dropped. If a key occurs twice, the later value wins.
 """
@@ -25,7 +25,7 @@ def decode(data: bytes) -> str:
 
 
 def parse_properties(text: str) -> dict[str, str]:
-    """Parse a text into keys and values, without the blanks around them. Invalid escapes are taken literally."""
+    """Parse a properties file into a dict, with whitespace stripped. Invalid escapes are taken literally."""
     found: dict[str, str] = {}
     for _, _, line in _logical_lines(text):
         key, value = _split(line)
@@ -34,12 +34,12 @@ def parse_properties(text: str) -> dict[str, str]:
 
 
 def lines_of(text: str) -> dict[str, int]:
-    """The number of the line that each key's value comes from, counted from 1."""
+    """Map each key to the 1-based number of the line that sets its value."""
     return {_key_of(line): first for first, _, line in _logical_lines(text)}
 
 
 def without_keys(text: str, unwanted: Callable[[str], bool]) -> str:
-    """Return `text` without the lines of some keys. Comments and all other lines stay as they are."""
+    """Return `text` without the entries whose keys satisfy `unwanted`. Comments and other lines are kept."""
     dropped = {
         number
         for first, last, line in _logical_lines(text)
@@ -54,7 +54,7 @@ def _key_of(line: str) -> str:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, int, str]]:
-    """Yield each entry with its continuation lines joined, after the numbers of its first and last line."""
+    """Yield (first line number, last line number, text) for each entry, with continuation lines joined."""
     pending, begin, number = "", 0, 0
     for number, raw in enumerate(_LINE_END.split(text), 1):
         line = raw.lstrip(" \t\f")
@@ -73,7 +73,7 @@ def _logical_lines(text: str) -> Iterator[tuple[int, int, str]]:
 
 
 def _split(line: str) -> tuple[str, str]:
-    """Split a line at the first separator without a backslash before it. Blanks around the separator are dropped."""
+    """Split an entry into key and value at the first unescaped separator, dropping the whitespace around it."""
     end, size = 0, len(line)
     while end < size and line[end] not in "=: \t\f":
         end += 2 if line[end] == "\\" else 1
@@ -111,9 +111,9 @@ PORT_MAX = 65535
 ALL_ADDRESSES = "0.0.0.0"
 ALL_ADDRESSES_IPV6 = "::"  # includes IPv4
 _UNITS = {"": 1, "B": 1, "K": 1 << 10, "KB": 1 << 10, "M": 1 << 20, "MB": 1 << 20, "G": 1 << 30, "GB": 1 << 30}
-_INTEGER = re.compile(r"[+-]?([0-9]{1,40}|0[xX][0-9a-fA-F]{1,32})")  # 0x... as Java's Integer.getInteger takes it
+_INTEGER = re.compile(r"[+-]?([0-9]{1,40}|0[xX][0-9a-fA-F]{1,32})")  # hexadecimal, as in Integer.getInteger
 _LEADING_KEY = re.compile(r"[\w.-]*\w")
-# The levels of log4j and logback.
+# Maps the level names of log4j and logback to this project's.
 _LEVELS = {
     "ALL": "debug",
     "TRACE": "debug",
@@ -128,15 +128,15 @@ _LEVELS = {
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine reaches `host`. Names are not resolved."""
+    """Return whether `host` is a loopback address or `localhost`. Host names are not resolved."""
     return host.startswith("127.") or host.lower() in ("localhost", "::1", "[::1]")
 
 
 class ConfigError(Exception):
-    """The settings cannot be used. The message begins with the key, if there is one, and says why and what to do."""
+    """The configuration is invalid. The message starts with the offending key, if any, and suggests a fix."""
 
     def located(self, places: Mapping[str, str]) -> str:
-        """The message with the file and line of its key in front. `places`: `file:line` by key."""
+        """Return the message, prefixed with the location of its key. `places` maps each key to `file:line`."""
         message = str(self)
         key = _LEADING_KEY.match(message)
         place = "" if key is None else places.get(key[0].removeprefix("zookeeper."), "")
@@ -144,17 +144,17 @@ class ConfigError(Exception):
 
 
 class ConfigReader:
-    """Reads the values of a mapping. Every method raises `ConfigError` if a value cannot be used.
+    """Reads typed values from a mapping of settings. Every method raises `ConfigError` for an invalid value.
 
-    The error names the key, its value, and what is allowed. Keys that may hold a secret are not read with this class.
+    The error quotes the value, so do not use this class for keys that may hold a secret.
     """
 
     def __init__(self, values: Mapping[str, str]) -> None:
         self._values = values
         self.read: set[str] = set()
-        """The keys that were asked for."""
+        """The keys that have been looked up so far."""
         self.effective: dict[str, str] = {}
-        """Their values or defaults, but for empty ones."""
+        """The value or default of each key that has been read, unless it is empty."""
 
     def has(self, key: str) -> bool:
         self.read.add(key)
@@ -179,11 +179,11 @@ class ConfigReader:
         return number
 
     def port(self, key: str, default: int) -> int:
-        """A port number; 0 lets the system choose one."""
+        """Return a port number from 0 to 65535, where 0 lets the system choose."""
         return self.integer(key, default, at_least=0, at_most=PORT_MAX)
 
     def host(self, key: str, default: str) -> str:
-        """Return a host name or address. An IPv6 address may stand in brackets."""
+        """Return a host name or IP address, without the brackets that may surround an IPv6 address."""
         return self.text(key, default).removeprefix("[").removesuffix("]") or default
 
     def flag(self, key: str, default: bool) -> bool:
@@ -195,7 +195,7 @@ class ConfigReader:
         return False
 
     def size(self, key: str, default: str) -> int:
-        """A number of bytes, from texts such as `256MB`, `64K` or `1000`."""
+        """Return a size in bytes, parsed from a value such as `256MB`, `64K` or `1000`."""
         raw = self.text(key, default).upper()
         digits = raw.rstrip("BKMG ")
         unit = raw[len(digits) :].strip()
@@ -204,7 +204,7 @@ class ConfigReader:
         return int(digits) * _UNITS[unit]
 
     def names(self, key: str) -> tuple[str, ...]:
-        """A list of names, separated by commas."""
+        """Return the items of a comma-separated list."""
         return tuple(each.strip() for each in self.text(key, "").split(",") if each.strip())
 
     def level(self, key: str, default: str) -> str:

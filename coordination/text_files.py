@@ -1,8 +1,9 @@
-"""The one reader of the text that users write: settings, scripts, plans and standard input.
+"""Reads and rewrites the text that users supply: settings, scripts, plans and standard input.
 
 Editors and shells save the same text in many forms. Every function here accepts UTF-8 with or without a byte order mark
-(BOM), UTF-16 and UTF-32 as PowerShell writes them, Windows line ends, and a last line without a line end. Every problem
-is a `TextFileError` that names the file and, if there is one, the line. No message quotes the text: it may be secret.
+(BOM), UTF-16 and UTF-32 as PowerShell writes them, Windows line endings, and a missing final newline. Every problem is
+raised as a `TextFileError` that names the file and, if known, the line. Messages never quote the text, which may be
+secret.
 """
 
 import codecs
@@ -19,12 +20,12 @@ LINE_BYTES_MAX = 64 << 20
 JSON_DEPTH_MAX = 400  # leaves room for the recursion of whatever prints or copies the value
 
 WINDOWS = "cp1252"
-"""The legacy encoding of most formats: what Notepad and Excel call ANSI."""
+"""The fallback encoding for most formats, which Notepad and Excel call ANSI."""
 JAVA = "latin-1"
-"""The legacy encoding of properties files."""
+"""The fallback encoding for Java properties files."""
 
 _CHUNK_BYTES = 1 << 16
-# UTF-32 comes first, because its little-endian BOM begins with that of UTF-16.
+# UTF-32 must come first, because its little-endian BOM starts with the UTF-16 one.
 _BOMS = {
     codecs.BOM_UTF32_LE: "utf-32-le",
     codecs.BOM_UTF32_BE: "utf-32-be",
@@ -37,7 +38,10 @@ _Path = str | os.PathLike[str]
 
 
 class TextFileError(ValueError):
-    """A file or stream cannot be used. The message is `name:line: reason`, or `name: reason` if `line` is None."""
+    """A file or stream cannot be read or parsed.
+
+    The message is `name:line: reason`, or `name: reason` without a line.
+    """
 
     def __init__(self, name: _Path, reason: str, line: int | None = None) -> None:
         super().__init__(name, reason, line)
@@ -57,12 +61,15 @@ def read_text(path: _Path, *, legacy: str = WINDOWS, bytes_max: int = FILE_BYTES
 
 
 def read_stream(stream: BinaryIO, name: str = "stdin", *, bytes_max: int = FILE_BYTES_MAX) -> str:
-    """Read a stream such as `sys.stdin.buffer` to its end, and return its text as `read_text` does."""
+    """Read a stream such as `sys.stdin.buffer` to the end, and decode it in the same way as `read_text`."""
     return decode(_read_at_most(stream, name, bytes_max), name)
 
 
 def read_bytes(path: _Path, *, bytes_max: int = FILE_BYTES_MAX) -> bytes:
-    """Return the bytes of a file that may be binary, such as a key store. Raises as `read_text` does."""
+    """Return the bytes of a file that may be binary, such as a key store.
+
+    Raises `TextFileError` if the file cannot be read or is larger than `bytes_max`.
+    """
     if "\0" in os.fspath(path):
         raise TextFileError(repr(os.fspath(path)), "a file name cannot contain NUL")
     try:
@@ -73,7 +80,7 @@ def read_bytes(path: _Path, *, bytes_max: int = FILE_BYTES_MAX) -> bytes:
 
 
 def without_bom(data: bytes) -> bytes:
-    """Convert text that begins with a BOM to plain UTF-8, and return all other bytes unchanged. For secrets and PEM."""
+    """Convert data that starts with a BOM to plain UTF-8, and return other data unchanged. Used for secrets and PEM."""
     bom = next(filter(data.startswith, _BOMS), None)
     return data if bom is None else data[len(bom) :].decode(_BOMS[bom], "replace").encode()
 
@@ -88,14 +95,14 @@ def _read_at_most(stream: BinaryIO, name: _Path, bytes_max: int) -> bytes:
 
 
 def _chunks(stream: BinaryIO) -> Iterator[bytes]:
-    """Yield bytes as they arrive. The `read` of a buffered stream would wait for a full chunk."""
+    """Yield chunks of a stream as they arrive. This prefers `read1`, because `read` waits for a full chunk."""
     read = getattr(stream, "read1", stream.read)
     while chunk := read(_CHUNK_BYTES):
         yield chunk
 
 
 def decode(data: bytes, name: _Path, *, legacy: str = WINDOWS) -> str:
-    """Return the text of a file's bytes, as `read_text` does. `name` is for error messages."""
+    """Decode a file's bytes in the same way as `read_text`. `name` is used in error messages."""
     bom, encoding = _encoding_of(data, legacy)
     try:
         text = data[len(bom) :].decode(encoding)
@@ -103,7 +110,7 @@ def decode(data: bytes, name: _Path, *, legacy: str = WINDOWS) -> str:
         line = error.object[: error.start].decode(encoding).count("\n") + 1
         expected = encoding if encoding != legacy else "utf-8"
         raise TextFileError(name, f"not valid {expected.upper()} text. Save the file as UTF-8.", line) from None
-    # Joining files with `cat` leaves their BOMs at the beginnings of lines.
+    # Files joined with `cat` have BOMs at the start of later lines.
     text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\n\ufeff", "\n").lstrip("\ufeff")
     if (nul := text.find("\0")) >= 0:
         reason = "has a NUL character: the file is binary, or a part of it is UTF-16. Save it as UTF-8 text."
@@ -134,11 +141,13 @@ def _encoding_of(data: bytes, legacy: str) -> _Encoding:
 
 
 def rewrite(path: _Path, text: str, *, legacy: str = WINDOWS, like: _Path | None = None) -> None:
-    """Replace a user's file atomically and durably, and keep its encoding, BOM, line ends, mode and owner.
+    """Replace a user's file atomically and durably, keeping its encoding, BOM, line endings, mode and owner.
 
-    `text` has `\\n` line ends. If `path` is a symbolic link, its target is replaced. With `like`, all of this is copied
-    from that file instead, as for a backup. If there is no file to copy it from, or the legacy encoding lacks a
-    character, the text is written as UTF-8. Raises `OSError`, or `TextFileError` if the old file cannot be read.
+    `text` must use `\\n` line endings. If `path` is a symbolic link, its target is replaced. With `like`, the
+    properties
+    are copied from that file instead, as for a backup. The text is written as UTF-8 if there is no file to copy from,
+    or
+    if the legacy encoding cannot represent it. Raises `OSError`, or `TextFileError` if the old file cannot be read.
     """
     model = like or path
     if not os.path.exists(model):
@@ -156,7 +165,10 @@ def rewrite(path: _Path, text: str, *, legacy: str = WINDOWS, like: _Path | None
 
 
 def append_line(path: _Path, line: str, *, legacy: str = WINDOWS) -> None:
-    """Add a line to a file, in the file's encoding, and first end its last line if necessary. Raises as `rewrite`."""
+    """Append a line to a file in the file's own encoding, adding a missing final newline first.
+
+    This rewrites the whole file, and raises the same errors as `rewrite`.
+    """
     old = read_text(path, legacy=legacy) if os.path.exists(path) else ""
     rewrite(path, f"{old}{line}\n", legacy=legacy)
 
@@ -164,8 +176,8 @@ def append_line(path: _Path, line: str, *, legacy: str = WINDOWS) -> None:
 class LineSplitter:
     """Splits a stream into lines as its chunks arrive, with bounded memory and without I/O.
 
-    Lines are bytes, because records and znode values need not be text. A stream that begins with the BOM of UTF-16 or
-    UTF-32 is converted to UTF-8. Any other stream stays as it is, apart from a BOM of UTF-8 and the line ends.
+    Lines are bytes, because records and znode values need not be text. A stream that starts with a UTF-16 or UTF-32 BOM
+    is converted to UTF-8. Any other stream is passed through, minus its line endings and a UTF-8 BOM.
     """
 
     def __init__(self, name: str = "stdin", *, line_bytes_max: int = LINE_BYTES_MAX) -> None:
@@ -175,12 +187,13 @@ class LineSplitter:
         self._decoder: codecs.IncrementalDecoder | None = None
         self._unfinished = bytearray()
         self.lines_read = 0
-        """The number of the line that was yielded last, counted from 1."""
+        """The number of lines yielded so far."""
 
     def feed(self, chunk: bytes) -> Iterator[bytes]:
-        """Yield the lines that `chunk` completes, without their line ends. An empty chunk ends the stream.
+        """Yield the lines that `chunk` completes, without their line endings. An empty chunk ends the stream.
 
-        Raises `TextFileError` at a line that is too long or cannot be converted, after the lines before it.
+        A line that is too long or cannot be decoded raises `TextFileError`, after the preceding lines have been
+        yielded.
         """
         data, damaged = self._as_utf8(chunk)
         *lines, rest = data.split(b"\n")
@@ -199,11 +212,11 @@ class LineSplitter:
         if len(self._unfinished) > self._line_bytes_max + len(b"\r"):
             raise self._too_long()
         if damaged:
-            reason = "begins as UTF-16 or UTF-32 text, but this line is not. Convert the input to UTF-8."
+            reason = "the input starts as UTF-16 or UTF-32, but this line is invalid. Convert it to UTF-8."
             raise TextFileError(self._name, reason, self.lines_read + 1)
 
     def _as_utf8(self, chunk: bytes) -> tuple[bytes, bool]:
-        """Return what can be converted of `chunk`, and whether something invalid follows it."""
+        """Convert as much of `chunk` as possible to UTF-8. Return the bytes, and whether invalid data follows them."""
         final = not chunk
         if self._head is not None:
             chunk = self._head + chunk
@@ -236,10 +249,10 @@ def read_lines(stream: BinaryIO, name: str = "stdin", *, line_bytes_max: int = L
 
 
 def parse_json(text: str | bytes, name: _Path, *, line: int | None = None) -> Any:
-    """Parse JSON that a user wrote into a value that can be written as JSON again.
+    """Parse user-supplied JSON strictly, so that the result can be serialized as JSON again.
 
-    Unlike `json.loads` it rejects NaN, infinite numbers and more than `JSON_DEPTH_MAX` levels of nesting, and raises
-    only `TextFileError`. `line` is the number of the line that `text` is, if the file has one value on each line.
+    Unlike `json.loads`, this rejects NaN, infinities and more than `JSON_DEPTH_MAX` levels of nesting, and raises only
+    `TextFileError`. For a file with one value per line, pass the line number in `line`.
     """
     too_deep = TextFileError(name, f"JSON is nested deeper than the limit of {JSON_DEPTH_MAX} levels", line)
     try:

@@ -1,10 +1,10 @@
-"""TLS context: creates the SSLContext of the client port from the `ssl.*` settings and their files.
+"""Builds SSLContexts for servers and clients from ZooKeeper's `ssl.*` settings.
 
-ZooKeeper counterpart: X509Util and ClientX509Util.
+ZooKeeper counterparts: X509Util, ClientX509Util.
 
-(1) Settings that this server does not support, such as revocation checks and Java key stores, are rejected.
-(2) A private key from a PKCS#12 file is not written to the disk, and no error message contains a password.
-(3) The protocol is TLS 1.3, or 1.2 if the settings ask for it, without renegotiation and compression.
+* Unsupported settings, such as revocation checks and Java key stores, are rejected rather than ignored.
+* A private key from a PKCS#12 file is never written to disk unencrypted, and no error message contains a password.
+* The protocol is TLS 1.3 unless the settings enable 1.2. Renegotiation and compression are disabled.
 """
 
 import os
@@ -31,7 +31,7 @@ TLS_13_SUITES = frozenset(
         ("AES_128_CCM_8", 256),
     )
 )
-DEFAULT_PROTOCOLS = ("TLSv1.3",)  # as ZooKeeper 3.9 on a Java that has it (X509Util.defaultTlsProtocol)
+DEFAULT_PROTOCOLS = ("TLSv1.3",)  # as in ZooKeeper 3.9 on a recent Java (X509Util.defaultTlsProtocol)
 PEM, PKCS12, JKS = "PEM", "PKCS12", "JKS"
 
 _STORE_KEYS = ("location", "type", "password", "passwordPath")
@@ -55,7 +55,7 @@ KEYS = frozenset(
 
 
 class TlsError(Exception):
-    """The TLS settings cannot be used. The message says why and what to do."""
+    """The TLS settings are invalid. The message gives the reason and suggests a fix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,25 +64,25 @@ class TlsSettings:
     key_store_type: str = ""
     key_store_password: Secret | None = None
     private_key: Path | None = None
-    """The file of the private key, if the key store is a PEM file without it."""
+    """A separate private key file, for a PEM key store that contains only the certificate."""
     trust_store: Path | None = None
     trust_store_type: str = ""
     trust_store_password: Secret | None = None
     client_auth: str = NEED
     verify_host: bool = True
-    """Where this server connects to another one, the other one's certificate must name its host."""
+    """On outgoing connections, require the peer's certificate to match its host name."""
     verify_client_host: bool = False
     protocols: tuple[str, ...] = DEFAULT_PROTOCOLS
     ciphers: tuple[str, ...] = ()
 
     @property
     def files(self) -> tuple[Path, ...]:
-        """The files that the context is created from."""
+        """The key store, private key and trust store files that are configured."""
         return tuple(each for each in (self.key_store, self.private_key, self.trust_store) if each is not None)
 
 
 def settings_from(values: Mapping[str, str]) -> TlsSettings:
-    """Parse the `ssl.*` keys, without the prefix `zookeeper.`. Raises `TlsError`."""
+    """Parse the `ssl.*` settings, given without their `zookeeper.` prefix. Raise `TlsError` if one is invalid."""
     for key, why in (
         ("ssl.crl", "this server does not check revocation lists"),
         ("ssl.ocsp", "this server does not check revocation by OCSP"),
@@ -95,12 +95,12 @@ def settings_from(values: Mapping[str, str]) -> TlsSettings:
         raise TlsError(f"ssl.authProvider={values['ssl.authProvider']}: this server has x509 only. Remove the line")
     client_auth = values.get("ssl.clientAuth", NEED).strip().lower() or NEED
     if client_auth not in _VERIFY:
-        raise TlsError(f"ssl.clientAuth={client_auth}: take one of {', '.join(_VERIFY)}")
+        raise TlsError(f"ssl.clientAuth={client_auth}: use one of {', '.join(_VERIFY)}")
     key = "ssl.enabledProtocols" if values.get("ssl.enabledProtocols") else "ssl.protocol"
     protocols = _list(values.get(key, ""))
     wrong = [each for each in protocols if each not in _VERSIONS]
     if wrong:
-        raise TlsError(f"{key}: there is no {', '.join(wrong)} here. Use {' or '.join(_VERSIONS)} or both")
+        raise TlsError(f"{key}: {', '.join(wrong)} is not supported. Use {' or '.join(_VERSIONS)} or both")
     verify_host = _true(values, "ssl.hostnameVerification", "true")
     return TlsSettings(
         key_store=_path(values, "ssl.keyStore.location"),
@@ -135,7 +135,7 @@ def _path(values: Mapping[str, str], key: str) -> Path | None:
 
 
 def _password(values: Mapping[str, str], store: str) -> Secret | None:
-    """The value of `<store>.password`, or the content of the file that `<store>.passwordPath` names."""
+    """Return a store's password: the content of the `<store>.passwordPath` file, or else `<store>.password`."""
     path = values.get(f"{store}.passwordPath", "").strip()
     if path:
         try:
@@ -152,7 +152,7 @@ def _password(values: Mapping[str, str], store: str) -> Secret | None:
 
 
 def server_context(settings: TlsSettings) -> ssl.SSLContext:
-    """Create the context for TLS clients. Raises `TlsError`, which names the setting and the file."""
+    """Create the context for accepting TLS connections. Raise `TlsError` if a setting or file is invalid."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_CIPHER_SERVER_PREFERENCE
     context.verify_mode = _VERIFY[settings.client_auth]
@@ -161,9 +161,9 @@ def server_context(settings: TlsSettings) -> ssl.SSLContext:
 
 
 def client_context(settings: TlsSettings) -> ssl.SSLContext:
-    """Create the context with which a server or a tool connects to a server. Raises `TlsError` like `server_context`.
+    """Create the context for outgoing TLS connections. Raise `TlsError` if a setting or file is invalid.
 
-    A tool may have no certificate of its own.
+    The key store is optional, because a tool may have no certificate of its own.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = settings.verify_host
@@ -175,7 +175,7 @@ def _configure(context: ssl.SSLContext, settings: TlsSettings) -> None:
     versions = sorted(_VERSIONS[each] for each in settings.protocols)
     context.minimum_version, context.maximum_version = versions[0], versions[-1]
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
-    # As in Java, every certificate in the trust store is trusted, also if it is not the root of an authority.
+    # As in Java, trust every certificate in the trust store, even one that is not a root CA.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if settings.ciphers:
         _set_ciphers(context, settings.ciphers)
@@ -186,7 +186,7 @@ def _configure(context: ssl.SSLContext, settings: TlsSettings) -> None:
 
 
 def _set_ciphers(context: ssl.SSLContext, names: tuple[str, ...]) -> None:
-    """Choose the cipher suites of TLS 1.2, by Java's names. OpenSSL enables those of TLS 1.3 in any case."""
+    """Select the TLS 1.2 cipher suites by their Java names. OpenSSL always enables the TLS 1.3 suites."""
     older = []
     for name in names:
         if name in TLS_13_SUITES:
@@ -194,7 +194,7 @@ def _set_ciphers(context: ssl.SSLContext, names: tuple[str, ...]) -> None:
         try:
             context.set_ciphers(_openssl_name(name))
         except ssl.SSLError:
-            raise TlsError(f"ssl.ciphersuites: {name} is not known here. Choose others, or leave it out") from None
+            raise TlsError(f"ssl.ciphersuites: {name} is not supported. Choose others, or remove the line") from None
         older.append(_openssl_name(name))
     if older:
         context.set_ciphers(":".join(older))
@@ -250,7 +250,7 @@ def _read(path: Path, where: str) -> bytes:
 
 
 def _type_of(data: bytes, configured: str, where: str) -> str:
-    """The type of a store, PEM or PKCS12, from its content. Raises `TlsError` if the settings say something else."""
+    """Detect whether a store is PEM or PKCS12. Raise `TlsError` for a Java key store, or if `configured` differs."""
     if data[:4] == b"\xfe\xed\xfe\xed":
         found = JKS
     elif data[:1] == b"\x30":
@@ -269,7 +269,10 @@ def _type_of(data: bytes, configured: str, where: str) -> str:
 
 @contextmanager
 def _key_in_pem(key_store: Path, settings: TlsSettings, where: str) -> Iterator[tuple[str | Path, bytes]]:
-    """Provide a PEM file with key and certificate, and the password of the key in it."""
+    """Yield the path of a PEM file with the key store's key and certificates, and the password of that key.
+
+    A PKCS#12 store is converted to an in-memory or temporary file.
+    """
     data, password = _read(key_store, where), settings.key_store_password
     if _type_of(data, settings.key_store_type, where) == PEM:
         yield key_store, password.reveal() if password else b""
@@ -301,7 +304,7 @@ def _load_pkcs12(data: bytes, password: Secret | None, where: str, password_key:
     except ImportError:
         raise TlsError(
             f"{where}: a PKCS#12 file, and the package cryptography, which reads it, is not installed. "
-            "Install brokerdemo[tls], or give the same in PEM"
+            "Install brokerdemo[tls], or convert the file to PEM"
         ) from None
     try:
         return pkcs12.load_pkcs12(data, password.reveal() if password else None)

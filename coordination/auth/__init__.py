@@ -1,7 +1,7 @@
-"""Authentication and access control: identities, schemes, ACL checks, SASL.
+"""Authentication and access control: identities, schemes, ACL checks and SASL.
 
-authentication       its settings, and who the client of a connection is: auth and sasl requests, certificates
-acl                  identities, the schemes digest, ip, x509 and sasl, and ACL checks
-sasl                 SASL's DIGEST-MD5, and its users in a JAAS file
-distinguished_name   the subject of a certificate as text, for x509 ACLs
+authentication       the settings, and the identities that a connection gains from auth, SASL and its certificate
+acl                  identities, the digest, ip, x509 and sasl schemes, and ACL checks
+sasl                 SASL DIGEST-MD5, and the JAAS file that lists its users
+distinguished_name   formats a certificate's subject for x509 ACLs
 """

@@ -1,10 +1,10 @@
-"""ACLs: the schemes, which prove who a client is and match it with an ACL, and the checks.
+"""ACL checks, and the authentication schemes that establish a client's identities and match them against ACLs.
 
 ZooKeeper counterparts: AuthenticationProvider and its implementations for digest, ip, x509 and sasl;
 ZooKeeperServer.checkACL, PrepRequestProcessor.fixupACL, and the masking in FinalRequestProcessor.
 
-(1) The open ACL is always the object OPEN_ACL, so that checking it costs one comparison.
-(2) ACLs are not inherited: a check looks at one znode.
+The open ACL is always represented by the OPEN_ACL object, so checking it takes one identity comparison. ACLs are not
+inherited: each check involves a single znode.
 """
 
 import hashlib
@@ -22,11 +22,11 @@ from coordination.wire.opcodes import PERM_ADMIN
 from coordination.wire.records import NO_ID, OPEN_ACL, Acl
 
 SUPER_SCHEME = "super"  # passes every check; an ACL cannot contain this scheme
-ENSEMBLE = "ensemble"  # names the server that a client expects, and gives no identity
+ENSEMBLE = "ensemble"  # lets a client state which ensemble it expects; it grants no identity
 
 
 class Identity(NamedTuple):
-    """One proven identity: a scheme, and an id in that scheme. ZooKeeper counterpart: org.apache.zookeeper.data.Id."""
+    """An authenticated identity: a scheme and an id within it. ZooKeeper counterpart: org.apache.zookeeper.data.Id."""
 
     scheme: str
     id: str
@@ -36,9 +36,9 @@ Identities = tuple[Identity, ...]
 
 
 class Peer(NamedTuple):
-    """The other end of a connection: its address, and the certificate (DER) that TLS has verified, if any.
+    """The client of a connection: its IP address and, with TLS, its verified certificate in DER format.
 
-    The address is that of the socket, and never one that a header or a proxy protocol line claims (CVE-2024-51504).
+    The address always comes from the socket, never from a header or a proxy protocol line (CVE-2024-51504).
     """
 
     address: str
@@ -52,11 +52,13 @@ _GROUP = re.compile(r"[0-9a-fA-F]{1,4}")
 
 
 def parse_address(text: str) -> bytes | None:
-    """Return an IP address as 4 or 16 bytes, or None if the text is not one.
+    """Parse an IP address into 4 or 16 bytes. Return None if `text` is not a valid address.
 
-    Texts are accepted as Java's parser accepts them. An IPv4 address has four decimal numbers up to 255, of any width,
-    with a sign, and in the digits of any script. An IPv6 address has eight groups or one `::`, and neither a zone nor
-    an embedded IPv4 address.
+    This accepts the same input as ZooKeeper's Java parser. An IPv4 address has four decimal numbers up to 255, which
+    may
+    have leading zeros, a sign, and digits of any script. An IPv6 address has eight groups or one `::`, and neither a
+    zone
+    nor an embedded IPv4 address.
     """
     if ":" in text:
         return _parse_ipv6(text)
@@ -81,7 +83,7 @@ def _parse_ipv6(text: str) -> bytes | None:
 
 
 def parse_network(text: str) -> tuple[bytes, int] | None:
-    """Return `address[/bits]` as (address bytes, prefix length), or None if the text is neither."""
+    """Parse `address[/bits]` into (address bytes, prefix length). Return None if it is malformed."""
     address_text, slash, bits_text = text.partition("/")
     address = parse_address(address_text)
     if address is None:
@@ -95,7 +97,7 @@ def parse_network(text: str) -> tuple[bytes, int] | None:
 
 @lru_cache(maxsize=1024)
 def in_network(address: str, network: str) -> bool:
-    """Tell whether `address` lies in `network`. False if one of the two cannot be parsed, or only one is IPv6."""
+    """Return whether `address` is in `network`. The result is False if either is malformed or their families differ."""
     wanted, have = parse_network(network), parse_address(address)
     if wanted is None or have is None or len(have) != len(wanted[0]):
         return False
@@ -104,10 +106,9 @@ def in_network(address: str, network: str) -> bool:
 
 
 def java_text(address: str) -> str:
-    """Return an address as Java prints it, which is how ACLs and whoAmI show it.
+    """Format an IP address like Java's InetAddress.getHostAddress, which is the form that ACLs and whoAmI use.
 
-    IPv6 has eight groups and never `::`. An IPv4 address mapped into IPv6 is shown as IPv4 (source:
-    InetAddress.getHostAddress).
+    IPv6 addresses have all eight groups and no `::`. An IPv4-mapped IPv6 address is shown as IPv4.
     """
     raw = parse_address(address.partition("%")[0])
     if raw is None and address.lower().startswith("::ffff:"):
@@ -119,7 +120,7 @@ def java_text(address: str) -> str:
     return ":".join(f"{int.from_bytes(raw[at : at + 2], 'big'):x}" for at in range(0, 16, 2))
 
 
-# Java's names of hash functions, the values of `zookeeper.DigestAuthenticationProvider.digestAlg`, and Python's names.
+# Maps Java's hash names, as used in `zookeeper.DigestAuthenticationProvider.digestAlg`, to hashlib's.
 DIGEST_ALGORITHMS = {
     "MD5": "md5",
     "SHA": "sha1",
@@ -137,38 +138,37 @@ DIGEST_ALGORITHMS = {
 
 
 class Scheme:
-    """One scheme. What most schemes have in common stands here."""
+    """The base class of authentication schemes, with their default behaviour."""
 
     name: ClassVar[str]
-    """As it appears in ACLs."""
+    """The scheme's name in ACLs and auth requests."""
     literal: ClassVar[bool] = False
-    """Whether an id in an ACL matches that very id and nothing else."""
+    """True if an id in an ACL matches only an identical id, which allows a set lookup."""
     proves_someone: ClassVar[bool] = True
-    """Whether `auth` in an ACL stands for identities of this scheme. An address does not identify a user."""
+    """True if the `auth` scheme in an ACL expands to identities of this scheme. False for `ip`, which is not a user."""
 
     def prove(self, peer: Peer, credential: bytes) -> tuple[Identity, ...]:
-        """Return the identities that a credential proves.
+        """Authenticate a credential and return the identities that it grants.
 
-        An empty tuple is a failed authentication, and ends the connection.
+        An empty tuple means that authentication failed, which closes the connection.
         """
         return ()
 
     def is_valid(self, id_: str) -> bool:
-        """Tell whether an ACL may contain this id."""
+        """Return whether `id_` is well-formed for an ACL entry of this scheme."""
         raise NotImplementedError
 
     def matches(self, id_: str, expression: str) -> bool:
-        """Tell whether the identity `id_` matches `expression`, the id in an ACL."""
+        """Return whether the client's identity `id_` matches `expression`, the id in an ACL entry."""
         return id_ == expression
 
     def user_name(self, id_: str) -> str:
-        """Return the part of an id that may be shown to others."""
+        """Return the non-secret part of an id, as reported by whoAmI."""
         return id_
 
 
 def generate_digest(user_and_password: str, algorithm: str = "SHA1") -> str:
-    """Return `user:base64(hash(user:password))` for `user:password`: the id of a digest ACL, and the value of
-    superDigest.
+    """Convert `user:password` to `user:base64(hash(user:password))`, the form used in digest ACLs and superDigest.
 
     Source: DigestAuthenticationProvider.generateDigest.
     """
@@ -178,7 +178,7 @@ def generate_digest(user_and_password: str, algorithm: str = "SHA1") -> str:
 
 @dataclass(frozen=True, slots=True)
 class DigestScheme(Scheme):
-    """User and password. The identity contains only the digest of the password."""
+    """The `digest` scheme, which authenticates with a user name and password. Only the password's hash is kept."""
 
     super_digest: Secret | None = None
     algorithm: str = "SHA1"
@@ -193,7 +193,7 @@ class DigestScheme(Scheme):
         return (identity,)
 
     def is_valid(self, id_: str) -> bool:
-        """It has two parts between colons. As in Java's `split`, empty ones at the end do not count."""
+        """Return whether `id_` has the form `user:hash`. As with Java's `split`, trailing colons are ignored."""
         return id_.rstrip(":").count(":") == 1
 
     def user_name(self, id_: str) -> str:
@@ -202,7 +202,7 @@ class DigestScheme(Scheme):
 
 @dataclass(frozen=True, slots=True)
 class IpScheme(Scheme):
-    """The address of the client."""
+    """The `ip` scheme, which identifies a client by its IP address."""
 
     name = "ip"
     proves_someone = False
@@ -219,7 +219,7 @@ class IpScheme(Scheme):
 
 @dataclass(frozen=True, slots=True)
 class X509Scheme(Scheme):
-    """The subject of the client's certificate, which TLS has verified against the trust store."""
+    """The `x509` scheme, which identifies a client by the subject of its verified TLS certificate."""
 
     super_user: str | None = None
     name = "x509"
@@ -249,7 +249,7 @@ class X509Scheme(Scheme):
 
 @dataclass(frozen=True, slots=True)
 class SaslScheme(Scheme):
-    """The user that SASL has authenticated. Only the SASL exchange can prove it, not an auth request."""
+    """The `sasl` scheme. Its identities come only from a SASL exchange, never from an auth request."""
 
     any_user: str | None = None  # zookeeper.letAnySaslUserDoX: an ACL id that every SASL identity matches
     name = "sasl"
@@ -264,13 +264,13 @@ class SaslScheme(Scheme):
 
 
 _NEED_AN_ID = ("world", "digest", "ip")
-"""Schemes that fail with MarshallingError in ZooKeeper if an entry has no id."""
+"""The schemes for which ZooKeeper rejects an ACL entry without an id with MarshallingError."""
 ENTRIES_MAX = 1000
-"""The largest number of entries in an ACL, after `auth` is replaced by identities."""
+"""The maximum number of entries in an ACL, after `auth` entries have been expanded."""
 
 
 class AccessControl:
-    """Checks ACLs with a set of authentication schemes. With `skip` (zookeeper.skipACL=yes) it allows everything."""
+    """Checks ACLs against a client's identities. With `skip` (zookeeper.skipACL=yes), every check passes."""
 
     __slots__ = ("_schemes", "skip")
 
@@ -279,9 +279,11 @@ class AccessControl:
         self.skip = skip
 
     def allows(self, acl: Sequence[Acl], perms: int, identities: Sequence[Identity]) -> bool:
-        """Whether `acl` grants any of `perms` to one of `identities`. An empty ACL grants everything, as in ZooKeeper.
+        """Return whether `acl` grants any of `perms` to any of `identities`.
 
-        The time grows with the sum of entries and identities, not with their product.
+        As in ZooKeeper, an empty ACL grants everything. For digest ACLs the time is linear in the number of entries
+        plus
+        identities, rather than their product.
         """
         if acl is OPEN_ACL or self.skip or not acl:
             return True
@@ -303,16 +305,20 @@ class AccessControl:
         return False
 
     def check(self, acl: Sequence[Acl], perms: int, identities: Sequence[Identity], path: str) -> None:
-        """Raise `NoAuthError` unless `allows` returns True."""
+        """Raise `NoAuthError` unless `acl` grants one of `perms` to one of `identities`."""
         if not self.allows(acl, perms, identities):
             raise NoAuthError(path)
 
     def expand(self, acl: Sequence[Acl], identities: Sequence[Identity], path: str = "") -> tuple[Acl, ...]:
-        """Return the ACL to store for one that a client sent.
+        """Validate an ACL that a client sent, and return the form to store.
 
-        Duplicates are removed, and the scheme `auth` is replaced by the client's identities. Raises `InvalidACLError`
-        if the ACL is empty or too long, if a scheme is unknown or does not accept an id, or if a client without
-        authentication uses `auth`. Raises `MarshallingError` for a missing id where ZooKeeper does.
+        Duplicates are removed, and each `auth` entry is replaced by the client's identities.
+
+        Raises:
+            InvalidACLError: The ACL is empty or too long, a scheme is unknown, an id is malformed, or an
+            unauthenticated
+                client used `auth`.
+            MarshallingError: An entry has no id, in a scheme for which ZooKeeper raises the same error.
         """
         if acl is OPEN_ACL or tuple(acl) == OPEN_ACL:
             return OPEN_ACL
@@ -338,7 +344,7 @@ class AccessControl:
         return OPEN_ACL if stored == OPEN_ACL else stored
 
     def shown(self, acl: Sequence[Acl], identities: Sequence[Identity]) -> tuple[Acl, ...]:
-        """The ACL as getACL returns it. Digests are masked unless the client has the permission ADMIN."""
+        """Return an ACL as getACL reports it: with digest hashes masked, unless the client has ADMIN permission."""
         if acl is OPEN_ACL or self.allows(acl, PERM_ADMIN, identities):
             return tuple(acl)
         return tuple(
@@ -346,7 +352,7 @@ class AccessControl:
         )
 
     def client_infos(self, identities: Sequence[Identity]) -> list[tuple[str, str]]:
-        """The result of whoAmI: scheme and user name of each identity, without digests (source: AuthUtil)."""
+        """Return the (scheme, user name) pairs for a whoAmI reply, without digest hashes (source: AuthUtil)."""
         out = []
         for scheme, id_ in identities:
             judge = self._schemes.get(scheme)
@@ -359,6 +365,6 @@ class AccessControl:
 
 
 def masked(digest_id: str) -> str:
-    """Replace the hash in `user:hash` by an x."""
+    """Replace the hash in `user:hash` with `x`."""
     user, colon, _ = digest_id.partition(":")
     return user + (":x" if colon else "")

@@ -1,12 +1,11 @@
-"""Authentication: its settings, the identities of each connection, and the auth and sasl requests that add to them.
+"""The authentication settings, and the per-connection state that auth and SASL requests add identities to.
 
 ZooKeeper counterparts: ProviderRegistry, ServerCnxn (authInfo, zooKeeperSaslServer), AuthenticationHelper, and the two
 requests in ZooKeeperServer.processPacket.
 
-(1) `identities` is replaced and never changed, so that a request keeps the identities it was accepted with.
-(2) A failed authentication ends the connection, unless the settings let a client stay unauthenticated after failed
-    SASL.
-(3) While a scheme is enforced, a connection without it may only send auth and sasl requests.
+* `identities` is replaced rather than mutated, so a request keeps the identities that it was accepted with.
+* A failed authentication closes the connection, unless `allowSaslFailedClients` lets it continue unauthenticated.
+* If a scheme is enforced, a connection may send only auth and SASL requests until it has an identity in that scheme.
 """
 
 from collections.abc import Mapping
@@ -33,13 +32,12 @@ if TYPE_CHECKING:
     from coordination.auth.sasl import DigestMd5Server
 
 
-# --- settings, read from zoo.cfg and properties before the server serves
+# --- settings, read from zoo.cfg and the properties at startup
 #
-# (1) A key `x.y` of zoo.cfg that is not one of the server's own is the property `zookeeper.x.y` (source:
-#     QuorumPeerConfig.parseProperties).
-# (2) No setting names code to load. A provider class is looked up in a table, and other classes are rejected.
-# (3) digest and ip are always configured, digest unless it is switched off. sasl and x509 must be asked for; a secure
-#     port asks for x509.
+# * An unrecognised zoo.cfg key `x.y` is treated as the property `zookeeper.x.y` (QuorumPeerConfig.parseProperties).
+# * Settings never load code. Provider class names are looked up in a table, and unknown ones are rejected.
+# * ip is always enabled, and digest unless it is turned off. sasl and x509 need a provider entry, except that a secure
+#   port enables x509.
 
 PROVIDERS = "zookeeper.authProvider."
 _KEYS = """
@@ -62,7 +60,7 @@ _CLASSES = {
 
 
 class AuthSettingsError(ValueError):
-    """A setting cannot be used. The message names the property, the reason, and what to do."""
+    """An authentication setting is invalid. The message names the property and suggests a fix."""
 
 
 @dataclass(frozen=True)
@@ -74,8 +72,9 @@ class AuthSettings:
     enforced_schemes: frozenset[str] = frozenset()  # empty: authentication is optional
     allow_failed_sasl: bool = False
     ensemble_names: frozenset[str] | None = None
-    """The names of this ensemble that a client may expect (scheme `ensemble`). Empty: any name. None: the scheme is
-    off.
+    """The ensemble names that clients may ask for with the `ensemble` scheme.
+
+    An empty set accepts any name, and None disables the scheme.
     """
 
     def access_control(self) -> AccessControl:
@@ -83,13 +82,13 @@ class AuthSettings:
 
 
 def knows(key: str) -> bool:
-    """Tell whether this module reads a key of zoo.cfg or a property, with or without its prefix."""
+    """Return whether `key` is an authentication setting, with or without the `zookeeper.` prefix."""
     name = key.removeprefix("zookeeper.")
     return name in KEYS or name.startswith(("authProvider.", "superUser."))
 
 
 def read(properties: Mapping[str, str], *, jaas_text: str | None = None, secure: bool = False) -> AuthSettings:
-    """Read the settings. `jaas_text` is the content of the file that `java.security.auth.login.config` names."""
+    """Parse the authentication settings. `jaas_text` is the content of the `java.security.auth.login.config` file."""
     schemes = _schemes(properties, secure=secure)
     return AuthSettings(
         schemes=schemes,
@@ -107,7 +106,7 @@ def read(properties: Mapping[str, str], *, jaas_text: str | None = None, secure:
 
 
 def _true(properties: Mapping[str, str], key: str, default: str = "false") -> bool:
-    """Read a switch. A mistyped value is an error, so that it cannot silently switch something off."""
+    """Parse a boolean property. Anything but true or false is an error, so that a typo cannot disable a check."""
     text = properties.get(key, default).strip().lower()
     if text not in ("true", "false"):
         raise AuthSettingsError(f"{key} = {properties[key]} is neither true nor false. Correct it")
@@ -136,7 +135,7 @@ def _schemes(properties: Mapping[str, str], *, secure: bool) -> dict[str, Scheme
                 known = ", ".join(sorted(_CLASSES))
                 raise AuthSettingsError(
                     f"{key} = {class_name}: this server loads no classes. "
-                    f"It has {known}; take one of them, or remove the line"
+                    f"The built-in providers are {known}; use one of them, or remove the line"
                 )
             if _CLASSES[class_name] != ENSEMBLE:
                 wanted.append(_CLASSES[class_name])
@@ -149,8 +148,8 @@ def _scheme(name: str, properties: Mapping[str, str]) -> Scheme:
         if algorithm.upper() not in DIGEST_ALGORITHMS:
             known = ", ".join(DIGEST_ALGORITHMS)
             raise AuthSettingsError(
-                f"zookeeper.DigestAuthenticationProvider.digestAlg = {algorithm}: not a digest this server has. "
-                f"Take one of {known}"
+                f"zookeeper.DigestAuthenticationProvider.digestAlg = {algorithm}: unsupported digest algorithm. "
+                f"Use one of {known}"
             )
         super_digest = properties.get("zookeeper.DigestAuthenticationProvider.superDigest", "").strip()
         return DigestScheme(Secret(super_digest.encode()) if super_digest else None, algorithm)
@@ -194,7 +193,7 @@ def _enforced(properties: Mapping[str, str], schemes: Mapping[str, Scheme]) -> f
     for scheme in wanted:
         if scheme not in schemes:
             raise AuthSettingsError(
-                f"scheme {scheme} is enforced and not there. Add its provider ({PROVIDERS}N=...), or enforce one of "
+                f"scheme {scheme} is enforced but not enabled. Add its provider ({PROVIDERS}N=...), or enforce one of "
                 f"{', '.join(sorted(schemes))}"
             )
     return frozenset(wanted)
@@ -206,8 +205,12 @@ def _enforced(properties: Mapping[str, str], schemes: Mapping[str, Scheme]) -> f
 class Verdict(NamedTuple):
     """The outcome of an authentication request.
 
-    `code` and `token` (sasl only) go into the reply. `close`: end the connection after the reply. `why` is for the
-    log. Not `answered`: end the connection without a reply.
+    Attributes:
+        code: The error code for the reply, or 0 for success.
+        token: The SASL token for the reply, if any.
+        close: Close the connection after the reply.
+        why: The reason, for the server's log.
+        answered: If false, close the connection without replying.
     """
 
     code: int = 0
@@ -218,21 +221,22 @@ class Verdict(NamedTuple):
 
 
 IDENTITIES_MAX = 1000
-"""At most this many identities per connection, because every ACL check goes through them."""
+"""The maximum number of identities per connection. Every ACL check iterates over all of them."""
 IDENTITY_LENGTH_MAX = 1024
-"""In characters. An identity is stored in each ACL that was created with the scheme `auth`. A password may be longer,
-because only its digest is stored.
+"""The maximum length of an identity, in characters, because `auth` entries copy it into ACLs.
+
+A password may be longer, since only its hash is stored.
 """
-_SHOWN_MAX = 80  # characters of a client's text in the log
+_SHOWN_MAX = 80  # how many characters of client-supplied text to log
 
 
 class ConnectionAuth:
-    """The identities of one connection. The first one is its address, and a verified certificate adds the second."""
+    """The authentication state of one connection. Its first identity is the client's IP address."""
 
     __slots__ = ("_nonce", "_peer", "_sasl", "_settings", "identities")
 
     def __init__(self, settings: AuthSettings, address: str, nonce: str = "") -> None:
-        """`nonce` is random text for the SASL exchange. It may be empty only where SASL is not configured."""
+        """Start with only the `ip` identity. `nonce` is random text for SASL, and may be empty if SASL is disabled."""
         self._settings = settings
         self._peer = Peer(address)
         self._nonce = nonce
@@ -240,9 +244,9 @@ class ConnectionAuth:
         self.identities: tuple[Identity, ...] = settings.schemes["ip"].prove(self._peer, b"")
 
     def certified(self, certificate: bytes) -> Verdict:
-        """Add the identity of a certificate that TLS has verified.
+        """Add the x509 identity from a certificate that TLS has verified.
 
-        If its subject cannot be read, the connection must end.
+        If its subject cannot be parsed, the verdict closes the connection.
         """
         self._peer = self._peer._replace(certificate=certificate)
         scheme = self._settings.schemes.get("x509")
@@ -257,7 +261,7 @@ class ConnectionAuth:
     def auth(self, scheme_name: str, credential: bytes | None) -> Verdict:
         """Handle an auth request.
 
-        A missing credential is rejected by the digest scheme, and differs from an empty one.
+        The digest scheme rejects a null credential, but accepts an empty one.
         """
         if scheme_name == ENSEMBLE and self._settings.ensemble_names is not None:
             return self._check_ensemble(credential or b"", self._settings.ensemble_names)
@@ -280,14 +284,14 @@ class ConnectionAuth:
         return Verdict()
 
     def sasl(self, token: bytes) -> Verdict:
-        """Handle a sasl request.
+        """Handle a SASL request.
 
-        A connection has one SASL exchange: after it has succeeded or failed, more tokens are rejected.
+        Each connection gets one SASL exchange. Once it has succeeded or failed, further tokens are rejected.
         """
         users = self._settings.sasl_users
         if users is None:
-            return Verdict()  # an empty reply without an identity, as from ZooKeeper without a JAAS file
-        from coordination.auth.sasl import DONE, DigestMd5Server, SaslError  # few servers need it
+            return Verdict()  # like ZooKeeper without a JAAS file: an empty reply and no identity
+        from coordination.auth.sasl import DONE, DigestMd5Server, SaslError  # imported lazily: rarely used
 
         if self._sasl is None:
             self._sasl = DigestMd5Server(users, self._nonce)
@@ -303,8 +307,9 @@ class ConnectionAuth:
         return Verdict(token=answer)
 
     def rejection(self) -> Verdict | None:
-        """Return the rejection of an ordinary request, if an enforced scheme is missing (source:
-        AuthenticationHelper.enforceAuthentication).
+        """Return the verdict that rejects ordinary requests if the connection lacks an enforced scheme, or else None.
+
+        Source: AuthenticationHelper.enforceAuthentication.
         """
         enforced = self._settings.enforced_schemes
         if not enforced or any(identity.scheme in enforced for identity in self.identities):
@@ -313,10 +318,10 @@ class ConnectionAuth:
         return Verdict(SessionClosedRequireSaslAuthError.code, close=True, why=why)
 
     def _check_ensemble(self, credential: bytes, names: frozenset[str]) -> Verdict:
-        """Compare the ensemble's name with the one that the client expects.
+        """Check the ensemble name that the client expects against this ensemble's `names`.
 
-        In the wrong ensemble the connection ends without a reply. An error would be final for the client; this way it
-        tries its next server (source: EnsembleAuthenticationProvider).
+        On a mismatch, the connection is closed without a reply. An error reply would be fatal for the client, whereas a
+        closed connection makes it try its next server (source: EnsembleAuthenticationProvider).
         """
         name = credential.decode(errors="replace")
         if not name or not names or name in names:

@@ -1,11 +1,9 @@
-"""Distinguished names: the subject of a certificate as text, as x509 ACLs contain it.
+"""Formats the subject of an already verified certificate as the distinguished name that x509 ACLs use.
 
-Java counterpart: X500Principal.getName(), the form of RFC 2253 with the last part first. TLS has verified the
-certificate before.
+Java counterpart: X500Principal.getName(), which uses the RFC 2253 form with the last component first.
 
-(1) Two different subjects never give the same text: separators inside values are escaped, and a value that is not text
-    is written as `#hex`.
-(2) Malformed DER raises ValueError and nothing else.
+Different subjects never produce the same text: separators inside values are escaped, and non-text values are written as
+`#hex`. Malformed DER raises ValueError and no other exception.
 """
 
 import re
@@ -36,14 +34,13 @@ _KEYWORDS = {
 }
 _ESCAPED = ',=+<>#;"\\'
 
-# The keywords of Java's parser, which ignores their case. It also accepts an OID.
+# The attribute keywords that Java's parser accepts, in any case. It also accepts an OID.
 _TYPE = re.compile(
     "CN|C|L|S|ST|O|OU|T|IP|STREET|DC|DNQUALIFIER|DNQ|SURNAME|GIVENNAME|INITIALS|GENERATION|EMAIL|EMAILADDRESS|UID|"
     "SERIALNUMBER",
     re.IGNORECASE,
 )
-# Possessive quantifiers keep the time linear: with ordinary ones, a text of blanks as long as a request would be
-# searched again from each blank.
+# Possessive quantifiers keep the match linear. Ordinary ones would take quadratic time on a long run of spaces.
 _PART = re.compile(
     r"""\s*+([A-Za-z][A-Za-z0-9]*+|(?:[Oo][Ii][Dd]\.)?[0-9]++(?:\.[0-9]++)++)\s*+=\s*+
     (?: "(?:[^"\\]|\\.)*+"\s*+ | \#(?:[0-9a-fA-F]{2})++ | (?:[^,;+"\\<>\#]|\\.)(?:[^,;+"\\<>]|\\.)*+ | )
@@ -53,7 +50,7 @@ _PART = re.compile(
 
 
 def subject(certificate: bytes) -> str:
-    """Return the subject of an X.509 certificate in DER (source: RFC 5280 4.1, RFC 2253)."""
+    """Return the subject of a DER-encoded X.509 certificate in RFC 2253 form (see RFC 5280, section 4.1)."""
     tag, start, end = _element(certificate, 0, len(certificate))
     if tag != _SEQUENCE:
         raise ValueError("the certificate is not a SEQUENCE")
@@ -69,7 +66,7 @@ def subject(certificate: bytes) -> str:
 
 
 def is_name(text: str) -> bool:
-    """Tell whether a text is a distinguished name."""
+    """Return whether `text` is a well-formed distinguished name."""
     pos = 0
     while pos < len(text):
         part = _PART.match(text, pos)
@@ -111,7 +108,7 @@ def _escape(value: str) -> str:
 
 def _oid(raw: bytes) -> str:
     if not raw or raw[-1] & 0x80:
-        raise ValueError("an object identifier is cut")
+        raise ValueError("an object identifier is truncated")
     numbers, value = [], 0
     for byte in raw:
         value = value << 7 | byte & 0x7F
@@ -123,9 +120,9 @@ def _oid(raw: bytes) -> str:
 
 
 def _element(der: bytes, pos: int, end: int) -> tuple[int, int, int]:
-    """Read one element of DER: its tag, and start and end of its content.
+    """Parse one DER element at `pos`, and return its tag and the start and end offsets of its content.
 
-    Supports low tag numbers and definite lengths.
+    Only low tag numbers and definite lengths are supported.
     """
     if pos + 2 > end:
         raise ValueError("DER ends inside an element")
@@ -134,7 +131,7 @@ def _element(der: bytes, pos: int, end: int) -> tuple[int, int, int]:
     if length & 0x80:
         width = length & 0x7F
         if not 1 <= width <= 4 or pos + width > end:
-            raise ValueError("DER has a length it cannot have")
+            raise ValueError("DER has an invalid length field")
         length = int.from_bytes(der[pos : pos + width], "big")
         pos += width
     if pos + length > end:

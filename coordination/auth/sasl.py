@@ -1,15 +1,15 @@
-"""SASL: the mechanism DIGEST-MD5 (RFC 2831), on both sides, and JAAS files with its users and passwords.
+"""The server and client sides of SASL DIGEST-MD5 (RFC 2831), and a parser for the JAAS file that lists the users.
 
 Java counterpart: DigestMD5Server as ZooKeeper configures it, with service `zookeeper`, server and realm `zk-sasl-md5`,
 and quality of protection `auth`.
 
-    START --empty token--> challenge --> CHALLENGED --right response--> rspauth --> DONE
-                                          any other token --> `SaslError`, and FAILED for good
+    START --empty token--> challenge --> CHALLENGED --valid response--> rspauth --> DONE
+                                          any other token --> `SaslError`, and permanently FAILED
 
-(1) A response must repeat the server's nonce with count 1, so that a recorded exchange cannot be used again.
-(2) An unknown user costs the same work and gives the same error as a wrong password.
-(3) The proven name is the authentication id. An authorization id only goes into the hash, as in ZooKeeper.
-(4) Neither `SaslError` nor a repr contains a password, a response or a nonce.
+* A response must repeat the server's nonce with count 1, so a recorded exchange cannot be replayed.
+* An unknown user takes the same work and gives the same error as a wrong password.
+* The identity is the authentication id. As in ZooKeeper, an authorization id only affects the hash.
+* No `SaslError` or repr contains a password, a response or a nonce.
 """
 
 import hashlib
@@ -40,11 +40,14 @@ _ONLY_ONCE = frozenset(
 
 
 class SaslError(ValueError):
-    """The exchange failed. The message is for the server's log."""
+    """The SASL exchange failed. The message is meant for the server's log, not for the client."""
 
 
 def parse_directives(token: bytes) -> dict[bytes, list[bytes]]:
-    """Parse `name=value, name="value"` into names and their values. SaslError: malformed (source: RFC 2831 7.1)."""
+    """Parse `name=value, name="value"` directives (RFC 2831, section 7.1) into a list of values per name.
+
+    Raises `SaslError` if the token is malformed or too long.
+    """
     if len(token) > TOKEN_BYTES_MAX:
         raise SaslError(f"the token has {len(token)} bytes; at most {TOKEN_BYTES_MAX} are allowed")
     found: dict[bytes, list[bytes]] = {}
@@ -75,7 +78,7 @@ def _hex_md5(data: bytes) -> bytes:
 
 
 def _hash_bytes(text: str) -> bytes:
-    """Encode a text for hashing: in ISO 8859-1 if possible, also where UTF-8 was agreed on (RFC 2831 2.1.2.1)."""
+    """Encode text for hashing: as ISO 8859-1 if possible, even if UTF-8 was negotiated (RFC 2831, section 2.1.2.1)."""
     try:
         return text.encode("latin-1")
     except UnicodeEncodeError:
@@ -85,7 +88,7 @@ def _hash_bytes(text: str) -> bytes:
 def proofs(
     *, user: str, realm: bytes, password: bytes, nonce: bytes, cnonce: bytes, uri: bytes, authzid: bytes | None = None
 ) -> tuple[bytes, bytes]:
-    """Return `response` and `rspauth`, for count 1 and qop auth (source: RFC 2831 2.1.2.1)."""
+    """Compute the `response` and `rspauth` hashes for nonce count 1 and qop `auth` (RFC 2831, section 2.1.2.1)."""
     secret = _md5(b":".join((_hash_bytes(user), realm, password)))
     a1 = _hex_md5(b":".join((secret, nonce, cnonce, *(() if authzid is None else (authzid,)))))
 
@@ -96,7 +99,7 @@ def proofs(
 
 
 class DigestMd5Server:
-    """One exchange. `nonce` is random text of at least 16 characters."""
+    """The server side of one DIGEST-MD5 exchange. `nonce` must be random text of at least 16 characters."""
 
     __slots__ = ("_nonce", "_users", "state", "user")
 
@@ -111,7 +114,7 @@ class DigestMd5Server:
         return f"DigestMd5Server({self.state})"
 
     def step(self, token: bytes) -> bytes:
-        """Return the answer to a token. SaslError ends the exchange."""
+        """Process the client's next token and return the reply. A `SaslError` fails the exchange permanently."""
         state, self.state = self.state, FAILED
         if state is START:
             if token:
@@ -162,7 +165,7 @@ def _one(fields: Mapping[bytes, list[bytes]], name: bytes) -> bytes:
 
 
 def client_response(challenge: bytes, *, user: str, password: Secret, cnonce: str) -> tuple[bytes, bytes]:
-    """Return a client's response to a challenge, and the proof (rspauth) that the server must send back."""
+    """Compute a client's response to `challenge`. Return it with the `rspauth` token to expect from the server."""
     fields = parse_directives(challenge)
     realm, nonce = fields.get(b"realm", [b""])[0], _one(fields, b"nonce")
     response, proof = proofs(
@@ -189,9 +192,9 @@ def client_response(challenge: bytes, *, user: str, password: Secret, cnonce: st
 #     module  := CLASS FLAG option* ";"        option := NAME "=" (WORD | "quoted")
 #     comments: // ...   # ...   /* ... */
 #
-# (1) Text that does not fit this grammar is an error with its line number and never skipped, so that a typing error
-#     cannot lock users out, or let them in, unnoticed.
-# (2) Values are masked as soon as they are read. An error names an option and never its value.
+# Text that does not match this grammar is reported with its line number and never skipped, so that a typo cannot
+# silently lock users out or let them in. Values are wrapped in `Secret` as soon as they are read, and errors never
+# quote them.
 
 FLAGS = ("required", "requisite", "sufficient", "optional")
 DIGEST_MODULES = ("org.apache.zookeeper.server.auth.DigestLoginModule",)
@@ -209,7 +212,7 @@ _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a", "v
 
 
 class JaasError(ValueError):
-    """The file cannot be used. The message says what is wrong, and where."""
+    """The JAAS file is invalid. The message gives the reason and the line or section."""
 
 
 class LoginModule(NamedTuple):
@@ -225,13 +228,13 @@ class _Token(NamedTuple):
 
 
 def parse_jaas(text: str) -> dict[str, list[LoginModule]]:
-    """Return the modules of every section. JaasError names the line."""
+    """Parse a JAAS file into the login modules of each section. Raise `JaasError` on a syntax error."""
     tokens = _Tokens(text)
     sections: dict[str, list[LoginModule]] = {}
     while not tokens.at_end():
         name = tokens.expect("word", "quoted", what="a section's name")
         if name.text in sections:
-            raise JaasError(f"line {name.line}: section {name.text!r} stands here a second time")
+            raise JaasError(f"line {name.line}: section {name.text!r} is defined twice")
         tokens.mark("{")
         modules = []
         while not tokens.next_is("}"):
@@ -243,9 +246,9 @@ def parse_jaas(text: str) -> dict[str, list[LoginModule]]:
 
 
 def digest_users(text: str, section: str = "Server") -> dict[str, Secret]:
-    """Return the users of a section: its options `user_NAME="password"`.
+    """Return the passwords by user name, from the `user_NAME="password"` options of a JAAS section.
 
-    JaasError: the section is missing, or asks for another login module than DigestLoginModule. Kerberos is not
+    Raises `JaasError` if the section is missing or uses a login module other than DigestLoginModule. Kerberos is not
     supported.
     """
     sections = parse_jaas(text)
@@ -283,7 +286,7 @@ def _module(tokens: "_Tokens") -> LoginModule:
 
 
 class _Tokens:
-    """The tokens of the file, with one token of look-ahead."""
+    """The token stream of a JAAS file, with one token of lookahead."""
 
     def __init__(self, text: str) -> None:
         self._tokens = _scan(text)
@@ -294,18 +297,18 @@ class _Tokens:
 
     def next_is(self, mark: str) -> bool:
         if self.at_end():
-            raise JaasError(f"line {self._next.line}: the file ends where {mark} is wanted")
+            raise JaasError(f"line {self._next.line}: the file ends where {mark} is expected")
         return self._next.kind == "mark" and self._next.text == mark
 
     def mark(self, mark: str) -> None:
         if not self.next_is(mark):
-            raise JaasError(f"line {self._next.line}: {mark} is wanted here")
+            raise JaasError(f"line {self._next.line}: {mark} is expected here")
         self._next = next(self._tokens)
 
     def expect(self, *kinds: str, what: str) -> _Token:
         token = self._next
         if token.kind not in kinds:
-            raise JaasError(f"line {token.line}: {what} is wanted here")
+            raise JaasError(f"line {token.line}: {what} is expected here")
         self._next = next(self._tokens)
         return token
 
@@ -315,7 +318,7 @@ def _scan(text: str) -> Iterator[_Token]:
     while pos < len(text):
         found = _TOKEN.match(text, pos)
         if found is None:
-            what = "a quoted text does not end on its line" if text[pos] in "\"'" else "a comment does not end"
+            what = "unterminated string" if text[pos] in "\"'" else "unterminated comment"
             raise JaasError(f"line {line}: {what}")
         kind, piece = str(found.lastgroup), found.group()
         if kind == "quoted":

@@ -1,17 +1,17 @@
-"""Command line tools for any ZooKeeper server, and for its logs and snapshots.
+"""Command-line tools that work with any ZooKeeper server, and with its logs and snapshots.
 
-    commands                the table of commands, and what they share: parser, exit codes, errors, TLS; `digest`
-    shell                   `cli`, with zkCli's verbs and a client of its own
+    commands                the command table, the shared parser, exit codes and TLS options; `digest`
+    shell                   `cli`, which has zkCli's commands and its own client
     recipe_commands         `lock`, `elect`, `queue`, `barrier`, `counter`, `party`
-    process_group           the command that `lock` and others run, and all processes that it starts
+    process_group           runs the child command of `lock` and others, and terminates its process group
     discovery_command       `discovery`
-    log_command             `log`; txn_text has the texts of txns
+    log_command             `log`; txn_text formats the transactions
     snapshot_command        `snapshot`
     doctor                  `doctor`
-    log_scan                reads logs and snapshots without changing them, for these three
+    log_scan                read-only scanning of logs and snapshots, for `log`, `snapshot` and `doctor`
     send_four_letter_word   `4lw`
 
 ZooKeeper counterparts: ZooKeeperMain, FourLetterWordMain, TxnLogToolkit, SnapshotFormatter, SnapshotComparer.
 
-This package imports nothing by itself, so that `coordination serve` does not load the tools.
+This package imports none of its modules, so that `coordination serve` does not load the tools.
 """

@@ -1,7 +1,7 @@
-"""The table of the tools' commands, and what their command lines have in common: parser, exit codes, errors, TLS.
+"""The table of tool commands, and their shared argument parser, exit codes, error output and TLS options.
 
-The tools do not use typer, because they are run by health checks and scripts and must start within milliseconds. So a
-command's module is imported only when it runs.
+Health checks and scripts run these tools, so they must start within milliseconds. That is why they do not use typer,
+and why a command's module is imported only when it runs.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from coordination.text_files import JAVA, TextFileError, read_bytes, read_lines,
 if TYPE_CHECKING:
     import ssl
 
-# name -> (module:function, which takes argv and returns the exit code; one line of help)
+# Maps each command to its entry point and its summary. An entry point takes argv and returns the exit code.
 COMMANDS = {
     "cli": ("coordination.tools.shell.terminal:run", "run zkCli.sh commands, or open an interactive shell"),
     "4lw": ("coordination.tools.send_four_letter_word:run", "send a four letter word (ruok, srvr, mntr, ...)"),
@@ -47,20 +47,20 @@ NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class Exit:
-    """Exit codes of the tools, the same for every command. 1 is a bug."""
+    """The exit codes that all tools share. An uncaught exception exits with 1."""
 
     OK = 0
     USAGE = 2
-    NO_NODE = 3  # there is no such znode
-    REJECTED = 4  # by the service
-    NO_ANSWER = 5  # of any server, or the session ended
-    DAMAGED = 6  # a file is damaged, or a server does not serve
-    ENVIRONMENT = 7  # the disk or a file's permissions prevent the work
+    NO_NODE = 3  # the znode does not exist
+    REJECTED = 4  # the server rejected the request
+    NO_ANSWER = 5  # no server could be reached, or the session ended
+    DAMAGED = 6  # a file is corrupt, or a server is not serving
+    ENVIRONMENT = 7  # a problem with the disk or with file permissions
     INTERRUPTED = 130
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser whose errors end with a hint."""
+    """An argument parser that reports errors with a hint, and also as JSON if --json was given."""
 
     def __init__(self, prog: str, description: str, epilog: str = "") -> None:
         super().__init__(
@@ -70,7 +70,7 @@ class Parser(argparse.ArgumentParser):
             formatter_class=argparse.RawDescriptionHelpFormatter,
             allow_abbrev=False,
         )
-        # With --json a usage error is JSON, too, and it may occur before --json was parsed.
+        # A usage error can occur before --json is parsed, so the raw arguments are searched for it.
         self._as_json = False
 
     def parse_known_args(self, args: Sequence[str] | None = None, namespace: Any = None) -> Any:  # type: ignore[override]
@@ -96,15 +96,15 @@ def fail(message: str, hint: str = "", exit_code: int = Exit.USAGE, as_json: boo
 
 
 def duration_ms(text: str, bare: str = "") -> int:
-    """A duration that fits into a request for a session. Raises ValueError."""
+    """Parse a duration into milliseconds. Raise ValueError if it is invalid or too large for a session timeout."""
     found = parse_ms(text, bare=bare)
     if found > _DURATION_MS_MAX:
-        raise ValueError(f'"{text}" is longer than {_DURATION_MS_MAX}ms, the most a session may be asked for')
+        raise ValueError(f'"{text}" is longer than {_DURATION_MS_MAX}ms, the maximum session timeout')
     return found
 
 
 def port_number(text: str) -> int:
-    """The argument type of a port that a server listens on."""
+    """Parse a listening port from 0 to 65535, for argparse."""
     if not (text.isascii() and text.isdigit() and int(text[:9]) < 65536):
         raise argparse.ArgumentTypeError(f"{text!r} is not a port; a port is a number from 0 to 65535")
     return int(text)
@@ -120,7 +120,10 @@ def add_tls_options(parser: argparse.ArgumentParser) -> None:
 
 
 def tls_context(options: Namespace) -> "ssl.SSLContext | None":
-    """Return the context for these options, or None without TLS. Raises `TextFileError` if a file cannot be used."""
+    """Build an SSLContext from the --tls options, or return None if TLS is off.
+
+    Raises `TextFileError` if a certificate or key file is invalid.
+    """
     if not (options.tls or options.tls_ca or options.tls_cert):
         return None
     import ssl
@@ -144,19 +147,21 @@ def tls_context(options: Namespace) -> "ssl.SSLContext | None":
 
 
 def stdin_lines() -> Iterator[str]:
-    """Yield the lines of stdin as they arrive. Raises `TextFileError`.
+    """Yield the lines of stdin as they arrive. Raise `TextFileError` if a line is too long or cannot be decoded.
 
-    Values and passwords need not be UTF-8, so other bytes are kept as surrogates, as in argv.
+    Values and passwords need not be UTF-8, so invalid bytes are kept as surrogates, as in argv.
     """
-    if not isinstance(sys.stdin, io.TextIOWrapper):  # a program that calls `run` has replaced it
+    if not isinstance(sys.stdin, io.TextIOWrapper):  # replaced by a program that calls `run`
         return (line.rstrip("\r\n") for line in sys.stdin or ())
     return map(os.fsdecode, read_lines(sys.stdin.buffer))
 
 
 def context_of_file(path: str) -> "ssl.SSLContext | None":
-    """The context for zkCli's `-client-configuration`; None without `zookeeper.client.secure=true`.
+    """Build an SSLContext from a zkCli `-client-configuration` file.
 
-    ValueError and OSError: the file, or one that it names, cannot be used.
+    Return None unless the file sets `zookeeper.client.secure=true`. Raise ValueError or OSError if the file, or one
+    that
+    it refers to, is invalid.
     """
     from coordination import properties, tls
 
@@ -167,7 +172,7 @@ def context_of_file(path: str) -> "ssl.SSLContext | None":
     try:
         settings = tls.settings_from(values)
         if settings.trust_store is None:
-            raise ValueError(f"{path} has no zookeeper.ssl.trustStore.location, which says whom to trust")
+            raise ValueError(f"{path} has no zookeeper.ssl.trustStore.location to verify the server with")
         return tls.client_context(settings)
     except tls.TlsError as error:
         raise ValueError(f"{path}: {error}") from None
@@ -195,7 +200,7 @@ def run(name: str, argv: list[str]) -> int:
     except TextFileError as error:
         return fail(str(error), as_json="--json" in argv)
     except BrokenPipeError:
-        # The reader of a pipe has ended, like `head`. This is not an error, but the exit must not write again.
+        # The reader, such as `head`, closed the pipe. That is not an error, but the flush at exit must not fail.
         _write_no_more()
         return 0
     except OSError as error:
@@ -208,7 +213,7 @@ def run(name: str, argv: list[str]) -> int:
 
 
 def run_on_files(action: Callable[[Namespace], int], options: Namespace, help_hint: str) -> int:
-    """Run an action of `log` or `snapshot`, whose errors mostly tell of damage."""
+    """Run an action of `log` or `snapshot`, and convert its exceptions to messages and exit codes."""
     from coordination.storage.errors import DirectoryLockedError, StorageError
 
     try:
@@ -219,12 +224,12 @@ def run_on_files(action: Callable[[Namespace], int], options: Namespace, help_hi
         return fail(str(error), exit_code=Exit.REJECTED, as_json=options.json)
     except (StorageError, OSError, ValueError) as error:
         if isinstance(error, OSError) and error.errno in (*NO_ROOM, errno.EPIPE):
-            raise  # which says nothing about the files
+            raise  # an output error, not a problem with the files being read
         return fail(str(error), help_hint, Exit.DAMAGED, options.json)
 
 
 def _write_no_more() -> None:
-    """Discard what is still in the buffer of stdout."""
+    """Redirect stdout to /dev/null, so that its remaining buffer is discarded at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -237,10 +242,10 @@ examples:
 
 
 def digest(argv: list[str]) -> int:
-    """`coordination digest`: a user and a password as the id of a digest ACL, and as the value of superDigest.
+    """Run `coordination digest`, which hashes a user name and password for a digest ACL or superDigest.
 
-    ZooKeeper counterpart: the main method of DigestAuthenticationProvider. The password may come from stdin, so that no
-    list of processes shows it.
+    The credentials may come from stdin, which keeps them out of `ps`. ZooKeeper counterpart: the main method of
+    DigestAuthenticationProvider.
     """
     from coordination.auth.acl import DIGEST_ALGORITHMS, generate_digest
 
@@ -260,7 +265,9 @@ def digest(argv: list[str]) -> int:
     if text == "-":
         text = getpass.getpass("USER:PASSWORD ") if sys.stdin.isatty() else next(stdin_lines(), "")
     if ":" not in text:
-        return fail("there is no colon: write USER:PASSWORD", "coordination digest alice:secret", as_json=options.json)
+        return fail(
+            "expected USER:PASSWORD, but found no colon", "coordination digest alice:secret", as_json=options.json
+        )
     if options.algorithm.upper() not in DIGEST_ALGORITHMS:
         known = ", ".join(DIGEST_ALGORITHMS)
         return fail(f"{options.algorithm} is not a digest algorithm", f"one of {known}", as_json=options.json)

@@ -1,4 +1,4 @@
-"""`coordination discovery register|resolve|list|dns|serve`: service discovery for scripts, and for other programs."""
+"""`coordination discovery register|resolve|list|dns|serve`: service discovery from the command line."""
 
 import argparse
 import os
@@ -79,7 +79,7 @@ def _ttl(text: str) -> int:
 async def _register(options: argparse.Namespace, zk: coordination.Client) -> int:
     host, _, port = options.address.rpartition(":")
     if not host or not (port.isascii() and port.isdigit() and 0 < int(port[:9]) < 65536):
-        return fail(f"{options.address} is no HOST:PORT", "10.0.0.1:80", as_json=options.json)
+        return fail(f"{options.address} is not a valid HOST:PORT", "10.0.0.1:80", as_json=options.json)
     instance = ServiceInstance(options.name, host.strip("[]"), int(port), payload=options.payload)
 
     @asynccontextmanager
@@ -91,7 +91,7 @@ async def _register(options: argparse.Namespace, zk: coordination.Client) -> int
     if command:
         return await recipe_commands.run_while(zk, registered(), command)
     async with registered() as made:
-        recipe_commands.print_result(options, {"id": made.id}, f"registered {made.id}; Ctrl-C ends it")
+        recipe_commands.print_result(options, {"id": made.id}, f"registered {made.id}; press Ctrl-C to stop")
         await trio.Event().wait()  # until Ctrl-C
     return 0
 
@@ -132,7 +132,7 @@ async def _serve(options: argparse.Namespace, serve: Callable[..., Awaitable[Non
     class Started:
         def started(self, value: object) -> None:
             recipe_commands.print_result(
-                options, {"url": f"{scheme}{value}"}, f"serving at {scheme}{value}; Ctrl-C ends it"
+                options, {"url": f"{scheme}{value}"}, f"serving at {scheme}{value}; press Ctrl-C to stop"
             )
 
     await serve(host=options.host, port=options.port, base_path=options.base_path, task_status=Started())

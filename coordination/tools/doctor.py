@@ -1,7 +1,7 @@
-"""`coordination doctor DATADIR`: examines a data directory, and tells whether a server can start on it.
+"""`coordination doctor DATADIR`: checks whether a server can start from a data directory.
 
-It changes nothing, and tries the lock only for a moment. Each finding is a line with [OK], [WARN] or [FAIL], and a
-hint.
+It modifies nothing, and holds the directory's lock only for an instant. Each finding is printed as a line marked [OK],
+[WARN] or [FAIL], with a hint if action is needed.
 """
 
 import fcntl
@@ -29,7 +29,7 @@ _FREE_BYTES_WARN = 1 << 30
 _FREE_SHARE_WARN = 0.05
 _FILE = re.compile(r"(log|snapshot)\.[0-9a-f]+(\.gz|\.snappy)?")
 _NUMBER = re.compile(r"[0-9]{1,19}")
-# Files that are normal beside version-2.
+# Files that normally sit next to the version-2 directory.
 _BESIDE = frozenset({LOCK_FILE, "zookeeper_server.pid", "myid"})
 _DESCRIPTION = """\
 Check whether a server can start from a data directory. The checks cover the lock,
@@ -78,7 +78,7 @@ def run(argv: list[str]) -> int:
 
 
 def examine(data_dir: Path, log_dir: Path | None = None) -> Iterator[Finding]:
-    """Yield the result of every check, the quick ones first. A file that cannot be read is the last finding."""
+    """Yield the findings of all checks, the quick ones first. An unreadable file ends the checks with a failure."""
     try:
         yield from _examine(data_dir, log_dir)
     except OSError as error:
@@ -99,7 +99,7 @@ def _examine(data_dir: Path, log_dir: Path | None) -> Iterator[Finding]:
     logs = list(_reports(log_scan.scan_log, log_scan.log_files(logs_in)))
     snapshots = list(_reports(log_scan.scan_snapshot, log_scan.snapshots_in(data_dir)))
     if not logs and snapshots and log_dir is None:
-        text = f"{data_dir} has snapshots and no log: nothing was written yet, or the logs lie in another dataLogDir"
+        text = f"{data_dir} has snapshots and no log: nothing was written yet, or the logs are in a separate dataLogDir"
         yield Finding("logs", WARN, text, "coordination doctor zoo.cfg, or --log-dir DIR")
     else:
         yield from _logs(logs, data_dir, logs_in)
@@ -115,7 +115,7 @@ def _reports(scan: Callable[[Path], Report], paths: list[Path]) -> Iterator[Repo
         except FileNotFoundError:
             if path.is_symlink():
                 raise
-            # Otherwise a server has purged the file in the meantime.
+            # Otherwise a running server has purged the file since it was listed.
 
 
 def _lock(directory: Path) -> Finding:
@@ -137,8 +137,8 @@ def _lock(directory: Path) -> Finding:
         return Finding(
             "lock",
             WARN,
-            f"{directory} is served by process {pid or '?'}: what follows is of a moment; a second server is rejected",
-            f"stop process {pid or '?'} and look again" if pid else "",
+            f"{directory} is served by process {pid or '?'}, so these results may change; no other server can use it",
+            f"stop process {pid or '?'} and run doctor again" if pid else "",
         )
     finally:
         os.close(fd)
@@ -151,7 +151,7 @@ def _runs(pid: int) -> bool:
     except (ProcessLookupError, OverflowError):
         return False
     except PermissionError:
-        pass  # it is another user's
+        pass  # the process belongs to another user
     return True
 
 
@@ -174,7 +174,7 @@ def _permissions(directory: Path) -> Iterator[Finding]:
             status = path.stat()
         except FileNotFoundError:
             if path.is_symlink():
-                bad.append(f"{path} (a link that leads nowhere)")
+                bad.append(f"{path} (a broken symbolic link)")
             continue
         wanted = os.R_OK | os.W_OK | (os.X_OK if path.is_dir() else 0)
         if not os.access(path, wanted):
@@ -184,13 +184,15 @@ def _permissions(directory: Path) -> Iterator[Finding]:
         if path.is_file() and status.st_mode & stat.S_IROTH:
             readable.append(path)
     if not bad:
-        yield Finding("permissions", OK, f"{len(looked_at)} files and directories are this user's to read and write")
+        yield Finding(
+            "permissions", OK, f"{len(looked_at)} files and directories are readable and writable by this user"
+        )
     else:
         more = f" and {len(bad) - 3} more" if len(bad) > 3 else ""
         can = all(os.access(path, os.R_OK | os.W_OK) for path in looked_at)
         hint = f"chown -R USER {directory}, for the user who runs the server"
         yield Finding("permissions", WARN if can else FAIL, "; ".join(bad[:3]) + more, hint)
-    # These files contain all values and the hashes of digest ACLs, which no ACL protects here.
+    # The files hold all znode values and ACL password hashes, and ZooKeeper's ACLs do not protect them on disk.
     way_in = [each for each in (version, directory.resolve(), *directory.resolve().parents) if each.is_dir()]
     if readable and all(each.stat().st_mode & stat.S_IXOTH for each in way_in):
         text = f"every user of this machine can read {len(readable)} files, with all values and password hashes in them"
@@ -207,7 +209,7 @@ def _room(directory: Path) -> Finding:
         return Finding("space", FAIL, f"{text}: a server stops writing when the disk is full", "free at least 1 GiB")
     if free < _FREE_BYTES_WARN or (size and free / size < _FREE_SHARE_WARN):
         return Finding(
-            "space", WARN, text, "free some; autopurge.snapRetainCount and purgeInterval remove old snapshots"
+            "space", WARN, text, "free some space; autopurge.snapRetainCount and purgeInterval remove old snapshots"
         )
     return Finding("space", OK, text)
 
@@ -215,14 +217,14 @@ def _room(directory: Path) -> Finding:
 def _places(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
     version = data_dir / VERSION_DIRECTORY
     if not version.is_dir():
-        # A lock file does not prove that there is a tree, because a server that fails to start also leaves one.
+        # Ignore the lock file, because even a server that fails to start leaves one.
         names = sorted(path.name for path in data_dir.iterdir() if path.name not in _BESIDE)
         if any(_FILE.fullmatch(name) for name in names):
-            yield Finding("layout", FAIL, f"{data_dir} holds log or snapshot files itself; they belong into {version}",
+            yield Finding("layout", FAIL, f"{data_dir} contains log or snapshot files; they belong in {version}",
                           f"coordination doctor {data_dir.parent}")  # fmt: skip
         elif names:
             more = ", ..." if len(names) > 3 else ""
-            text = f"{data_dir} holds no tree but {', '.join(names[:3])}{more}: a server would start empty, beside them"
+            text = f"{data_dir} has no ZooKeeper data, only {', '.join(names[:3])}{more}: a server would start empty"
             yield Finding("layout", WARN, text, "is it the dataDir of the server's zoo.cfg?")
         else:
             yield Finding("layout", OK, f"{data_dir} is empty: a server would start with an empty tree")
@@ -234,12 +236,10 @@ def _places(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
         ):
             found = next(directory.glob(f"{kind}.*"), None) if directory.is_dir() else None
             if found is not None:
-                text = (
-                    f"{found} is a {kind} and lies in the wrong directory: a server might start empty (ZOOKEEPER-2967)"
-                )
+                text = f"{found} is a {kind} in the wrong directory: a server might start empty (ZOOKEEPER-2967)"
                 yield Finding("layout", FAIL, text, f"are dataDir and dataLogDir swapped? move it to {other}/version-2")
                 return
-    yield Finding("layout", OK, f"{version} is where the files lie")
+    yield Finding("layout", OK, f"the data files are in {version}")
 
 
 def _leftovers(data_dir: Path, log_dir: Path) -> Iterator[Finding]:
@@ -268,31 +268,31 @@ def _logs(logs: list[LogReport], data_dir: Path, log_dir: Path) -> Iterator[Find
                           "restore the file from a copy or another member; else "
                           + repair_command(report.sound_to_zxid, data_dir, log_dir))  # fmt: skip
         elif report.end == log_scan.TORN and newest:
-            yield Finding("logs", WARN, f"torn tail, {where}", "none needed: a server cuts it when it starts")
+            yield Finding("logs", WARN, f"torn tail, {where}", "nothing to do: a server truncates it at startup")
         elif report.end == log_scan.TORN:
             following = next((each.first_zxid for each in logs[at + 1 :] if each.txns), 0)
             if following != report.last_zxid + 1:
                 bad = True
-                yield Finding("logs", FAIL, f"torn, and the next file does not go on there, {where}",
+                yield Finding("logs", FAIL, f"torn, and the next file does not continue from there, {where}",
                               "restore the file from a copy or another member")  # fmt: skip
         if not report.txns and report.end == log_scan.CLEAN:
             level = OK if newest else WARN
-            yield Finding("logs", level, f"{report.path.name} holds no txn (a crash after creating it)")
+            yield Finding("logs", level, f"{report.path.name} contains no txn (a crash after creating it)")
         for each in report.undecodable[:3]:
             bad = True
-            text = f"{report.path.name}: {each} (its checksum holds: written by a newer or another program?)"
+            text = f"{report.path.name}: {each} (its checksum is valid: was it written by a newer version?)"
             yield Finding("logs", FAIL, text, f"coordination log dump {report.path}")
         expected = zxid_in_name(report.path)
         if expected is not None and report.txns and report.first_zxid != expected:
             text = f"{report.path.name} begins with zxid 0x{report.first_zxid:x}, its name says 0x{expected:x}"
             yield Finding("logs", WARN, text, "was it renamed?")
     if not bad:
-        yield Finding("logs", OK, f"{len(logs)} files, {txns} txns, every checksum holds")
+        yield Finding("logs", OK, f"{len(logs)} files, {txns} txns, all checksums are valid")
     for before, after, missing in log_scan.gaps(logs):
         what = f"{missing} txns are missing" if missing > 0 else "zxids go backwards"
         yield Finding("gaps", FAIL, f"{what} between {before.path.name} (to 0x{before.last_zxid:x}) and "
                       f"{after.path.name} (from 0x{after.first_zxid:x})",
-                      "put the file in between back from a copy or another member")  # fmt: skip
+                      "restore the missing file from a copy or another member")  # fmt: skip
 
 
 def _snapshots(snapshots: list[SnapshotReport]) -> Iterator[Finding]:
@@ -303,13 +303,13 @@ def _snapshots(snapshots: list[SnapshotReport]) -> Iterator[Finding]:
     for report in snapshots:
         if report.fault:
             older = next((each for each in sound if each.zxid < report.zxid), None)
-            hint = f"a server passes it over for {older.path.name}; remove it when it has started" if older else ""
-            hint = hint or "restore it from a copy or another member, if the logs do not begin at the beginning"
+            hint = f"a server skips it and uses {older.path.name}; remove it afterwards" if older else ""
+            hint = hint or "restore it from a copy or another member, unless the logs go back to the first txn"
             yield Finding("snapshots", WARN, report.fault, hint)
     if sound:
         newest = sound[0]
         text = (
-            f"{len(sound)} of {len(snapshots)} are whole; the newest is 0x{newest.zxid:x} with {newest.znodes} znodes"
+            f"{len(sound)} of {len(snapshots)} are intact; the newest is 0x{newest.zxid:x} with {newest.znodes} znodes"
         )
         yield Finding("snapshots", OK, text)
 
@@ -319,23 +319,26 @@ def _together(logs: list[LogReport], snapshots: list[SnapshotReport]) -> Iterato
     newest = max((report.zxid for report in snapshots), default=0)
     last = max((report.last_zxid for report in logs), default=0)
     for report, zxid, following in log_scan.unexplained(logs, base):
-        hint = "restore the file from a copy or another member, if txns of yours are missing"
+        hint = "restore the file from a copy or another member, if data is missing"
         yield Finding("gaps", WARN, str(Gap(report.path, zxid, following)), hint)
     after = next((report for report in logs if report.last_zxid > base), None)
     if after is not None and log_scan.begins_late(after.first_zxid, base):
-        since = f"the newest whole snapshot ends at 0x{base:x}" if base else "there is no whole snapshot"
-        text = f"{since}, and {after.path.name} goes on at 0x{after.first_zxid:x}: the txns in between are missing"
-        yield Finding("recovery", FAIL, text, "put the missing snapshot or log file back from a copy or another member")
+        since = f"the newest intact snapshot ends at 0x{base:x}" if base else "there is no intact snapshot"
+        text = f"{since}, and {after.path.name} continues at 0x{after.first_zxid:x}: the txns in between are missing"
+        yield Finding("recovery", FAIL, text, "restore the missing snapshot or log file from a copy or another member")
         return
     if newest > max(base, last):
         text = f"the damaged snapshot.{newest:x} is the only trace of writes after 0x{max(base, last):x}"
         yield Finding(
-            "recovery", FAIL, text, "restore it from a copy or another member, or move it away to go on without"
+            "recovery",
+            FAIL,
+            text,
+            "restore it from a copy or another member, or move it away to start without those writes",
         )
         return
     if logs and base > last:
-        text = f"the log ends at 0x{last:x}, before the newest snapshot (0x{base:x}): the trap of ZOOKEEPER-582"
-        hint = "our server goes on after the snapshot and uses no zxid twice; if the log lost a file, put it back"
+        text = f"the log ends at 0x{last:x}, before the newest snapshot (0x{base:x}); see ZOOKEEPER-582"
+        hint = "this server continues after the snapshot and reuses no zxid; restore any missing log file"
         yield Finding("recovery", WARN, text, hint)
         return
     count = sum(report.last_zxid > base for report in logs)
@@ -346,7 +349,7 @@ def _together(logs: list[LogReport], snapshots: list[SnapshotReport]) -> Iterato
 
 
 def _epochs(data_dir: Path, logs: list[LogReport]) -> Iterator[Finding]:
-    """Check the files of an ensemble's member: acceptedEpoch and currentEpoch."""
+    """Check an ensemble member's acceptedEpoch and currentEpoch files against each other and against the log."""
     version = data_dir / VERSION_DIRECTORY
     epochs = {}
     for name in ("currentEpoch", "acceptedEpoch"):
@@ -362,10 +365,10 @@ def _epochs(data_dir: Path, logs: list[LogReport]) -> Iterator[Finding]:
     current, accepted = epochs.get("currentEpoch", 0), epochs.get("acceptedEpoch", 0)
     logged = max((report.last_zxid for report in logs), default=0) >> 32
     if current > accepted:
-        text = f"currentEpoch {current} is above acceptedEpoch {accepted}: a member refuses to start so"
+        text = f"currentEpoch {current} is above acceptedEpoch {accepted}: a member refuses to start"
         yield Finding("epochs", FAIL, text, f"write {current} into {version / 'acceptedEpoch'}")
     elif logged > current:
-        text = f"the log holds epoch {logged}, currentEpoch says {current}: a crash between the two"
+        text = f"the log holds epoch {logged}, currentEpoch says {current}: a crash between the two writes"
         yield Finding("epochs", WARN, text, f"write {logged} into both files if the member refuses to start")
     else:
         yield Finding("epochs", OK, f"currentEpoch {current}, acceptedEpoch {accepted}, newest logged epoch {logged}")

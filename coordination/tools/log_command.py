@@ -1,11 +1,12 @@
-"""`coordination log dump|verify|truncate`: transaction logs of ZooKeeper and of our server.
+"""`coordination log dump|verify|truncate`: works on the transaction logs of this server and of Apache ZooKeeper.
 
 ZooKeeper counterpart: TxnLogToolkit.
 
-(1) dump and verify change nothing, and also work on a directory that a server is using.
-(2) truncate needs a directory that no server uses. It shows what it will do, and moves what it removes into another
-    directory. A crash in between leaves too many txns, but no hole.
-(3) truncate refuses to remove the last snapshot that a server could start from.
+dump and verify are read-only, and also work on a directory that a server is using.
+
+truncate needs a directory that is not in use. It shows its plan first, and moves everything that it removes to a backup
+directory. A crash halfway leaves extra transactions but no gap. It refuses to remove the last snapshot that a server
+could start from.
 """
 
 import json
@@ -80,7 +81,7 @@ def zxid_of(text: str) -> int:
 
 
 def zxid_range(text: str) -> tuple[int, int]:
-    """Parse `A-B`, `A-`, `-B` or `A` into the first and the last zxid."""
+    """Parse `A-B`, `A-`, `-B` or `A` into an inclusive (first, last) range of zxids."""
     first, dash, last = text.partition("-")
     if not dash:
         return (zxid_of(text),) * 2
@@ -147,16 +148,16 @@ def _report_end(report: LogReport) -> int:
     )
     if report.end == log_scan.TORN:
         sys.stderr.write(
-            f"warning: {where}. A server cuts such a tail when it starts; nothing acknowledged is in it.\n"
+            f"warning: {where}. A server truncates a torn tail at startup; it holds no acknowledged write.\n"
         )
         return Exit.OK
-    behind = f"; good txns go on at 0x{report.resumes_zxid:x}" if report.resumes_zxid else ""
+    behind = f"; valid txns resume at 0x{report.resumes_zxid:x}" if report.resumes_zxid else ""
     log_dir = report.path.absolute().parent.parent
-    # If there are no snapshots beside the logs, they are in another directory, which must be truncated, too.
+    # If there are no snapshots next to the logs, they are in a separate dataDir, which must be truncated too.
     data_dir = log_dir if log_scan.snapshots_in(report.path.parent) else Path("DATADIR")
     return fail(
         where + behind,
-        "a copy of the file from a backup or another member; else: "
+        "restore the file from a backup or another member; else: "
         + repair_command(report.sound_to_zxid, data_dir, log_dir),
         Exit.DAMAGED,
     )
@@ -185,11 +186,11 @@ def _verify(options: Namespace) -> int:
         for before, after, count in log_scan.gaps(reports):
             code = Exit.DAMAGED
             missing.append({"after": str(before.path), "before": str(after.path), "missing": count})
-            what = "does not go on where it ends" if count < 0 else f"begins {count} txns later than it ends"
+            what = "goes back to an earlier zxid" if count < 0 else f"begins after a gap of {count} txns"
             fail(
                 f"{before.path.name} ends at 0x{before.last_zxid:x}, {after.path.name} {what} (0x{after.first_zxid:x})"
             )
-        # Only a snapshot explains a gap.
+        # A gap inside a log is harmless only if a snapshot covers it.
         paths = log_scan.snapshots_in(place) if place.is_dir() and any(report.gaps for report in reports) else ()
         newest = next((found.zxid for found in map(log_scan.scan_snapshot, paths) if not found.fault), 0)
         for report, zxid, following in log_scan.unexplained(reports, newest):
@@ -209,12 +210,12 @@ def _judge_digests(found: DigestCheck, as_json: bool) -> int:
     where = f"{found.compared} digests compared, from {found.snapshot.name} on"
     if found.mismatches:
         return fail(
-            f"{where}: {found.mismatches} are of another tree than these files give, the first at zxid "
+            f"{where}: {found.mismatches} do not match the tree rebuilt from these files, the first at zxid "
             f"0x{found.first_zxid:x}",
             exit_code=Exit.DAMAGED,
         )
     if not as_json:
-        print(f"[OK]   {where}: the tree is the one they were written for")
+        print(f"[OK]   {where}: all match the tree rebuilt from these files")
     return Exit.OK
 
 
@@ -250,8 +251,13 @@ def _truncate(options: Namespace) -> int:
         if plan.fault:
             return fail(plan.fault, "coordination log verify " + str(place), Exit.REJECTED, options.json)
         done = not options.dry_run and not plan.nothing
-        if done and not options.yes and (options.json or not _agreed()):  # with --json there is no question
-            return fail("not done", "coordination log truncate --yes ...", Exit.REJECTED, options.json)
+        if done and not options.yes and (options.json or not _agreed()):  # --json never prompts
+            return fail(
+                "not confirmed, so nothing was changed",
+                "coordination log truncate --yes ...",
+                Exit.REJECTED,
+                options.json,
+            )
         if done:
             plan.carry_out()
     if options.json:
@@ -264,14 +270,14 @@ def _truncate(options: Namespace) -> int:
 def _agreed() -> bool:
     if not sys.stdin.isatty():
         return False
-    return input("do it? [y/N] ").strip().lower() in ("y", "yes")
+    return input("truncate? [y/N] ").strip().lower() in ("y", "yes")
 
 
 class _Plan:
-    """What a truncation does to the files."""
+    """The file changes needed to remove all transactions after a zxid."""
 
     def __init__(self, directory: Path, after: int, snapshots_in: Path) -> None:
-        """`directory` contains the logs."""
+        """Plan the truncation of the logs in `directory` and the snapshots in `snapshots_in` after zxid `after`."""
         self.directory, self.after = directory, after
         self.kept_in = directory.parent / f"truncated-after-{after:x}"
         self.fault = ""
@@ -282,8 +288,8 @@ class _Plan:
             number += 1
             self.kept_in = directory.parent / f"truncated-after-{after:x}-{number}"
         snapshots = [log_scan.scan_snapshot(path) for path in log_scan.snapshots_in(snapshots_in)]
-        # Snapshots first: one that is newer than the log would bring the removed txns back, and so would a fuzzy one
-        # that contains some of them.
+        # Remove snapshots first. One that is newer than the log would restore the removed transactions, and so would a
+        # fuzzy snapshot that contains some of them.
         newer = [report for report in snapshots if report.zxid > after or report.newest_zxid > after]
         self.taken = [report.path for report in newer]
         logs = [log_scan.scan_log(path) for path in log_scan.log_files(directory)]
@@ -297,7 +303,7 @@ class _Plan:
         first = next((report.first_zxid for report in logs if report.last_zxid > base), 0)
         if not self.nothing and not self.fault and after > base and (log_scan.begins_late(first, base) or not logs):
             self.fault = (
-                f"no sound snapshot without changes after 0x{after:x} reaches the log, which begins at 0x{first:x}: "
+                f"no intact snapshot without changes after 0x{after:x} reaches the log, which begins at 0x{first:x}: "
                 "a server could not start from the rest"
             )
 
@@ -309,7 +315,7 @@ class _Plan:
             else:
                 keep, last = stop, zxid
         damaged = report.end == log_scan.DAMAGED
-        # The records after the damage may be older than those before it: repeated, or out of order.
+        # Records after the damage may have lower zxids than those before it, if they are duplicated or out of order.
         if damaged and report.resumes_zxid and self.after >= max(report.resumes_zxid, report.last_zxid + 1):
             self.fault = (
                 f"{report.path.name} is damaged after zxid 0x{report.last_zxid:x}: nothing later can be kept. "
@@ -320,7 +326,7 @@ class _Plan:
 
     @property
     def kept(self) -> str:
-        """The directories that get the removed files. Logs and snapshots may have different ones."""
+        """The backup directories for the removed files, as text. Logs and snapshots may each have their own."""
         changed = [*self.taken, *([self.cut] if self.cut else [])]
         return " and ".join(sorted({str(path.parent.parent / self.kept_in.name) for path in changed}))
 
@@ -333,9 +339,9 @@ class _Plan:
             return f"nothing to do: no txn after 0x{self.after:x} in {self.directory}"
         lines = [f"truncating {self.directory} after zxid 0x{self.after:x} removes {self.txns} readable txns:"]
         if self.cut is not None:
-            lines.append(f"  {self.cut.name} is cut at offset {self.cut_at} ({self.cut_bytes} bytes go)")
-        lines += [f"  {path.name} goes as a whole" for path in self.taken]
-        lines.append(f"  a copy of all this stays in {self.kept}")
+            lines.append(f"  {self.cut.name} is cut at offset {self.cut_at} ({self.cut_bytes} bytes are removed)")
+        lines += [f"  {path.name} is removed entirely" for path in self.taken]
+        lines.append(f"  a backup is kept in {self.kept}")
         return "\n".join(lines)
 
     def fields(self) -> dict[str, object]:
@@ -349,9 +355,9 @@ class _Plan:
         }
 
     def carry_out(self) -> None:
-        """Truncate, the newest file first.
+        """Apply the plan, starting with the newest file.
 
-        Each step is durable before the next, so that an interruption leaves no hole.
+        Each step is synced before the next, so that an interruption leaves no gap in the log.
         """
         for path in self.taken:
             kept_in = self._make_directory_for(path)
@@ -374,7 +380,9 @@ class _Plan:
         rename(fresh, self.cut)
 
     def _make_directory_for(self, path: Path) -> Path:
-        """Create the directory for a removed file, beside the file's own directory and therefore on the same disk."""
+        """Create and return the backup directory for `path`, next to its own directory so that it is on the
+        same disk.
+        """
         kept_in = path.parent.parent / self.kept_in.name
         kept_in.mkdir(mode=0o700, exist_ok=True)
         return kept_in

@@ -1,9 +1,9 @@
-"""Reads log and snapshot files without changing them, and reports their contents, their ends and missing txns.
+"""Scans log and snapshot files read-only, and reports their contents, corruption and missing transactions.
 
-It does not use `TxnLog`, which repairs what it opens. Nothing is written, locked or created.
+It does not use `TxnLog`, which repairs the files that it opens. Nothing is written, locked or created.
 
-The end of a log file is clean (followed by zeros or the end of the file), torn (an incomplete record with nothing good
-after it), or damaged (a bad record with good ones after it).
+The end of a log file is clean (followed by zeros or the end of the file), torn (an incomplete record with no valid
+record after it), or damaged (a bad record followed by valid ones).
 """
 
 import os
@@ -47,22 +47,22 @@ class LogReport:
     last_zxid: int = 0
     end: str = CLEAN
     offset: int = 0
-    """The end of the last good record."""
+    """The file offset just after the last valid record."""
     fault: str = ""
     repeats: bool = False
-    """The first txn is an error, which may repeat the zxid at the end of the file before."""
+    """True if the first txn is an error txn, which may reuse the last zxid of the previous file."""
     resumes_zxid: int = 0
-    """The first good txn after the damage, or 0."""
+    """The zxid of the first valid txn after the damage, or 0 if there is none."""
     size_bytes: int = 0
     undecodable: list[str] = field(default_factory=list)
     gaps: list[tuple[int, int]] = field(default_factory=list)
-    """Pairs of zxids of one epoch between which others are missing."""
+    """The (before, after) zxids around each run of missing txns within one epoch."""
     digests: int = 0
-    """The number of txns with a digest of the tree."""
+    """The number of txns that carry a digest of the data tree."""
 
     @property
     def sound_to_zxid(self) -> int:
-        """The last zxid to keep, if the rest is given up."""
+        """The zxid to truncate after, in order to discard everything from the damage on."""
         return log_file.sound_to(self.path, self.last_zxid)
 
     def fields(self) -> dict[str, object]:
@@ -90,11 +90,12 @@ class SnapshotReport:
     znodes: int = 0
     sessions: int = 0
     newest_zxid: int = 0
-    """The newest zxid in any Stat. A fuzzy snapshot may contain later changes than its name says."""
+    """The highest zxid in any znode's Stat. In a fuzzy snapshot it can exceed the zxid in the file name."""
     size_bytes: int = 0
     acls_elsewhere: int = 0
-    """The number of znodes whose ACL is only in the log, because the ACL table was written before them
-    (ZOOKEEPER-3306).
+    """The number of znodes whose ACL exists only in the log.
+
+    This happens if the ACL was created after the snapshot's ACL table had been written (ZOOKEEPER-3306).
     """
     digest: ZxidDigest | None = None
 
@@ -122,23 +123,23 @@ def version_directory(given: Path) -> Path:
 
 
 def log_files(given: Path) -> list[Path]:
-    """Return the file that was given, or every log file of a data directory, the oldest first."""
+    """Return `given` if it is a file, or else all log files in that data directory, oldest first."""
     if given.is_file():
         return [given]
     return [path for _, path in log_file.log_files(version_directory(given))]
 
 
 def snapshots_in(given: Path) -> list[Path]:
-    """Return the file that was given, or every snapshot of a data directory, the newest first."""
+    """Return `given` if it is a file, or else all snapshots in that data directory, newest first."""
     return [given] if given.is_file() else [path for _, path in snapshot_files(version_directory(given))]
 
 
 @contextmanager
 def contents(path: Path) -> Iterator[Buffer]:
-    """Map a log file up to its last byte that is not zero.
+    """Memory-map a log file up to its last non-zero byte.
 
-    A server that uses the file may write after that byte, and may cut off the zeros that it had preallocated. A
-    mapping of the whole file would then end this process with SIGBUS.
+    A running server may truncate the preallocated zeros at the end. If the whole file were mapped, reading them would
+    then kill this process with SIGBUS.
     """
     with path.open("rb") as file:
         used = _used_bytes(file.fileno())
@@ -150,9 +151,7 @@ def contents(path: Path) -> Iterator[Buffer]:
 
 
 def _used_bytes(fd: int) -> int:
-    """Return the offset after the last byte that is not zero, and at least the size of a header if
-    the file has one.
-    """
+    """Return the offset after the file's last non-zero byte, but at least the header size if the file is that long."""
     size = os.fstat(fd).st_size
     step = 1 << 20
     for stop in range(size, 0, -step):
@@ -164,9 +163,9 @@ def _used_bytes(fd: int) -> int:
 
 
 def payloads(path: Path) -> Iterator[tuple[int, bytes, int]]:
-    """Yield (zxid, payload, offset after it) of every record up to the first bad one.
+    """Yield (zxid, payload, end offset) for every record of a log file, up to the first bad one.
 
-    A file whose header never reached the disk has no records. StorageError: the file is not a log.
+    A file whose header never reached the disk yields nothing. Raise StorageError if the file is not a log.
     """
     with contents(path) as buffer:
         if has_header(buffer, path):
@@ -176,7 +175,7 @@ def payloads(path: Path) -> Iterator[tuple[int, bytes, int]]:
 
 
 def scan_log(path: Path) -> LogReport:
-    """Read a whole log file and decode every txn. NewerFormatError: a later release has written it."""
+    """Read and decode a whole log file, and return a report. Raise NewerFormatError if a later release wrote it."""
     report = LogReport(path, size_bytes=path.stat().st_size)
     with contents(path) as buffer:
         try:
@@ -212,14 +211,14 @@ def _judge_end(report: LogReport, buffer: Buffer, end: End) -> None:
         report.end, report.resumes_zxid = DAMAGED, next_good[1]
         report.fault = end.fault or "zeros end the log, but records follow them"
     elif was_whole(buffer, end.offset, used):
-        report.end, report.fault = DAMAGED, f"{end.fault}, though it was written whole"
+        report.end, report.fault = DAMAGED, f"{end.fault}, although it was written completely"
     elif end.fault or used > end.offset:
         report.end = TORN
-        report.fault = end.fault or "something lies after the zeros that end the log"
+        report.fault = end.fault or "there is data after the zeros that end the log"
 
 
 def scan_snapshot(path: Path) -> SnapshotReport:
-    """Verify a snapshot and read every znode."""
+    """Read and verify every znode of a snapshot, and return a report."""
     name = re.fullmatch(r"snapshot\.([0-9a-f]{1,16})(?:\.gz|\.snappy)?", path.name)
     if name is None:
         return SnapshotReport(path, 0, "its name is not snapshot.<zxid in hex>")
@@ -241,7 +240,7 @@ def scan_snapshot(path: Path) -> SnapshotReport:
                 report.digest = ZxidDigest(*snapshot.digest)
         # The digest of a fuzzy snapshot can only be checked with the log (`log verify`).
         if report.digest is not None and report.digest.zxid == report.zxid and report.digest.digest != counted:
-            report.fault = report.fault or f"its digest is {report.digest.digest}, that of its znodes {counted}"
+            report.fault = report.fault or f"its digest is {report.digest.digest}, but its znodes add up to {counted}"
     except NewerFormatError:
         raise
     except StorageError as error:
@@ -250,7 +249,7 @@ def scan_snapshot(path: Path) -> SnapshotReport:
 
 
 def unexplained(reports: list[LogReport], snapshot_zxid: int) -> list[tuple[LogReport, int, int]]:
-    """Return (file, zxid, next zxid) for zxids that are missing inside a file and not covered by the snapshot."""
+    """Return (report, zxid before, zxid after) for each gap inside a log file that the snapshot does not cover."""
     return [
         (report, max(before, snapshot_zxid), after)
         for report in reports
@@ -260,15 +259,19 @@ def unexplained(reports: list[LogReport], snapshot_zxid: int) -> list[tuple[LogR
 
 
 def begins_late(first_zxid: int, snapshot_zxid: int) -> bool:
-    """Tell whether txns are missing between a snapshot (0: the empty tree) and a log that begins at `first_zxid`."""
+    """Return whether txns are missing between a snapshot and a log that starts at `first_zxid`.
+
+    A `snapshot_zxid` of 0 stands for the empty tree.
+    """
     if snapshot_zxid and first_zxid >> 32 == snapshot_zxid >> 32:
         return first_zxid > snapshot_zxid + 1
     return first_zxid & 0xFFFFFFFF > 1
 
 
 def gaps(reports: list[LogReport]) -> list[tuple[LogReport, LogReport, int]]:
-    """Return (file, next file, number of txns missing between them) within one epoch, with -1 if the zxids go
-    backwards.
+    """Return (file, next file, number of missing txns) for each gap between consecutive log files of one epoch.
+
+    The number is -1 if the zxids go backwards.
     """
     found = []
     held = [report for report in reports if report.txns]
@@ -282,7 +285,7 @@ def gaps(reports: list[LogReport]) -> list[tuple[LogReport, LogReport, int]]:
 
 @dataclass(frozen=True, slots=True)
 class DigestCheck:
-    """The result of a check. `first_zxid` is that of the first mismatch, or 0."""
+    """The result of `check_digests`. `first_zxid` is the zxid of the first mismatch, or 0 if there is none."""
 
     snapshot: Path
     compared: int
@@ -299,12 +302,14 @@ class DigestCheck:
 
 
 def check_digests(place: Path, reports: list[LogReport]) -> DigestCheck | None:
-    """Compare the digests in a data directory with the tree that the files give. `reports` are those of its log files.
+    """Replay a data directory's snapshot and logs, and compare each logged digest with the rebuilt tree.
 
-    The check begins with the oldest good snapshot from which the log continues, so that it covers as many txns as
-    possible. A fuzzy snapshot has the digest of a later txn, and nothing can be compared before that txn. None: there
-    is no snapshot beside the log, or neither of them contains a digest. ZooKeeper counterparts: compareDigest and
-    compareSnapshotDigests in DataTree.
+    The replay starts from the oldest valid snapshot that the log continues from, to cover as many txns as possible. A
+    fuzzy snapshot carries the digest of a later txn, and nothing can be compared before that txn. `reports` are the
+    results of `scan_log` for the directory's log files.
+
+    Return None if there is no usable snapshot next to the logs, or no digest to compare. ZooKeeper counterparts:
+    compareDigest and compareSnapshotDigests in DataTree.
     """
     if place.is_file():
         return None

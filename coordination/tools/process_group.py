@@ -1,4 +1,4 @@
-"""Runs a command in a process group of its own, and ends the whole group if the command is interrupted."""
+"""Runs a command in its own process group, and terminates the whole group if the command is interrupted."""
 
 import os
 import signal
@@ -13,7 +13,7 @@ from coordination.recipes.base import beside
 
 PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 KILL_S = 1.0
-# A group may be gone already, and macOS reports its unreaped processes as foreign ones.
+# Errors that mean the group has already exited. macOS raises PermissionError for unreaped processes.
 _GONE = (ProcessLookupError, PermissionError)
 _GUARD = 'read -r group && { read -r line; kill -s TERM -- "-$group"; sleep 1; kill -s KILL -- "-$group"; }'
 
@@ -21,25 +21,24 @@ _GUARD = 'read -r group && { read -r line; kill -s TERM -- "-$group"; sleep 1; k
 async def run_group(
     command: list[str], environ: Mapping[str, str], termination_s: float, *, always_end_group: bool = False
 ) -> int:
-    """Run a command and return its exit status, as a shell would. Raises OSError if it cannot be started.
+    """Run a command and return its exit status as a shell would. Raise OSError if it cannot be started.
 
-    (1) The command has a process group of its own. Signals that this program gets are passed on to the group.
-    (2) After a cancellation or a signal, what is left of the group gets SIGTERM, and SIGKILL after `termination_s`.
-        After a normal exit it keeps running, because a script may have been run in order to start a service;
-        `always_end_group` ends it then, too.
-    (3) A guard outside the group ends it when this program dies, even by SIGKILL. It sees the end of a pipe.
-    (4) At a terminal, the group reads and is interrupted as if it ran alone. It cannot be suspended with Ctrl-Z,
-        because it would go on later without what it held.
+    * The command gets its own process group, to which this process forwards termination signals.
+    * After a cancellation or a signal, the remaining processes get SIGTERM, and SIGKILL after `termination_s`. After a
+      normal exit they keep running, because the command may have started a service, unless `always_end_group` is set.
+    * A guard process outside the group terminates it if this process dies, even by SIGKILL. It detects a closed pipe.
+    * At a terminal, the group runs in the foreground. Ctrl-Z is ignored, because a suspended command could resume after
+      it has lost its lock.
     """
     with _at_terminal() as give_terminal:
-        with trio.CancelScope(shield=True):  # so that what was started is always ended
+        with trio.CancelScope(shield=True):  # so that a started process is always cleaned up
             guard = await trio.lowlevel.open_process(
                 ["/bin/sh", "-c", _GUARD],
                 stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
             )  # fmt: skip
             assert guard.stdin is not None
             try:
-                # The new process names itself to the guard before it becomes the command, so that nothing is unguarded.
+                # The child sends its pid to the guard before exec, so that the command never runs unguarded.
                 pipe: int = guard.stdin.fileno()  # type: ignore[attr-defined]
                 process = await trio.lowlevel.open_process(
                     command, env=environ, process_group=0, preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid())
@@ -78,7 +77,7 @@ async def _end_group(process: trio.Process, termination_s: float) -> None:
             os.killpg(process.pid, number)
             with trio.move_on_after(patience_s):
                 while True:
-                    process.poll()  # a process that nobody has waited for still belongs to its group
+                    process.poll()  # reap it, because a zombie still counts as a member of its group
                     os.killpg(process.pid, 0)
                     await trio.sleep(0.01)
     await process.wait()
@@ -86,7 +85,10 @@ async def _end_group(process: trio.Process, termination_s: float) -> None:
 
 @contextmanager
 def _at_terminal() -> Iterator[Callable[[int], None]]:
-    """Yields a function that makes a process group the one that reads from the terminal, if this one does now."""
+    """Yield a function that makes a process group the terminal's foreground group, and restore it on exit.
+
+    The function does nothing if there is no terminal or this process is not in the foreground.
+    """
     try:
         terminal = os.open("/dev/tty", os.O_RDWR)
     except OSError:
@@ -100,7 +102,7 @@ def _at_terminal() -> Iterator[Callable[[int], None]]:
         if was_mine:
             with suppress(OSError):
                 os.tcsetpgrp(terminal, group)
-                os.killpg(group, signal.SIGCONT)  # it may have tried to read already
+                os.killpg(group, signal.SIGCONT)  # it may have been stopped for reading in the background
 
     try:
         yield give

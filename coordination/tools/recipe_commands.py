@@ -1,6 +1,6 @@
-"""The recipes for shell scripts: `coordination lock`, `elect`, `party`, `queue`, `counter` and `barrier`.
+"""The recipes as shell commands: `coordination lock`, `elect`, `party`, `queue`, `counter` and `barrier`.
 
-Each command is a function that runs a recipe and returns the exit code. What they share stands first.
+Each command is a function that takes argv and returns the exit code.
 """
 
 import argparse
@@ -35,7 +35,7 @@ from coordination.tools.process_group import PASSED_ON, run_group
 from coordination.tools.shell import zkcli_texts
 
 TERMINATION_MAX_S = 5.0
-EXIT_TIMEOUT = 1  # as flock(1)
+EXIT_TIMEOUT = 1  # the same as flock(1)
 
 
 class CannotRunError(coordination.CoordinationError):
@@ -62,7 +62,7 @@ def new_parser(name: str, description: str, examples: str) -> Parser:
 
 
 def seconds(text: str) -> float:
-    """A duration in seconds, which is also the unit of a number without one."""
+    """Parse a duration for argparse and return seconds. A number without a unit is seconds."""
     try:
         value = parse_ms(text, bare="s") / 1000
     except ValueError as error:
@@ -75,12 +75,12 @@ def seconds(text: str) -> float:
 def _credential(text: str) -> tuple[str, str]:
     scheme, colon, credential = text.partition(":")
     if not colon:
-        raise argparse.ArgumentTypeError(f"{text!r} is no credential; write digest:USER:PASSWORD")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid credential; use digest:USER:PASSWORD")
     return scheme, credential
 
 
 def run(options: argparse.Namespace, work: Callable[[coordination.Client], Awaitable[int]]) -> int:
-    """The exit code of `work`, or the one that tells what went wrong."""
+    """Connect, run `work` with the client and return its exit code. Convert errors and signals to exit codes."""
 
     ended_by = 0
 
@@ -93,7 +93,7 @@ def run(options: argparse.Namespace, work: Callable[[coordination.Client], Await
                 nonlocal ended_by
                 with trio.open_signal_receiver(*PASSED_ON) as received:
                     ended_by = await anext(received)
-                    scope.cancel()  # leaves all blocks, so that nothing stays behind until the session timeout
+                    scope.cancel()  # unwind cleanly, so that no znode lingers until the session timeout
 
             async with (
                 beside(wait_for_signal),
@@ -126,7 +126,7 @@ def run(options: argparse.Namespace, work: Callable[[coordination.Client], Await
 
 
 def print_result(options: argparse.Namespace, fields: Mapping[str, Any], text: str) -> None:
-    """One result, at once: as fields with --json, and as text otherwise."""
+    """Print and flush one result: `fields` as JSON with --json, and `text` otherwise."""
     print(json.dumps(fields) if options.json else text, flush=True)
 
 
@@ -136,10 +136,10 @@ async def run_while(
     command: list[str],
     token: Callable[[], int | str] = str,
 ) -> int:
-    """Runs `command` in the block of `held`, and returns its exit status.
+    """Run `command` inside the context manager `held`, such as a lock, and return its exit status.
 
-    The command finds `token()` in COORDINATION_FENCING_TOKEN, and is ended when the block is. During an outage that
-    happens before the session may be over: by then another host may run the same command.
+    The command receives `token()` in COORDINATION_FENCING_TOKEN, and is terminated if the block is cancelled. During an
+    outage it is terminated before the session can expire, because another host may then start the same command.
     """
     termination_s = min(TERMINATION_MAX_S, zk.session_timeout_ms / 3000)
     async with held:
@@ -149,7 +149,9 @@ async def run_while(
                 return await run_group(command, environ, termination_s)
             except OSError as error:
                 raise CannotRunError(f"cannot run {command[0]}: {error.strerror}") from None
-        raise coordination.SessionExpiredError("", "the connection was lost for too long, so the command was ended")
+        raise coordination.SessionExpiredError(
+            "", "the connection was lost for too long, so the command was terminated"
+        )
 
 
 def add_command(parser: Parser, what: str) -> None:
@@ -157,18 +159,18 @@ def add_command(parser: Parser, what: str) -> None:
 
 
 def command_of(options: argparse.Namespace) -> list[str]:
-    """The words after `--`."""
+    """Return the command and arguments that follow `--`."""
     words: list[str] = options.command
     return words[1:] if words[:1] == ["--"] else words
 
 
 def identity() -> bytes:
-    """What other people see of this program in the znodes."""
+    """Return `hostname:pid`, which identifies this process in the znodes that it creates."""
     return f"{socket.gethostname()}:{os.getpid()}".encode()
 
 
 def show_bytes(options: argparse.Namespace, value: bytes) -> None:
-    """A value on a line of its own, its bytes unchanged; with --json as text."""
+    """Print a znode value on its own line: as raw bytes, or with --json as a JSON object."""
     if options.json:
         print(json.dumps({"value": value.decode(errors="backslashreplace")}), flush=True)
     else:
@@ -187,7 +189,7 @@ exit codes: the command's exit code, or 1 timed out, 2 usage error, 5 server unr
 
 
 def lock(argv: list[str]) -> int:
-    """`coordination lock PATH -- COMMAND`: runs a command while this program holds a lock, like flock(1)."""
+    """Run `coordination lock PATH -- COMMAND`, which holds a lock while the command runs, like flock(1)."""
     parser = new_parser("lock", "Run a command while holding a distributed lock.", _LOCK)
     parser.add_argument(
         "--timeout", type=seconds, default=math.inf, metavar="DURATION",
@@ -218,7 +220,7 @@ exit codes: the command's exit code, or 2 usage error, 3 no leader, 5 server unr
 
 
 def elect(argv: list[str]) -> int:
-    """`coordination elect PATH [-- COMMAND]`: runs a command on one of many hosts, and on the next one if that dies."""
+    """Run `coordination elect PATH [-- COMMAND]`, which runs the command once elected, or prints the leader."""
     parser = new_parser(
         "elect", "Join an election and run a command once elected, or print the current leader.", _ELECT
     )
@@ -248,7 +250,7 @@ _PARTY = """\
 
 
 def party(argv: list[str]) -> int:
-    """`coordination party PATH [-- COMMAND]`: who is there, and being there while a command runs."""
+    """Run `coordination party PATH [-- COMMAND]`, which lists a group's members, or joins it for the command."""
     parser = new_parser("party", "List the members of a group, or join the group while a command runs.", _PARTY)
     parser.add_argument("--name", default=identity().decode(), help="name of this member (default: HOSTNAME:PID)")
     parser.add_argument("--watch", action="store_true", help="keep running, and list the members after every change")
@@ -287,7 +289,7 @@ exit codes: 0 success, 2 usage error, 3 the queue is empty, 5 server unreachable
 
 
 def queue(argv: list[str]) -> int:
-    """`coordination queue put|take|peek|ls PATH`: a queue for shell scripts."""
+    """Run `coordination queue put|take|peek|ls PATH`."""
     parser = new_parser("queue", "Use a distributed FIFO queue. Each item is delivered to one consumer.", _QUEUE)
     parser.add_argument(
         "--timeout", type=seconds, default=math.inf, metavar="DURATION",
@@ -329,7 +331,7 @@ _COUNTER = """\
 
 
 def counter(argv: list[str]) -> int:
-    """`coordination counter PATH [NUMBER]`: a number that many scripts count up."""
+    """Run `coordination counter PATH [NUMBER]`, which prints a shared counter or adds to it."""
     parser = new_parser("counter", "Print a shared counter, or add to it atomically.", _COUNTER)
     parser.add_argument("path", metavar="PATH", help="znode of the counter")
     parser.add_argument(
@@ -354,7 +356,7 @@ exit codes: 0 success, 2 usage error, 3 no barrier to remove, 4 barrier already 
 
 
 def barrier(argv: list[str]) -> int:
-    """`coordination barrier create|remove|wait PATH`: holds scripts back until another one lets them go."""
+    """Run `coordination barrier create|remove|wait PATH`."""
     parser = new_parser("barrier", "Create or remove a barrier, or wait until it has been removed.", _BARRIER)
     parser.add_argument("action", choices=("create", "remove", "wait"), help="what to do with the barrier")
     parser.add_argument("path", metavar="PATH", help="znode of the barrier")

@@ -1,7 +1,6 @@
-"""`coordination 4lw WORD [HOST:PORT]`: sends a four letter word to servers and prints the answers.
+"""`coordination 4lw WORD [HOST:PORT]`: sends a four letter word to servers and prints their replies.
 
-ZooKeeper counterpart: FourLetterWordMain. The exit code is for scripts: 0 answered, 4 rejected by the whitelist, 5 no
-answer, 6 not serving.
+ZooKeeper counterpart: FourLetterWordMain.
 """
 
 import json
@@ -45,7 +44,7 @@ _EPILOG = (
 
 
 def ask(address: tuple[str, int], word: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> str:
-    """Return a server's whole answer. OSError: there was none in time."""
+    """Send a four letter word and return the complete reply. Raise OSError on a network error or timeout."""
     with socket.create_connection(address, timeout_s) as plain:
         sock = plain if tls is None else tls.wrap_socket(plain, server_hostname=address[0])
         with sock:
@@ -61,7 +60,7 @@ def ask(address: tuple[str, int], word: str, timeout_s: float, tls: ssl.SSLConte
 
 
 def fields(word: str, answer: str) -> dict[str, object]:
-    """Parse an answer into fields: lines of `key<tab>value` (mntr), `key=value` or `Key: value`."""
+    """Parse a reply's `key<tab>value` (mntr), `key=value` or `Key: value` lines into a dict."""
     found: dict[str, object] = {}
     separators = {"mntr": r"\t", "conf": "=", "envi": "=", "isro": None, "ruok": None}
     separator = separators.get(word, r":\s+")
@@ -130,21 +129,21 @@ def run(argv: list[str]) -> int:
 
 
 def _reason(error: OSError | UnicodeError) -> str:
-    if isinstance(error, UnicodeError):  # a label of the name is empty or longer than 63 letters
+    if isinstance(error, UnicodeError):  # a label of the name is empty or longer than 63 characters
         return "that is not a host name"
     return "no answer in time" if isinstance(error, TimeoutError) else (error.strerror or str(error)).lower()
 
 
 def _complaint(word: str, answer: str) -> tuple[str, str, int] | None:
-    """Return message, hint and exit code for an answer that is an error, or None."""
+    """Return (message, hint, exit code) if the reply indicates an error, or else None."""
     if _REJECTED in answer:
         return (
-            "the server's whitelist does not have the word",
+            "the word is not in the server's whitelist",
             "4lw.commands.whitelist=* in zoo.cfg, or coordination serve --4lw all",
             Exit.REJECTED,
         )
     if not answer and word not in WORDS:
-        # A server reads four bytes that are not a word as the length of a frame, and closes the connection.
+        # A server reads an unknown word as an invalid frame length, and closes the connection.
         return "the server does not know the word", f"one of {' '.join(WORDS)}", Exit.REJECTED
     if not answer:
         return (
@@ -154,8 +153,8 @@ def _complaint(word: str, answer: str) -> tuple[str, str, int] | None:
         )
     if _NOT_SERVING in answer or (word == "ruok" and answer.strip() != "imok"):
         return (
-            "the server does not serve",
-            "has its ensemble a quorum? coordination 4lw srvr on each member",
+            "the server is not serving requests",
+            "does its ensemble have a quorum? coordination 4lw srvr on each member",
             Exit.DAMAGED,
         )
     return None

@@ -1,9 +1,8 @@
-"""`coordination snapshot dump|verify|diff|convert`: snapshots of ZooKeeper and of our server.
+"""`coordination snapshot dump|verify|diff|convert`: works on the snapshots of this server and of Apache ZooKeeper.
 
 ZooKeeper counterparts: SnapshotFormatter, SnapshotComparer, SnapStream.
 
-(1) Only `convert` writes, and only a new file.
-(2) `diff` compares what a client can see: values, Stats, and the entries of ACLs.
+Only `convert` writes, and it never overwrites a file. `diff` compares what clients can see: values, Stats and ACLs.
 """
 
 import base64
@@ -83,7 +82,7 @@ def _stat_json(stat: PersistedStat) -> dict[str, object]:
 
 
 def kind_of(owner: int) -> str:
-    """Return the kind of a znode by its ephemeralOwner (source: EphemeralType)."""
+    """Describe the type of znode that an ephemeralOwner value encodes (source: EphemeralType)."""
     if owner == 0:
         return "persistent"
     if owner == _CONTAINER:
@@ -198,7 +197,7 @@ def _diff(options: Namespace) -> int:
             _print_difference(options.json, "-", path, {})
         gone, come = set(old.sessions) - set(new.sessions), set(new.sessions) - set(old.sessions)
     if not options.json:
-        print(f"{differences} znodes differ; {len(come)} sessions more, {len(gone)} less")
+        print(f"{differences} znodes differ; {len(come)} sessions added, {len(gone)} removed")
     return Exit.DAMAGED if differences else Exit.OK
 
 
@@ -241,7 +240,7 @@ def _convert(options: Namespace) -> int:
     if name != f"snapshot.{zxid:x}":
         wanted = f"snapshot.{zxid:x}{''.join(target.suffixes[-1:]) if target.suffix in ('.gz', '.snappy') else ''}"
         return fail(
-            f"a snapshot's name tells its zxid, and {target.name} is not that of this one",
+            f"a snapshot must be named after its zxid, and {target.name} does not match",
             f"coordination snapshot convert {source} {target.with_name(wanted)}",
             as_json=options.json,
         )
@@ -259,13 +258,13 @@ def _pack(plain: bytes, suffix: str) -> bytes:
     if suffix == ".gz":
         return gzip.compress(plain, 6, mtime=0)
     if suffix == ".snappy":
-        raise StorageError("snappy snapshots are read here and not written; write .gz, which every ZooKeeper reads too")
+        raise StorageError("snappy snapshots can be read but not written; use .gz, which ZooKeeper also reads")
     return plain
 
 
 def _write_new(target: Path, content: bytes) -> None:
     if target.exists():
-        raise StorageError(f"{target} exists already, and is not written over")
+        raise StorageError(f"{target} exists already and will not be overwritten")
     replace_file(target, content)
 
 

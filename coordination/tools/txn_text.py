@@ -1,8 +1,8 @@
-"""Txns as lines of text and as JSON.
+"""Formats transactions as lines of text and as JSON.
 
 ZooKeeper counterparts: printTxn in TxnLogToolkit, Request.op2String.
 
-The hashes of digest ACLs are masked by default, because dumps end up in bug reports.
+The hashes in digest ACLs are masked by default, because dumps end up in bug reports.
 """
 
 import json
@@ -30,7 +30,7 @@ DATA_SHOWN_CHARS = 60
 
 @dataclass(frozen=True, slots=True)
 class Show:
-    """What to show in full."""
+    """Display options: whether to show znode data in full, and whether to show the hashes in digest ACLs."""
 
     data: bool = False
     digests: bool = False
@@ -55,7 +55,7 @@ OPERATIONS = {
 
 
 def time_text(ms: int) -> str:
-    """Return ms since 1970 as UTC with milliseconds."""
+    """Format milliseconds since the Unix epoch as an ISO 8601 time in UTC."""
     try:
         return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.") + f"{ms % 1000:03d}Z"
     except (OverflowError, OSError, ValueError):
@@ -63,7 +63,7 @@ def time_text(ms: int) -> str:
 
 
 def txn_line(header: TxnHeader, body: TxnBody, show: Show, digest: TxnDigest | None = None) -> str:
-    """Return a txn as a line: time, session, xid, zxid, operation, its fields, and the digest of the tree."""
+    """Format a txn as one line with its time, session, cxid, zxid, operation, fields and tree digest."""
     kind = OPERATIONS.get(header.type, f"type {header.type}")
     session_id = zkcli_texts.hex_of(header.client_id)
     head = f"{time_text(header.time_ms)} session {session_id} cxid 0x{header.cxid & 0xFFFFFFFF:x}"
@@ -85,7 +85,7 @@ def txn_json(header: TxnHeader, body: TxnBody, show: Show, digest: TxnDigest | N
 
 
 def paths_of(body: TxnBody) -> list[str]:
-    """Return every path that a txn names."""
+    """Return all znode paths that a txn refers to."""
     if isinstance(body, MultiTxn):
         return [path for _, part in body.parts for path in paths_of(part)]
     if isinstance(body, CloseSessionTxn):
@@ -108,7 +108,7 @@ def data_text(data: bytes | None, show: Show) -> str:
 
 
 def masked(acl: tuple[Acl, ...], show: Show) -> tuple[Acl, ...]:
-    """Return an ACL with x in place of the hashes of its digest entries, as getACL shows it."""
+    """Return `acl` with the hashes of its digest entries replaced by `x`, unless `show.digests` is set."""
     if show.digests:
         return acl
     return tuple(
@@ -126,7 +126,7 @@ def _multi_text(parts: list[tuple[int, TxnBody]], show: Show) -> str:
     return "; ".join(f"{OPERATIONS.get(kind, kind)} {_body_text(part, show)}".rstrip() for kind, part in parts)
 
 
-# Each field of a txn as text.
+# The formatter for each field of a txn body.
 _TEXTS: dict[str, Callable[[Any, Show], str]] = {
     "path": lambda path, _: path,
     "data": data_text,
@@ -148,7 +148,7 @@ def _body_text(body: TxnBody, show: Show) -> str:
 
 
 def _body_json(body: TxnBody, show: Show) -> dict[str, object]:
-    """Return the fields of a txn. They have the same names in JSON."""
+    """Return the fields of a txn body as a JSON object with the same field names."""
     found: dict[str, object] = {}
     for field in fields(body):
         value = getattr(body, field.name)

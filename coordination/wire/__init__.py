@@ -1,1 +1,1 @@
-"""ZooKeeper's client protocol: records to bytes and back, for both sides of a connection."""
+"""Encoding and decoding of ZooKeeper's client protocol, for both clients and servers."""

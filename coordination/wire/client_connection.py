@@ -1,4 +1,4 @@
-"""The client's side of a connection: requests out, replies and watch events in.
+"""The sans-IO client side of a connection: encodes requests, and decodes replies and watch events.
 
     connection = ClientConnection()
     send(connection.connect(ConnectRequest(0, last_zxid, timeout_ms, session_id, password)))
@@ -8,8 +8,8 @@
 
 ZooKeeper counterpart: the packet queues of ClientCnxn.
 
-A server answers the requests of one connection in order, and `receive_data` rejects anything else. Pings and auth
-requests are the exception: the server answers them as soon as it reads them, so each kind has a queue of its own.
+A server replies to the requests of one connection in order, and `receive_data` rejects any other order. Pings and auth
+requests are the exception: the server replies to them as soon as it reads them, so each kind has its own queue.
 """
 
 from collections import deque
@@ -24,7 +24,7 @@ from coordination.wire.replies import WatcherEvent, decode_event, decode_header,
 from coordination.wire.requests import Request, encode
 
 REPLY_BYTES_MAX = 64 << 20
-"""A client accepts longer frames than a server, because a reply may list many children."""
+"""The largest reply frame that a client accepts. It exceeds the request limit because child lists can be long."""
 CONNECT_RESPONSE_BYTES_MAX = 1024
 XID_MAX = 0x7FFFFFFF
 
@@ -32,17 +32,17 @@ T = TypeVar("T")
 
 
 class Reply(NamedTuple):
-    """The reply to one request. `err` is ZooKeeper's error code, 0 for success; then `body` holds the result."""
+    """The reply to one request. `err` is ZooKeeper's error code; if it is 0, `body` holds the encoded result."""
 
     request: Request
     zxid: int
     err: int
     body: bytes
     context: Any = None
-    """The object given to `ClientConnection.request` with the request."""
+    """The `context` that was passed to `ClientConnection.request`."""
 
     def decode(self, decoder: Callable[[bytes, int, int], T]) -> T:
-        """The result, read by a decoder of `coordination.wire.replies`."""
+        """Decode the body with one of the decoders in `coordination.wire.replies`."""
         return decoder(self.body, 0, len(self.body))
 
 
@@ -50,15 +50,15 @@ Event = ConnectResponse | Reply | WatcherEvent
 
 
 class ClientConnection:
-    """Numbers and encodes requests, and matches each reply with its request."""
+    """Assigns xids to requests, encodes them, and matches each reply to its request."""
 
     def __init__(self, reply_bytes_max: int = REPLY_BYTES_MAX) -> None:
         self.connected = False
-        """Whether the server has answered the ConnectRequest."""
+        """True once the ConnectResponse has been received."""
         self._reply_bytes_max = reply_bytes_max
         self._frames = FrameBuffer(CONNECT_RESPONSE_BYTES_MAX)
         self._last_xid = 0
-        # (xid, request, context) of every request without a reply.
+        # (xid, request, context) for every pending request.
         self._in_order: deque[tuple[int, Request, Any]] = deque()
         self._at_once: dict[int, deque[tuple[int, Request, Any]]] = {
             opcodes.XID_PING: deque(),
@@ -66,11 +66,11 @@ class ClientConnection:
         }
 
     def connect(self, request: ConnectRequest) -> bytes:
-        """The first frame of the connection. Requests may follow before the server has answered it."""
+        """Return the frame of the ConnectRequest. Other requests may be sent before the server has replied to it."""
         return frame(request.encode())
 
     def request(self, request: Request, context: Any = None) -> bytes:
-        """The frame of a request, which gets the next xid. A reserved xid, which is negative, stays as it is."""
+        """Assign the next xid to a request and return its frame. Reserved (negative) xids are left unchanged."""
         if request.xid >= 0:
             self._last_xid = self._last_xid % XID_MAX + 1
             request.xid = self._last_xid
@@ -78,11 +78,14 @@ class ClientConnection:
         return encode(request)
 
     def unanswered(self) -> list[Any]:
-        """The contexts of all requests without a reply: what a client has to fail when the connection ends."""
+        """Return the contexts of all pending requests, so that the caller can fail them when the connection closes."""
         return [context for queue in (self._in_order, *self._at_once.values()) for _, _, context in queue]
 
     def receive_data(self, data: bytes) -> list[Event]:
-        """The events that `data` completes. RemoteProtocolError: close the connection."""
+        """Process received bytes and return the complete events.
+
+        After a RemoteProtocolError, the caller must close the connection.
+        """
         events: list[Event] = []
         try:
             for buffer, start, end in self._frames.frames(data):

@@ -1,13 +1,12 @@
-"""Jute, ZooKeeper's serialization: big-endian numbers; length-prefixed buffers, strings and vectors; frames.
+"""Jute, ZooKeeper's serialization format: big-endian numbers, length-prefixed buffers, strings and vectors, and frames.
 
 ZooKeeper counterparts: BinaryInputArchive, BinaryOutputArchive.
 
-A reader takes a buffer, a position and the end of the record, and returns the value and the position after it. A
-record may lie in the middle of a larger buffer, so that nothing is copied to read it.
+Each `get_*` function takes a buffer, a position and the end of the record, and returns the value and the next position.
+A record can therefore be read in place from the middle of a larger buffer.
 
-(1) A length or count is compared with the rest of the record before memory is allocated for it. Every item of a vector
-    takes at least four bytes.
-(2) Reading past the end of the record raises RemoteProtocolError.
+Reading past the end of the record raises RemoteProtocolError. Lengths and counts are checked against the remaining
+bytes before any memory is allocated, assuming at least four bytes per vector item.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -33,7 +32,7 @@ FALSE = b"\x00"
 
 
 def truncated(what: str) -> RemoteProtocolError:
-    """The error for a record that ends too early."""
+    """Return the error for a record that ends in the middle of the field `what`."""
     return RemoteProtocolError(f"the record ends inside {what}")
 
 
@@ -60,7 +59,7 @@ def get_bool(buf: bytes, pos: int, end: int) -> tuple[bool, int]:
 
 
 def get_buffer(buf: bytes, pos: int, end: int) -> tuple[bytes | None, int]:
-    """Read a buffer. Length -1 stands for null."""
+    """Read a length-prefixed buffer. A length of -1 means null and returns None."""
     start = pos + 4
     if start > end:
         raise truncated("the length of a buffer")
@@ -92,10 +91,11 @@ def get_string(buf: bytes, pos: int, end: int) -> tuple[str, int]:
 
 
 def get_string_and_buffer(buf: bytes, pos: int, end: int) -> tuple[str, bytes | None, int]:
-    """Read a path and its data, with which most records begin.
+    """Read a string followed by a buffer: the path and data that most records start with.
 
-    This function is written out flat because a server calls it for each request, and a log has millions of such
-    records. The ordinary readers take over for null and for every error.
+    The common case is inlined, because this runs for each request and for millions of log records. Nulls and errors
+    fall
+    back to the ordinary readers.
     """
     text_at = pos + 4
     if text_at <= end:
@@ -114,7 +114,7 @@ def get_string_and_buffer(buf: bytes, pos: int, end: int) -> tuple[str, bytes | 
 
 
 def get_count(buf: bytes, pos: int, end: int) -> tuple[int, int]:
-    """Read the count of a vector. Null (-1) is an empty vector, as in ZooKeeper."""
+    """Read the item count of a vector. As in ZooKeeper, null (-1) counts as empty."""
     count, after = get_int(buf, pos, end)
     if count == -1:
         return 0, after
@@ -161,14 +161,14 @@ def put_strings(items: Sequence[str]) -> bytes:
     return put_vector(items, put_string)
 
 
-# --- frames: messages with their length in front
+# --- frames: length-prefixed messages
 
 FRAME_BYTES_MAX = 0xFFFFF  # jute.maxbuffer's default
 LENGTH_BYTES = 4
 
 
 class FrameLengthError(RemoteProtocolError):
-    """The peer sent a length that is not allowed. `head` holds its four bytes, which may be another protocol's."""
+    """A frame's length is out of range. `head` holds the four raw bytes, which may belong to another protocol."""
 
     def __init__(self, length: int, frame_bytes_max: int) -> None:
         super().__init__(f"a frame of {length} bytes; allowed are 0 to {frame_bytes_max}")
@@ -176,13 +176,13 @@ class FrameLengthError(RemoteProtocolError):
 
 
 class FrameBuffer:
-    """Collects received bytes until they hold whole frames.
+    """Buffers received bytes until they form complete frames.
 
     ZooKeeper counterpart: the length handling of NIOServerCnxn (`jute.maxbuffer`).
 
-    (1) A length below 0 or above the limit is rejected before anything is stored for it.
-    (2) An incomplete frame is kept as a list of pieces and joined once, so that a peer that sends single bytes costs
-        time in proportion to what it sends, not to its square.
+    A negative or oversized length is rejected before any of the frame is buffered. An incomplete frame is kept as a
+    list
+    of pieces and joined once, so a peer that sends one byte at a time costs linear rather than quadratic time.
     """
 
     __slots__ = ("_have", "_needed", "_pieces", "frame_bytes_max")
@@ -195,11 +195,11 @@ class FrameBuffer:
 
     @property
     def pending_bytes(self) -> int:
-        """The size of the incomplete frame."""
+        """The number of buffered bytes that belong to an incomplete frame."""
         return self._have
 
     def feed(self, data: bytes) -> bytes:
-        """Return the kept bytes followed by `data`, or nothing while the next frame is still incomplete."""
+        """Add `data`, and return all buffered bytes if they may complete a frame. Otherwise return empty bytes."""
         if not self._pieces:
             return data
         self._pieces.append(data)
@@ -212,7 +212,7 @@ class FrameBuffer:
         return joined
 
     def keep(self, rest: bytes, needed: int) -> None:
-        """Keep the beginning of a frame that will have `needed` bytes, its length included."""
+        """Buffer `rest`, the start of a frame whose total size including the length prefix is `needed`."""
         assert not self._pieces
         if rest:
             self._pieces.append(rest)
@@ -220,10 +220,10 @@ class FrameBuffer:
         self._needed = needed
 
     def frames(self, data: bytes) -> Iterator[tuple[bytes, int, int]]:
-        """Yield every whole frame as (buffer, start, end), without its length.
+        """Add `data`, and yield (buffer, start, end) for the body of every complete frame.
 
-        Use up the iterator before the next call. FrameLengthError: a length beyond `frame_bytes_max`, which the caller
-        may change between two frames.
+        Exhaust the iterator before the next call. A length above `frame_bytes_max` raises FrameLengthError; the caller
+        may change that limit between frames.
         """
         buf = self.feed(data)
         pos, size = 0, len(buf)

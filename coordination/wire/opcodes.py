@@ -1,4 +1,4 @@
-"""Operation codes, create flags, permissions, event types and reserved xids, as numbers on the wire.
+"""The numeric constants of ZooKeeper's protocol: opcodes, create flags, permissions, event types and reserved xids.
 
 Source: ZooDefs.OpCode, CreateMode, ZooDefs.Perms, Watcher.Event.EventType and KeeperState, ClientCnxn.
 """

@@ -1,4 +1,4 @@
-"""Records on the wire: Stat, ACL and the handshake, and the kinds of fields by which requests are encoded and decoded.
+"""The Stat, ACL and handshake records, and the field types that requests are built from.
 
 Source: zookeeper.jute (org.apache.zookeeper.data and .proto).
 """
@@ -38,7 +38,7 @@ PASSWORD_BYTES = 16
 
 
 class Stat(NamedTuple):
-    """The metadata of a znode. Times are in ms since 1970; `ephemeral_owner` is a session id, or 0."""
+    """The metadata of a znode. Times are milliseconds since the Unix epoch; `ephemeral_owner` is a session id or 0."""
 
     czxid: int
     mzxid: int
@@ -78,8 +78,9 @@ class _NoId(str):
 
 
 NO_ID = _NoId()
-"""An id that was null on the wire. It equals the empty string, and the difference matters for kazoo, which writes an
-empty string as null.
+"""Marks an ACL id that was null on the wire.
+
+It compares equal to the empty string, because kazoo encodes an empty string as null. Test for it with `is`.
 """
 
 
@@ -97,8 +98,9 @@ _OPEN_ACL_LENGTH = len(_OPEN_ACL_BYTES)
 
 
 def get_acls(buf: bytes, pos: int, end: int) -> tuple[tuple[Acl, ...], int]:
-    """Read an ACL. The open ACL, which almost every request carries, is recognised by its bytes and is always the same
-    object.
+    """Read an ACL.
+
+    The open ACL, which almost every request carries, is matched by its bytes and returned as OPEN_ACL.
     """
     after = pos + _OPEN_ACL_LENGTH
     if after <= end and buf[pos:after] == _OPEN_ACL_BYTES:
@@ -118,9 +120,9 @@ _CONNECTED_HEAD = Struct(">iiq")
 
 
 class ConnectRequest(NamedTuple):
-    """The first message of a client.
+    """The first message that a client sends, to create a session or reconnect to one.
 
-    `read_only` is None for an old client, which neither sends the flag nor expects it.
+    `read_only` is None for an old client, which neither sends the flag nor expects it in the response.
     """
 
     protocol_version: int
@@ -140,7 +142,7 @@ class ConnectRequest(NamedTuple):
 
 
 class ConnectResponse(NamedTuple):
-    """The server's answer to a ConnectRequest. Timeout 0: the session has expired."""
+    """The server's reply to a ConnectRequest. A timeout of 0 means that the session has expired."""
 
     protocol_version: int
     timeout_ms: int
@@ -180,9 +182,9 @@ def decode_connect_response(buf: bytes, pos: int, end: int) -> ConnectResponse:
 
 
 class Field(NamedTuple):
-    """One kind of field.
+    """The decoder and encoder of one field type.
 
-    `get(buf, pos, end)` returns a value and the position after it; `put(value)` returns its bytes.
+    `get(buf, pos, end)` returns a value and the next position. `put(value)` returns the encoded bytes.
     """
 
     get: Callable[[bytes, int, int], tuple[Any, int]]
@@ -190,7 +192,7 @@ class Field(NamedTuple):
 
 
 Layout = tuple[Field, ...]
-"""The fields of a record in order. It is a dataclass with `xid`, in some records `opcode`, and then its fields."""
+"""The types of a record's fields in wire order, not counting the `xid` and `opcode` that precede them."""
 
 
 class Record(Protocol):
@@ -221,8 +223,8 @@ INT = Field(get_int, pack_int)
 LONG = Field(get_long, pack_long)
 STRING = Field(get_string, put_string)
 NULLABLE_STRING = Field(get_nullable_string, put_nullable_string)
-STRING_OR_EMPTY = Field(_get_string_or_empty, put_string)  # null is read as an empty one
-BUFFER = Field(get_buffer, put_buffer)  # or null
+STRING_OR_EMPTY = Field(_get_string_or_empty, put_string)  # null is read as an empty string
+BUFFER = Field(get_buffer, put_buffer)  # may be null
 PRESENT_BUFFER = Field(_get_present_buffer, put_buffer)
 STRINGS = Field(_get_present_strings, put_strings)
 ACLS = Field(get_acls, put_acls)
@@ -235,13 +237,13 @@ def _names(record: type) -> tuple[str, ...]:
 
 
 def put_fields(record: Record) -> bytes:
-    """Encode the fields of a record: everything after xid and opcode."""
+    """Encode the body of a record: all its fields except xid and opcode."""
     names = _names(type(record))
     return b"".join([field.put(getattr(record, name)) for name, field in zip(names, record.layout, strict=False)])
 
 
 def get_fields(layout: Layout, buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
-    """Decode fields, and return their values and the position after them."""
+    """Decode the fields of `layout`, and return their values and the next position."""
     values: list[Any] = []
     for field in layout:
         value, pos = field.get(buf, pos, end)
@@ -255,9 +257,9 @@ R = TypeVar("R")
 def decoder_of(
     record: Callable[..., R], *, opcode: int | None = None, layout: Layout | None = None
 ) -> Callable[[int, bytes, int, int], R]:
-    """Make a decoder (xid, buf, pos, end) -> record.
+    """Return a function `(xid, buf, pos, end)` that decodes a request of the class `record`.
 
-    `opcode` and `layout`: for a record that serves several opcodes.
+    Pass `opcode` and `layout` for a class that is shared by several opcodes.
     """
     fields: Layout = record.layout if layout is None else layout  # type: ignore[attr-defined]
     getters = tuple(field.get for field in fields)

@@ -1,11 +1,11 @@
-"""Replies and watch events: the messages that a server sends, and the decoders with which a client reads their bodies.
+"""Encoders for the replies and watch events that a server sends, and the decoders that a client uses for them.
 
 Source: ReplyHeader, WatcherEvent, the Response records and MultiResponse in zookeeper.jute.
 
-(1) A reply with an error has no body.
-(2) A watch event has xid -1, and the zxid of the txn that caused it. An event that setWatches replays has zxid -1.
-(3) A decoder takes (buffer, position, end), like those of `records`, and returns the value alone.
-    RemoteProtocolError: the body is cut off or malformed.
+* An error reply has no body.
+* A watch event has xid -1 and the zxid of the transaction that caused it. Events replayed by setWatches have zxid -1.
+* A body decoder takes (buffer, position, end) and returns only the value. It raises RemoteProtocolError if the body is
+  truncated or malformed.
 """
 
 from struct import Struct
@@ -39,7 +39,7 @@ MULTI_END = _MULTI_HEADER.pack(-1, 1, -1)
 
 
 class ReplyHeader(NamedTuple):
-    """The beginning of every reply. `err` is 0 for success."""
+    """The header of every reply. `err` is ZooKeeper's error code, or 0 for success."""
 
     xid: int
     zxid: int
@@ -47,7 +47,7 @@ class ReplyHeader(NamedTuple):
 
 
 class WatcherEvent(NamedTuple):
-    """A watch event. `type` and `state` are numbers of Watcher.Event, see `opcodes`."""
+    """A watch event. `type` and `state` are the EVENT_* and STATE_* constants in `opcodes`."""
 
     type: int
     state: int
@@ -70,12 +70,12 @@ def event(type_: int, path: str, zxid: int) -> bytes:
 
 
 def multi_part(opcode: int, body: bytes = b"") -> bytes:
-    """The result of one successful operation in a MultiResponse."""
+    """Encode the result of one successful operation in a MultiResponse."""
     return pack_int(opcode) + FALSE + pack_int(0) + body
 
 
 def multi_error(code: int) -> bytes:
-    """The error of one operation in a MultiResponse, which holds the code twice."""
+    """Encode the error of one operation in a MultiResponse. The code appears in both its header and its body."""
     return _MULTI_HEADER.pack(ERROR, 0, code) + pack_int(code)
 
 
@@ -83,7 +83,7 @@ def frame(body: bytes) -> bytes:
     return pack_int(len(body)) + body
 
 
-# --- the client's side
+# --- decoders for clients
 
 
 def decode_header(buf: bytes, pos: int, end: int) -> tuple[ReplyHeader, int]:
@@ -93,7 +93,7 @@ def decode_header(buf: bytes, pos: int, end: int) -> tuple[ReplyHeader, int]:
 
 
 def decode_event(buf: bytes, pos: int, end: int, zxid: int = -1) -> WatcherEvent:
-    """`zxid` comes from the header of the frame."""
+    """Decode the body of a watch event. `zxid` is taken from its reply header."""
     type_, pos = get_int(buf, pos, end)
     state, pos = get_int(buf, pos, end)
     path, _ = get_string(buf, pos, end)
@@ -143,7 +143,7 @@ def number(buf: bytes, pos: int, end: int) -> int:
 
 
 def identities(buf: bytes, pos: int, end: int) -> list[tuple[str, str]]:
-    """The (scheme, user) pairs of whoAmI."""
+    """Decode a whoAmI reply into (scheme, user) pairs."""
     return get_vector(buf, pos, end, _identity)[0]
 
 
@@ -154,10 +154,10 @@ def _identity(buf: bytes, pos: int, end: int) -> tuple[tuple[str, str], int]:
 
 
 def multi(buf: bytes, pos: int, end: int) -> list[WriteResult]:
-    """The results of a multi, one per operation.
+    """Decode a multi reply into one result per operation.
 
-    If one operation failed, none was executed: the results before it are None, its own is the error, and those after it
-    are RuntimeInconsistencyError.
+    If an operation failed, none was applied. Its result is then the error, earlier results are None, and later ones are
+    RuntimeInconsistencyError.
     """
     results: list[WriteResult] = []
     while True:
@@ -184,7 +184,7 @@ def multi(buf: bytes, pos: int, end: int) -> list[WriteResult]:
 
 
 def multi_read(buf: bytes, pos: int, end: int) -> list[ReadResult]:
-    """The results of a multiRead, one per operation."""
+    """Decode a multiRead reply into one result per operation."""
     results: list[ReadResult] = []
     while True:
         kind, done, pos = _part(buf, pos, end)

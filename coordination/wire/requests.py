@@ -1,12 +1,11 @@
-"""The requests of ZooKeeper's protocol, one record for each: decoded by a server, encoded by a client.
+"""The requests of ZooKeeper's protocol, one dataclass each. Clients encode them and servers decode them.
 
 Source: zookeeper.jute (org.apache.zookeeper.proto) and MultiOperationRecord.
 
-(1) A record states its fields once: as a dataclass with Python types, and as a `layout` with their kinds on the wire.
-(2) A record that is cut off or has a wrong length raises RemoteProtocolError. Bytes after a record are ignored, as in
-    ZooKeeper.
-(3) The repr of a record contains no credential.
-(4) In a write, version -1 matches any version.
+* The dataclass fields give the Python types, and `layout` gives the corresponding wire types.
+* A truncated record or a bad length raises RemoteProtocolError. As in ZooKeeper, trailing bytes are ignored.
+* No repr contains a credential.
+* In a write, version -1 matches any version.
 """
 
 from collections.abc import Callable
@@ -64,7 +63,7 @@ class GetChildren:
 
 @dataclass(slots=True)
 class GetChildren2:
-    """getChildren, with the parent's Stat in the reply."""
+    """A getChildren request whose reply also includes the parent's Stat."""
 
     xid: int
     path: str
@@ -83,7 +82,7 @@ class GetAcl:
 
 @dataclass(slots=True)
 class GetAllChildrenNumber:
-    """Counts all znodes below a path."""
+    """A request for the number of descendants of a znode."""
 
     xid: int
     path: str
@@ -93,7 +92,7 @@ class GetAllChildrenNumber:
 
 @dataclass(slots=True)
 class GetEphemerals:
-    """Lists this session's ephemeral znodes whose paths begin with `prefix`."""
+    """A request for this session's ephemeral znodes whose paths start with `prefix`."""
 
     xid: int
     prefix: str
@@ -111,7 +110,7 @@ class Sync:
 
 @dataclass(slots=True)
 class Create:
-    """create (1), create2 (15) and createContainer (19), which differ in their opcodes and replies."""
+    """A create (opcode 1), create2 (15) or createContainer (19) request. All three have the same fields."""
 
     xid: int
     opcode: int
@@ -156,7 +155,7 @@ class SetData:
 
 @dataclass(slots=True)
 class SetAcl:
-    """`version` is the version of the ACL, not of the data."""
+    """A setACL request. `version` is the expected version of the ACL, not of the data."""
 
     xid: int
     path: str
@@ -168,9 +167,9 @@ class SetAcl:
 
 @dataclass(slots=True)
 class CheckVersion:
-    """An operation of a multi that compares a znode's version.
+    """An operation in a multi that checks a znode's version.
 
-    It is not a request of its own (source: Request.isValid).
+    It cannot be sent as a request on its own (source: Request.isValid).
     """
 
     xid: int
@@ -182,9 +181,11 @@ class CheckVersion:
 
 @dataclass(slots=True)
 class Reconfig:
-    """`joining` and `leaving`, or else `new_members`, are comma-separated lists.
+    """A request to change the ensemble's membership.
 
-    `from_config` -1: any present configuration.
+    It has either `joining` and `leaving`, or `new_members`, each as a comma-separated list. `from_config` is the
+    expected
+    configuration version, or -1 for any.
     """
 
     xid: int
@@ -206,9 +207,9 @@ SET_WATCHES2: Layout = (*SET_WATCHES, STRINGS, STRINGS)
 
 @dataclass(slots=True)
 class SetWatches:
-    """setWatches (101), and setWatches2 (105), which also has persistent watches.
+    """A request that restores a client's watches after a reconnect.
 
-    A client sends it after a reconnect.
+    The opcode is setWatches (101), or setWatches2 (105), which also carries persistent watches.
     """
 
     xid: int
@@ -227,7 +228,7 @@ class SetWatches:
 
 @dataclass(slots=True)
 class AddWatch:
-    """`mode`: opcodes.MODE_PERSISTENT or MODE_PERSISTENT_RECURSIVE."""
+    """A request to set a persistent watch. `mode` is opcodes.MODE_PERSISTENT or MODE_PERSISTENT_RECURSIVE."""
 
     xid: int
     path: str
@@ -238,7 +239,7 @@ class AddWatch:
 
 @dataclass(slots=True)
 class CheckWatches:
-    """`kind` is a constant such as opcodes.WATCHES_DATA."""
+    """A request to check whether a watch is set. `kind` is one of the opcodes.WATCHES_* constants."""
 
     xid: int
     path: str
@@ -249,7 +250,7 @@ class CheckWatches:
 
 @dataclass(slots=True)
 class RemoveWatches:
-    """`kind` is a constant such as opcodes.WATCHES_DATA."""
+    """A request to remove watches. `kind` is one of the opcodes.WATCHES_* constants."""
 
     xid: int
     path: str
@@ -268,7 +269,7 @@ def _put_scheme(scheme: str) -> bytes:
     return pack_int(0) + put_string(scheme)
 
 
-SCHEME = Field(_get_scheme, _put_scheme)  # after AuthPacket's `type`, which servers ignore
+SCHEME = Field(_get_scheme, _put_scheme)  # also covers AuthPacket's `type` field, which servers ignore
 
 
 @dataclass(slots=True)
@@ -315,12 +316,12 @@ class CloseSession:
     layout: ClassVar[Layout] = ()
 
 
-# A multi executes all of its writes or none, a multiRead each of its reads. Both end with a mark:
+# A multi applies its writes atomically, and a multiRead runs each of its reads independently. Both are encoded as:
 #
 #     (opcode, done = false, -1) operation ... (-1, done = true, -1)
 #
-# Source: MultiOperationRecord, Op. The operations are records with xid 0. An operation of another kind, or a create
-# with an unknown mode, makes the whole request malformed.
+# Source: MultiOperationRecord, Op. The operations are records with xid 0. An unsupported operation, or a create with an
+# unknown mode, makes the whole request malformed.
 
 ReadOperation = GetData | GetChildren
 """The operations that a multiRead may contain."""
@@ -335,9 +336,9 @@ _OTHERS: dict[int, type[Delete | SetData | CheckVersion]] = {
 
 
 def _operations_of(get_part: Callable[[int, bytes, int, int], tuple[Any, int]]) -> Field:
-    """The operations of a request as one field.
+    """Return the field type for the operation list of a multi or multiRead.
 
-    `get_part(opcode, buf, pos, end)` decodes one, or rejects its opcode.
+    `get_part(opcode, buf, pos, end)` decodes one operation, or raises if its opcode is not allowed.
     """
 
     def get(buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
@@ -370,9 +371,9 @@ def _get_write(opcode: int, buf: bytes, pos: int, end: int) -> tuple[WriteOperat
 
 
 def _get_create(opcode: int, buf: bytes, pos: int, end: int) -> tuple[Create | CreateTtl, int]:
-    """Decode a create inside a multi, where the create mode is checked first (source:
+    """Decode a create inside a multi, where an invalid create mode is a decoding error.
 
-    MultiOperationRecord, Op.Create).
+    Source: MultiOperationRecord, Op.Create.
     """
     with_ttl = opcode == opcodes.CREATE_TTL
     values, pos = get_fields((CreateTtl if with_ttl else Create).layout, buf, pos, end)
@@ -392,7 +393,7 @@ def _get_create(opcode: int, buf: bytes, pos: int, end: int) -> tuple[Create | C
 
 def _get_read(opcode: int, buf: bytes, pos: int, end: int) -> tuple[ReadOperation, int]:
     (path, _), pos = get_fields(GetData.layout, buf, pos, end)
-    # A multiRead sets no watches, whatever its parts say (source: Op.GetData, Op.GetChildren).
+    # A multiRead ignores the watch flags of its operations (source: Op.GetData, Op.GetChildren).
     if opcode == opcodes.GET_DATA:
         return GetData(0, path, watch=False), pos
     if opcode == opcodes.GET_CHILDREN:
@@ -417,7 +418,7 @@ class MultiRead:
 
 
 HEADER_BYTES = 8
-"""The size of xid and opcode."""
+"""The size of a request header, which consists of the xid and the opcode."""
 
 Read = Exists | GetData | GetAcl | GetChildren | GetChildren2 | GetAllChildrenNumber | GetEphemerals | Sync | MultiRead
 Watch = AddWatch | CheckWatches | RemoveWatches | SetWatches
@@ -426,6 +427,6 @@ Request = Read | Watch | Write | Ping | Auth | Sasl | WhoAmI | CloseSession
 
 
 def encode(request: Request) -> bytes:
-    """Return the whole frame of a request, its length included."""
+    """Encode a request as a frame, including its length prefix."""
     body = put_fields(request)
     return pack_int(HEADER_BYTES + len(body)) + INT_INT.pack(request.xid, request.opcode) + body

@@ -1,13 +1,12 @@
-"""The server's side of a connection: a client's bytes as requests.
+"""The sans-IO server side of a connection: parses a client's bytes into requests.
 
 ZooKeeper counterpart: the reading half of NIOServerCnxn.
 
-A connection begins with a four letter word, after which nothing more is read, or with a ConnectRequest, after which
-requests follow.
+A connection starts either with a four letter word, after which nothing more is read, or with a ConnectRequest followed
+by requests. The events do not depend on how the bytes are split into packets.
 
-(1) The events do not depend on how the network cuts the bytes.
-(2) A record that cannot be decoded is `Malformed`, and the connection goes on. A length that is not allowed is a
-    `Violation`, and no event follows it.
+An undecodable record produces `Malformed`, and the connection continues. An invalid frame length produces `Violation`,
+which is the last event.
 """
 
 from collections.abc import Callable
@@ -33,7 +32,7 @@ Decoder = Callable[[int, bytes, int, int], Any]
 
 
 def _watching(record: Callable[[int, str, bool], Any]) -> Decoder:
-    """The decoder of a read that can set a watch."""
+    """Return a decoder for a read request that consists of a path and a watch flag."""
 
     def decode(xid: int, buf: bytes, pos: int, end: int) -> Any:
         start = pos + 4
@@ -61,7 +60,7 @@ def _set_data(xid: int, buf: bytes, pos: int, end: int) -> requests.SetData:
     data_at = stop + 4
     data_end = data_at + length
     if length < 0:
-        data, data_end = get_buffer(buf, stop, end)  # null, or rejected
+        data, data_end = get_buffer(buf, stop, end)  # None for a length of -1; other negative lengths raise
         if data_end + 4 > end:
             raise truncated("a version")
     elif data_end + 4 > end:
@@ -85,8 +84,7 @@ def _create_of(opcode: int) -> Decoder:
     return decode
 
 
-# The decoders of the most frequent requests are written out flat for speed. A test compares them with what the layout
-# of their record gives.
+# The decoders of the most frequent requests are inlined for speed. A test compares them with the generic decoders.
 DECODERS: dict[int, Decoder] = {
     record.opcode: decoder_of(record) for record in get_args(requests.Request) if isinstance(record.opcode, int)
 } | {
@@ -101,13 +99,16 @@ DECODERS: dict[int, Decoder] = {
     opcodes.CREATE_CONTAINER: _create_of(opcodes.CREATE_CONTAINER),
     opcodes.SET_DATA: _set_data,
 }
-"""By opcode. Any other one is rejected from clients: those that only a server writes (createSession, error,
-deleteContainer), and check, which exists only inside a multi."""
+"""The request decoders by opcode.
+
+Clients may not send other opcodes, such as the server-only createSession, error and deleteContainer, or a check outside
+a multi.
+"""
 
 
 WORDS = frozenset(b"conf cons crst dirs dump envi gtmk hash isro mntr ruok srst srvr stat stmk wchc wchp wchs".split())
-FIRST_BYTES_MAX = 0x60000000  # below any four letter word read as a length, so that a word is never taken for a length
-SET_TRACE_MASK = b"stmk"  # the only word with an argument, which has eight bytes
+FIRST_BYTES_MAX = 0x60000000  # less than any four letter word read as an integer, so a word is never a valid length
+SET_TRACE_MASK = b"stmk"  # the only word that takes an argument (eight bytes)
 
 _LENGTH_AND_HEADER = Struct(">iii").unpack_from
 
@@ -117,9 +118,9 @@ _HTTP_METHODS = frozenset(b"GET |POST|HEAD|PUT |OPTI|DELE|PATC|CONN|TRAC|PRI ".s
 
 @dataclass(slots=True)
 class FourLetterWord:
-    """A command of four letters instead of a session.
+    """A four letter word, which a client sends in place of a ConnectRequest.
 
-    `argument` is the eight bytes that may follow; only stmk uses them.
+    `argument` holds up to eight following bytes. Only stmk uses them.
     """
 
     word: str
@@ -137,7 +138,7 @@ class Malformed:
 
 @dataclass(slots=True)
 class UnknownOperation:
-    """An opcode that clients may not send. The reply is Unimplemented, and the connection ends."""
+    """A request with an opcode that clients may not send. The server replies Unimplemented and disconnects."""
 
     xid: int
     opcode: int
@@ -145,7 +146,7 @@ class UnknownOperation:
 
 @dataclass(slots=True)
 class Violation:
-    """Bytes that are not the protocol. The connection ends."""
+    """The client sent bytes that violate the protocol. The server disconnects."""
 
     reason: str
 
@@ -156,18 +157,18 @@ FIRST, REQUESTS, WORD, BROKEN = "first", "requests", "word", "broken"
 
 
 class ServerConnection:
-    """Turns the bytes of one client into events."""
+    """Parses the bytes received from one client into events."""
 
     __slots__ = ("_awaits_trace_mask", "_buffer", "phase")
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX, *, awaits_trace_mask: bool = True) -> None:
-        """`awaits_trace_mask`: wait for the eight bytes after stmk. A server that rejects stmk need not wait."""
+        """Set `awaits_trace_mask` to False if stmk is disabled, so that its eight-byte argument is not waited for."""
         self._buffer = FrameBuffer(frame_bytes_max)
         self._awaits_trace_mask = awaits_trace_mask
         self.phase = FIRST
 
     def receive_data(self, data: bytes) -> list[Event]:
-        """Return the events that `data` completes."""
+        """Process received bytes and return the complete events."""
         if self.phase is not REQUESTS:
             return self._receive_first(data) if self.phase is FIRST else []
         events: list[Event] = []
@@ -208,7 +209,7 @@ class ServerConnection:
         return events
 
     def _receive_first(self, data: bytes) -> list[Event]:
-        """The four letter word or the ConnectRequest with which a connection begins, and what follows it."""
+        """Parse the start of a connection: a four letter word, or a ConnectRequest and any requests after it."""
         buf = self._buffer.feed(data)
         if not buf:
             return []
@@ -243,10 +244,7 @@ class ServerConnection:
 
 
 def bad_length(length: int, limit: int) -> str:
-    """Explain why a length is rejected.
-
-    A length that is the beginning of an HTTP request or a TLS handshake is named as such.
-    """
+    """Return the message for an invalid frame length, pointing out if the bytes look like HTTP or a TLS handshake."""
     head = length.to_bytes(4, "big", signed=True)
     if head in _HTTP_METHODS:
         method = head.decode().strip()

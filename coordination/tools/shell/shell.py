@@ -1,9 +1,9 @@
-"""The shell behind `coordination cli`: one session, the history, and the table of verbs.
+"""The shell behind `coordination cli`: its session, its history and the table of verbs.
 
 ZooKeeper counterpart: ZooKeeperMain.
 
-(1) An error never ends the shell. Its exit code is that of the last line.
-(2) Without a connection, verbs that need one fail with `Not connected`, and the others work.
+An error never ends the shell, which exits with the exit code of its last command. Without a connection, verbs that need
+one fail with `Not connected`, and the others still work.
 """
 
 import difflib
@@ -22,7 +22,7 @@ from coordination.tools.shell.zkcli_client import Client, LocalPathError
 from coordination.tools.shell.zkcli_session import Event
 
 VERBS: dict[str, Verb] = {verb.name: verb for verb in (*verbs_read.VERBS, *verbs_write.VERBS, *verbs_quota.VERBS)}
-# The shell's own verbs: name -> usage.
+# The usage of the verbs that the shell implements itself.
 OWN_VERBS = {
     "close": "",
     "connect": "host:port",
@@ -36,7 +36,7 @@ OWN_VERBS = {
 }
 USAGES = dict(sorted(({verb.name: verb.usage for verb in VERBS.values()} | OWN_VERBS).items()))
 _HISTORY_SHOWN = 10
-# A word, with or without quotes. Like zkCli, without escapes.
+# Matches one word, which may be quoted. As in zkCli, there are no escapes.
 _WORD = re.compile(r"""\s*([^"']\S*|"[^"]*"|'[^']*')\s*""")
 
 
@@ -51,15 +51,15 @@ class Settings:
     make_client: Callable[..., Client]
     connect_timeout_s: float = 10.0
     state_events: bool = True
-    """Also print changes of the session's state, as zkCli does. A single command does not print them."""
+    """Also print session state changes, as zkCli does. This is off when running a single command."""
 
 
 class QuitError(Exception):
-    """The user wants to leave the shell."""
+    """Raised by `quit` and `exit` to leave the shell."""
 
 
 class Shell:
-    """Use `connect`, then `run_line` or `run_words`, then `close`."""
+    """Runs zkCli commands on one session. Call `connect`, then `run_line` or `run_words`, and finally `close`."""
 
     def __init__(self, host: str, settings: Settings, out: Output) -> None:
         self.host, self.settings, self.out = host, settings, out
@@ -77,7 +77,7 @@ class Shell:
         return f"[zk: {self.host}({state}) {self.count}] "
 
     def connect(self, host: str) -> None:
-        """Leave the present server and begin a new session at `host`. KeeperError: that failed."""
+        """Close the current session and start a new one at `host`. Raise KeeperError if that fails."""
         self.close()
         where = connect_string.parse(host)
         self.host = host
@@ -101,7 +101,7 @@ class Shell:
         return self.exit_code
 
     def run_words(self, command: list[str]) -> int:
-        """Execute one command and return its exit code. Errors are printed and not raised."""
+        """Execute one command and return its exit code. Errors are printed, not raised."""
         self.exit_code = 0
         try:
             try:
@@ -124,10 +124,10 @@ class Shell:
         self.out.finish()
         return self.exit_code
 
-    # --- inside
+    # --- internals
 
     def _run(self, command: list[str]) -> None:
-        if not command:  # the line was a single quote
+        if not command:  # the line was just a quote character
             raise VerbError("No command entered", hint="help")
         name, rest = command[0], command[1:]
         if name in OWN_VERBS:
@@ -190,9 +190,9 @@ class Shell:
         try:
             number = int(rest[0], 0)
         except ValueError:
-            raise VerbError(f"{rest[0]} is not a number", hint="the numbers: history") from None
+            raise VerbError(f"{rest[0]} is not a number", hint="list the command numbers: history") from None
         if not 0 <= number < self.count:
-            raise VerbError("Command index out of range", hint="the numbers: history")
+            raise VerbError("Command index out of range", hint="list the command numbers: history")
         line = self.history[number]
         again = split_line(line)
         if again and again[0] == "redo":
@@ -242,7 +242,7 @@ class Shell:
 
 
 def _without_secret(line: str) -> str:
-    """Return a line of the history without the credential of addauth."""
+    """Return a history line with the credential of an `addauth` command masked."""
     found = split_line(line)
     return " ".join([*found[:2], "***"]) if found[:1] == ["addauth"] and len(found) > 2 else line
 

@@ -1,10 +1,10 @@
-"""`coordination cli`: runs one command of the shell, or the shell itself with prompt, history and completion.
+"""`coordination cli`: runs a single command, a script from stdin, or an interactive shell with history and completion.
 
-ZooKeeper counterparts: zkCli.sh, the options and the JLine part of ZooKeeperMain.
+ZooKeeper counterparts: zkCli.sh, and the options and JLine part of ZooKeeperMain.
 
-(1) Options stand before the verb; `--json` may also stand after it.
-(2) A line with a credential (addauth) is not written to the history file.
-(3) Ctrl-C cancels a line, and Ctrl-D ends the shell.
+* Options come before the verb, except that `--json` may also follow it.
+* `addauth` lines contain credentials, so they are not written to the history file.
+* Ctrl-C cancels the current line, and Ctrl-D exits the shell.
 """
 
 import os
@@ -126,9 +126,9 @@ def _converse(shell: Shell, auths: list[str], command: list[str], terminal: bool
 
 
 def complete(line: str, text: str, children: Callable[[str], list[str]]) -> list[str]:
-    """Return the completions of `text`, the last word of `line`: verbs, options, or paths.
+    """Return the verbs, options or paths that complete `text`, the last word of `line`.
 
-    `children` returns the names under a path, or nothing if they are unknown.
+    `children` returns the names of a znode's children, or an empty list if they cannot be read.
     """
     before = split_line(line[: len(line) - len(text)] if text else line)
     if before in ([], ["help"]):

@@ -1,4 +1,4 @@
-"""The verbs of the shell: how one is declared and called, its options, what it prints, and how it fails.
+"""The framework for the shell's verbs: their declaration, option parsing, output and errors.
 
 ZooKeeper counterparts: CliCommand, CliException.
 """
@@ -23,12 +23,12 @@ _NUMBER = re.compile(r"[+-]?[0-9]{1,40}")
 
 
 class OptionError(Exception):
-    """The words do not fit the verb. The message is that of Commons CLI."""
+    """A verb's options are invalid. The message is the same as in Apache Commons CLI."""
 
 
 @dataclass(slots=True)
 class Parsed:
-    """Arguments in their order, and options with their values. The value of a flag is empty."""
+    """A verb's parsed positional arguments and options. A flag's value is the empty string."""
 
     args: list[str] = field(default_factory=list)
     options: dict[str, str] = field(default_factory=dict)
@@ -39,13 +39,13 @@ class Parsed:
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The options of a verb: flags, options with a value, and a group of which at most one may be given."""
+    """The options that a verb accepts: flags, options with a value, and a mutually exclusive group."""
 
     flags: tuple[str, ...] = ()
     valued: tuple[str, ...] = ()
     one_of: tuple[str, ...] = ()
     one_needed: str = ""
-    """The text of Commons CLI for the group, if one of its options is required."""
+    """If one option of `one_of` is required, the group's description for the error message."""
 
     def takes(self, name: str) -> bool:
         return name in self.flags or name in self.valued
@@ -55,11 +55,11 @@ class Options:
 
 
 class _Parser:
-    """Parses the words of a verb like Apache Commons CLI, which zkCli uses (source: DefaultParser).
+    """Parses a verb's arguments like the DefaultParser of Apache Commons CLI, which zkCli uses.
 
-    (1) Options may stand before, between and after the arguments. `--` ends them.
-    (2) Single letters can be joined (`-sw`), and the last one may have its value attached (`-v3`, `-v=3`).
-    (3) A word that begins with `-` and is not an option is an error, unless it is the value of an option.
+    * Options may appear before, between and after the arguments. `--` ends the options.
+    * Single-letter options can be combined (`-sw`), and the last one may have its value attached (`-v3`, `-v=3`).
+    * An unknown word that starts with `-` is an error, unless it is the value of an option.
     """
 
     def __init__(self, options: Options) -> None:
@@ -110,7 +110,7 @@ class _Parser:
         raise OptionError(f"Unrecognized option: {word}")
 
     def _cluster(self, letters: str) -> bool:
-        """Parse joined letters such as `-sw` or `-v3`. False: the first letter is not an option."""
+        """Parse combined options such as `-sw` or `-v3`. Return False if the first letter is not an option."""
         for at, letter in enumerate(letters):
             if not self.options.takes(letter):
                 if at == 0:
@@ -145,11 +145,11 @@ def _unquoted(word: str) -> str:
 
 
 class Output:
-    """The output of one command.
+    """Writes the output of shell commands, as text or as JSON.
 
-    (1) With `--json` stdout contains only JSON: one object, or one per line for a stream.
-    (2) On a terminal, control characters in a znode's data are escaped.
-    (3) Progress is shown on stderr, only on a terminal, and disappears at the end.
+    * With `--json`, stdout contains only JSON: one object per command, or one per line for a stream of events.
+    * On a terminal, control characters in znode data are escaped.
+    * Progress is shown on stderr if that is a terminal, and is erased at the end.
     """
 
     def __init__(self, as_json: bool = False) -> None:
@@ -158,7 +158,7 @@ class Output:
         self._lock = threading.Lock()
         self._progress_at_s = 0.0
         self._progress_shown = False
-        # Called after a line from another thread. The shell prints its prompt again.
+        # Called after a watch event has been printed, so that the shell can redraw its prompt.
         self.after_event: Callable[[], None] | None = None
 
     def line(self, text: str) -> None:
@@ -176,7 +176,7 @@ class Output:
             sys.stderr.flush()
 
     def progress(self, done: int, of: int, what: str) -> None:
-        """Show how far a long operation is. The next note or `finish` removes it."""
+        """Show the progress of a long operation. The next `note` or `finish` erases it."""
         now_s = time.monotonic()
         if not self._progress_at_s:
             self._progress_at_s = now_s  # a quick operation shows no progress
@@ -192,7 +192,7 @@ class Output:
         self._progress_shown, self._progress_at_s = False, 0.0
 
     def put(self, **fields: object) -> None:
-        """Add fields to the object of `--json`."""
+        """Add fields to the JSON object that `finish` prints with `--json`."""
         self.fields.update(fields)
 
     def event(self, text: str, fields: dict[str, object]) -> None:
@@ -203,7 +203,7 @@ class Output:
             self.after_event()
 
     def finish(self) -> None:
-        """End the command: print the object of `--json`, if it has fields."""
+        """Finish a command: erase the progress line and, with `--json`, print the collected fields."""
         self._end_progress()
         if self.as_json and self.fields:
             with self._lock:
@@ -217,7 +217,7 @@ def visible(text: str) -> str:
 
 
 class VerbError(Exception):
-    """A verb has failed. The message is that of zkCli, and `hint` tells what to do."""
+    """A verb failed. The message is the same as in zkCli, and `hint` suggests what to do."""
 
     def __init__(self, message: str, exit_code: int = Exit.USAGE, hint: str = "") -> None:
         super().__init__(message)
@@ -226,10 +226,7 @@ class VerbError(Exception):
 
 
 def as_given(text: str) -> bytes:
-    """Return the bytes of a word.
-
-    Python represents bytes that are not UTF-8 as surrogates, which become bytes again.
-    """
+    """Encode a command-line word back to its original bytes, including bytes that are not valid UTF-8."""
     return text.encode(errors="surrogateescape")
 
 
@@ -240,7 +237,7 @@ class Call:
     client: Client
     out: Output
     stay: Callable[[int], None]
-    """Waits until this many events were printed, or with 0 until the user presses Ctrl-C."""
+    """Blocks until the given number of watch events has been printed, or for 0 until Ctrl-C."""
 
     @property
     def path(self) -> str:
@@ -253,9 +250,9 @@ class Call:
         return self.words.has(option)
 
     def integer(self, option: str, default: int, what: str, *, bits: int = 32) -> int:
-        """Return the value of an option as a Java integer of `bits` bits.
+        """Return an option's value as a signed integer of `bits` bits, or `default` if the option is absent.
 
-        VerbError with the message `what`: it is not one.
+        Raise VerbError with the message `what` if the value is not such an integer.
         """
         text = self.words.options.get(option)
         if text is None:
@@ -266,7 +263,7 @@ class Call:
         return number
 
     def show_stat(self, stat: Stat) -> None:
-        """Print a Stat with the option -s, and always as JSON."""
+        """Add a Stat to the JSON output, and print it as text if -s was given."""
         self.out.put(stat=zkcli_texts.stat_json(stat))
         if self.has("s"):
             self.out.line(zkcli_texts.stat_lines(stat))
@@ -279,13 +276,13 @@ class Call:
 class Verb:
     name: str
     usage: str
-    """The usage after the name, as zkCli prints it."""
+    """The usage text that follows the verb's name, as zkCli prints it."""
     run: Callable[[Call], None]
     options: Options = field(default_factory=Options)
     arguments_min: int = 0
     option_lines: tuple[str, ...] = ()
     watch_as_word: str = ""
-    """The present form of `ls PATH watch`, for verbs that once took the word `watch`."""
+    """For verbs that accept the deprecated form `ls PATH watch`, the usage to recommend instead."""
 
     def usage_text(self) -> str:
         head = f"{self.name} {self.usage}"

@@ -35,7 +35,7 @@ def _set_quota(call: Call) -> None:
             raise VerbError(word)
         asked[key] = value
     if client.exists(path) is None:
-        raise VerbError(f"{path} does not exist.", Exit.NO_NODE, f"make it first: create {path}")
+        raise VerbError(f"{path} does not exist.", Exit.NO_NODE, f"create it first: create {path}")
     _check_no_other(client, path)
     _make_parents(client, path)
     limit_path, usage_path = quotas.limits_path(path), quotas.usage_path(path)
@@ -53,7 +53,7 @@ def _set_quota(call: Call) -> None:
 
 
 def _read(client: Client, znode: str) -> dict[str, int]:
-    """Read limits or usage. Raises `VerbError` if the znode holds something else."""
+    """Read and parse a quota's limits or usage znode. Raise `VerbError` if its value is malformed."""
     try:
         return quotas.parse(client.get(znode)[0])
     except MarshallingError as error:

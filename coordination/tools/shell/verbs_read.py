@@ -1,9 +1,9 @@
-"""The shell's verbs that read and watch: ls, get, stat, getAcl, getEphemerals, sync, config, whoami, addWatch ...
+"""The shell's read and watch verbs: ls, get, stat, getAcl, getEphemerals, sync, config, whoami, addWatch and others.
 
 ZooKeeper counterparts: LsCommand, GetCommand, StatCommand and others in org.apache.zookeeper.cli.
 
-`ls -R` prints parents before their children, and siblings sorted (source: ZKUtil.visitSubTreeDFS). A znode that is
-deleted meanwhile is left out.
+`ls -R` prints parents before their children, and siblings in sorted order (source: ZKUtil.visitSubTreeDFS). It skips
+znodes that are deleted during the traversal.
 """
 
 import base64
@@ -29,14 +29,14 @@ _MODES = {"PERSISTENT": False, "PERSISTENT_RECURSIVE": True}
 
 
 def walk(client: Client, top: str, watch: bool = False) -> Iterator[str]:
-    """Yield `top` and every znode below it. NoNodeError: `top` does not exist."""
+    """Yield the paths of `top` and all its descendants. Raise NoNodeError if `top` does not exist."""
     client.get(top, watch)
     yield top
     stack = [top]
     asked: dict[str, PendingRequest] = {}
     while stack:
         if stack[-1] not in asked:
-            # Ask for many znodes at once: with a round trip for each one, a large tree would be slow.
+            # Pipeline the requests, because one round trip per znode would be slow for a large tree.
             for path in stack[-_ASKED_AHEAD:]:
                 if path not in asked:
                     asked[path] = client.submit_children(path, watch)
@@ -131,7 +131,7 @@ def _config(call: Call) -> None:
 
 
 def client_config(text: str) -> str:
-    """Return `version host:port,...` from an ensemble's configuration (source: ConfigUtils.getClientConfigStr)."""
+    """Format an ensemble's configuration as `version host:port,...` (source: ConfigUtils.getClientConfigStr)."""
     version, found = "", []
     for line in text.splitlines():
         key, _, value = line.partition("=")
@@ -165,12 +165,12 @@ def _add_auth(call: Call) -> None:
 
 
 def _watch(call: Call) -> None:
-    """Print events until the user presses Ctrl-C.  zkCli has no such verb."""
+    """Run the `watch` verb, which prints a znode's events until Ctrl-C. zkCli has no such verb."""
     count = call.integer("n", 0, "-n argument must be an int value")
     if count < 0:
         raise VerbError("-n argument must be an int value")
     call.client.add_watch(call.path, recursive=call.has("R"))
-    call.out.note(f"watching {call.path}{' and all under it' if call.has('R') else ''}; Ctrl-C ends it")
+    call.out.note(f"watching {call.path}{' recursively' if call.has('R') else ''}; press Ctrl-C to stop")
     call.stay(count)
 
 

@@ -1,9 +1,9 @@
-"""The shell's verbs that write: create, set, delete, deleteall, setAcl, reconfig.
+"""The shell's write verbs: create, set, delete, deleteall, setAcl and reconfig.
 
 ZooKeeper counterparts: CreateCommand, SetCommand, DeleteCommand, DeleteAllCommand, SetAclCommand, ReconfigCommand.
 
-deleteall deletes children before parents, in multis of at most -b operations, with several of them in flight. It ends
-at the first error and names the znode.
+deleteall deletes children before parents, in multis of at most -b operations, with several multis in flight. It stops
+at the first error and names the znode that failed.
 """
 
 import base64
@@ -108,8 +108,8 @@ def _breadth_first(call: Call) -> list[str]:
     client, top = call.client, call.path
     found = [top]
     asked: deque[PendingRequest] = deque()
-    at = 0  # the index of the first znode whose children were not requested yet
-    for seen, path in enumerate(found, 1):  # `found` grows meanwhile
+    at = 0  # the index of the first znode whose children have not been requested yet
+    for seen, path in enumerate(found, 1):  # the loop appends to `found`
         while at < len(found) and len(asked) < _ASKED_AHEAD:
             asked.append(client.submit_children(found[at]))
             at += 1
@@ -120,12 +120,12 @@ def _breadth_first(call: Call) -> list[str]:
                 raise
             continue
         found.extend(join(path, name) for name in names)
-        call.out.progress(seen, len(found), "looked at")
+        call.out.progress(seen, len(found), "listed")
     return found
 
 
 def _delete_tree(client: Client, tree: list[str], batch: int) -> Iterator[KeeperError | None]:
-    """Delete the znodes, and yield None for each one. An error with its path is the last item."""
+    """Delete the znodes of `tree` in batches, and yield None for each deleted znode or the error of a failed batch."""
     under_way: deque[tuple[list[str], PendingRequest]] = deque()
     for paths in _batches(tree, batch):
         if len(under_way) == _BATCHES_UNDER_WAY:
@@ -215,7 +215,7 @@ def _reconfig(call: Call) -> None:
 
 
 def _members_in(name: str) -> str:
-    """Return the server lines of a dynamic configuration file, joined for the request."""
+    """Read the server, group and weight entries of a dynamic configuration file, and join them with commas."""
     from coordination.properties import lines_of, parse_properties
 
     try:

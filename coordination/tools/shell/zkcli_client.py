@@ -1,10 +1,10 @@
-"""The blocking client of the shell: every operation of ZooKeeper's protocol as a method.
+"""The shell's blocking client, with a method for every operation of ZooKeeper's protocol.
 
-ZooKeeper counterparts: the classes ZooKeeper and ZooKeeperAdmin.
+ZooKeeper counterparts: the ZooKeeper and ZooKeeperAdmin classes.
 
-(1) Paths are checked before they are sent.
-(2) A watch is remembered only after the server has accepted it, and before it can fire.
-(3) Paths in arguments, results, events and errors do not contain the chroot of the connect string.
+* Paths are validated before they are sent.
+* A watch is recorded after the server has accepted it, and before it can fire.
+* Paths in arguments, results, events and errors are relative to the chroot of the connect string.
 """
 
 from collections.abc import Sequence
@@ -21,11 +21,11 @@ ANY_VERSION = -1
 
 
 class LocalPathError(LocalProtocolError):
-    """The string is not a znode path."""
+    """A string is not a valid znode path."""
 
 
 def check_path(path: str, sequential: bool = False) -> str:
-    """Return `path`. LocalPathError: it is not a znode path."""
+    """Return `path` unchanged. Raise LocalPathError if it is not a valid znode path."""
     wrong = paths.why_invalid(path + "1" if sequential else path)
     if wrong:
         raise LocalPathError(wrong)
@@ -33,7 +33,7 @@ def check_path(path: str, sequential: bool = False) -> str:
 
 
 class Client(Session):
-    """A session and its operations. `start` it first; leaving the context manager closes it."""
+    """A blocking ZooKeeper client. Call `start` first; leaving its `with` block closes the session."""
 
     # --- reading
 
@@ -54,7 +54,7 @@ class Client(Session):
         return self._call(request, path, "child" if watch else "").decode(replies.children_and_stat)
 
     def child_names(self, path: str, watch: bool = False) -> list[str]:
-        """Return the children's names alone (getChildren)."""
+        """Return the children's names without a Stat (getChildren)."""
         return self.names_of(self.submit_children(path, watch))
 
     def submit_children(self, path: str, watch: bool = False) -> PendingRequest:
@@ -62,14 +62,14 @@ class Client(Session):
         return self.submit(requests.GetChildren(0, self._checked(path), watch), path, "child" if watch else "")
 
     def names_of(self, pending: PendingRequest) -> list[str]:
-        """Return the result of `submit_children`."""
+        """Wait for the reply to `submit_children` and return the child names."""
         return pending.wait().decode(replies.children)
 
     def get_acl(self, path: str) -> tuple[tuple[Acl, ...], Stat]:
         return self._call(requests.GetAcl(0, self._checked(path)), path).decode(replies.acl)
 
     def get_config(self, watch: bool = False) -> tuple[bytes | None, Stat]:
-        """Return the ensemble's configuration, whose path is outside any chroot."""
+        """Return the ensemble's configuration and its Stat. The chroot does not apply to this znode."""
         request = requests.GetData(0, CONFIG_PATH, watch)
         return self._call(request, CONFIG_PATH, "data" if watch else "").decode(replies.data)
 
@@ -89,7 +89,7 @@ class Client(Session):
     def create(
         self, path: str, value: bytes | None, acl: tuple[Acl, ...] = OPEN_ACL, flags: int = 0, ttl_ms: int | None = None
     ) -> tuple[str, Stat]:
-        """Create a znode and return its path and Stat. `flags`: its create mode, such as `opcodes.EPHEMERAL`."""
+        """Create a znode and return its path and Stat. `flags` is the create mode, such as `opcodes.EPHEMERAL`."""
         sequential = flags in (
             opcodes.PERSISTENT_SEQUENTIAL,
             opcodes.EPHEMERAL_SEQUENTIAL,
@@ -116,8 +116,9 @@ class Client(Session):
         return self._call(requests.SetAcl(0, self._checked(path), acl, version), path).decode(replies.stat)
 
     def submit_multi(self, operations: Sequence[requests.WriteOperation]) -> PendingRequest:
-        """Send a multi, which executes all operations or none, without waiting. `replies.multi` decodes its reply: a
-        KeeperError among the results marks the operation that failed.
+        """Send a multi without waiting for the reply.
+
+        Decode the reply with `replies.multi`. A KeeperError among the results marks the operation that failed.
         """
         for each in operations:
             each.path = self._checked(each.path)
@@ -140,7 +141,10 @@ class Client(Session):
         self._call(request, path, "persistent_recursive" if recursive else "persistent")
 
     def remove_watches(self, path: str, kind: int = opcodes.WATCHES_ANY, local: bool = False) -> None:
-        """Remove this session's watches on `path`, with `local` also when the server cannot be reached."""
+        """Remove this session's watches on `path`.
+
+        With `local`, forget them even if the request to the server fails.
+        """
         server_path = self._checked(path)
         try:
             self._call(requests.RemoveWatches(0, server_path, kind), path)
@@ -153,7 +157,7 @@ class Client(Session):
         if not removed:
             raise NoWatcherError(path)
 
-    # --- inside
+    # --- internals
 
     def _checked(self, path: str) -> str:
         return self.connect_string.server_path(check_path(path))

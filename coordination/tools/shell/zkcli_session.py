@@ -1,14 +1,13 @@
-"""The shell's session with an ensemble, kept alive by one thread, and its watches.
+"""The shell's ZooKeeper session, the thread that keeps it alive, and its watches.
 
 ZooKeeper counterparts: ClientCnxn, ZKWatchManager.
 
-(1) Callers send, and only the session's thread receives and calls `on_event`. So events arrive in the order of the
-    wire, and an event that the server sent before a reply is delivered before the request returns.
-(2) A request is never sent twice. If the connection ends before the reply, the request fails with ConnectionLossError
-    and the caller decides.
-(3) After a lost connection the thread connects to the next server of the list and attaches the same session, with its
-    identities and watches. An expired session is final.
-(4) No error message contains a password or a credential.
+* Callers send requests, but only the session's thread receives and calls `on_event`. Events therefore arrive in wire
+  order, and an event sent before a reply is delivered before that request returns.
+* Requests are never retried. If the connection is lost before the reply, the request fails with ConnectionLossError.
+* After a lost connection, the thread resumes the session on the next server and restores its credentials and watches.
+  An expired session is not replaced.
+* No error message contains a password or a credential.
 """
 
 import random
@@ -40,19 +39,19 @@ from coordination.wire.records import ConnectRequest, ConnectResponse
 from coordination.wire.replies import WatcherEvent
 from coordination.wire.requests import Auth, CloseSession, Ping, Request, SetWatches
 
-# The wait after every server of the list has failed: it doubles from the first value to the second.
+# The (base, maximum) of the exponential backoff after all servers have failed, in seconds.
 _RETRY_S = (0.05, 1.0)
 _CLOSE_TIMEOUT_S = 3.0
 _CONNECT_TIMEOUT_S = 5.0
-_SILENCE_SHARE = 2 / 3  # of the session timeout: a server that is silent for longer is left
-# The timeout of one call, as long as zkCli waits for a sync.
+_SILENCE_SHARE = 2 / 3  # disconnect if the server is silent for this fraction of the session timeout
+# The timeout for one request. zkCli waits this long for a sync.
 _CALL_TIMEOUT_S = 30.0
 _RECEIVE_BYTES = 1 << 16
-_WATCHED_BYTES_MAX = 128 * 1024  # paths in one setWatches request (source: ClientCnxn)
+_WATCHED_BYTES_MAX = 128 * 1024  # the total size of the paths in one setWatches request (source: ClientCnxn)
 
 
 class Event(NamedTuple):
-    """A watch event with the server's path, or with `type` -1 a change of the session's state."""
+    """A watch event, or a session state change if `type` is -1."""
 
     type: int
     state: str
@@ -61,8 +60,8 @@ class Event(NamedTuple):
 
 
 _VALUE_EVENTS = (opcodes.EVENT_CREATED, opcodes.EVENT_DATA_CHANGED, opcodes.EVENT_DELETED)
-# Kind of watch, as the fields of SetWatches -> the events that end it, its kind in removeWatches, and the event that
-# the client itself creates when it removes one (source: Watcher.Event.EventType).
+# Maps each kind of watch, named like the fields of SetWatches, to the events that consume it, its type in
+# removeWatches, and the event that the client emits when it is removed (source: Watcher.Event.EventType).
 _WATCHES = {
     "child": ((opcodes.EVENT_CHILDREN_CHANGED, opcodes.EVENT_DELETED), opcodes.WATCHES_CHILDREN, 6),
     "data": (_VALUE_EVENTS, opcodes.WATCHES_DATA, 5),
@@ -73,7 +72,7 @@ _WATCHES = {
 
 
 class WatchesToSetAgain:
-    """The server's paths of all watches, by kind. A server forgets them with the connection."""
+    """Tracks a session's watches so that they can be restored after a reconnect, because the server forgets them."""
 
     def __init__(self) -> None:
         self._paths: dict[str, set[str]] = {kind: set() for kind in _WATCHES}
@@ -90,7 +89,9 @@ class WatchesToSetAgain:
                 self._paths[kind].discard(path)
 
     def remove(self, path: str, wire_kind: int) -> list[int]:
-        """Remove the watches of a wire kind on `path`, and return the types of the events that report it."""
+        """Forget the watches of removeWatches type `wire_kind` on `path`, and return the event types to emit
+        for them.
+        """
         events = []
         for kind, (_, its_wire_kind, event) in _WATCHES.items():
             if wire_kind in (its_wire_kind, opcodes.WATCHES_ANY) and path in self._paths[kind]:
@@ -99,9 +100,9 @@ class WatchesToSetAgain:
         return list(dict.fromkeys(events))
 
     def requests(self, last_zxid: int) -> Iterator[SetWatches]:
-        """Yield requests that any server's frame limit (`jute.maxbuffer`) allows.
+        """Yield setWatches requests for all watches, split so that each stays well below `jute.maxbuffer`.
 
-        The server answers with the events missed since `last_zxid`.
+        The server responds with the events that were missed since `last_zxid`.
         """
         unset = [(kind, path) for kind, paths in self._paths.items() for path in paths]
         while unset:
@@ -112,12 +113,12 @@ class WatchesToSetAgain:
                 getattr(request, kind).append(path)
                 size += len(path.encode()) + 4
             if request.persistent or request.persistent_recursive:
-                request.opcode = opcodes.SET_WATCHES2  # which servers before 3.6 do not know
+                request.opcode = opcodes.SET_WATCHES2  # needs ZooKeeper 3.6 or later
             yield request
 
 
 class BrokenConnectionError(Exception):
-    """This connection cannot be used any more. The message gives the reason."""
+    """The connection is no longer usable. The message gives the reason."""
 
 
 class State(Enum):
@@ -140,7 +141,7 @@ class State(Enum):
 
 
 class PendingRequest:
-    """A request without a reply yet. ZooKeeper counterpart: ClientCnxn.Packet."""
+    """A request that is waiting for its reply. ZooKeeper counterpart: ClientCnxn.Packet."""
 
     def __init__(self, path: str, watch: str) -> None:
         self.watch = watch
@@ -154,9 +155,11 @@ class PendingRequest:
         self._done.set()
 
     def wait(self, timeout_s: float = _CALL_TIMEOUT_S) -> Reply:
-        """Return the reply of a successful request.
+        """Wait for a successful reply and return it.
 
-        KeeperError: the server rejected it, or the session ended. OperationTimeoutError: no reply within `timeout_s`.
+        Raises:
+            OperationTimeoutError: No reply arrived within `timeout_s`.
+            KeeperError: The server rejected the request, or the connection or session was lost.
         """
         if not self._done.wait(timeout_s):
             late = f"no answer within {timeout_s:g} s; the operation may have been executed"
@@ -170,7 +173,7 @@ class PendingRequest:
 
 
 class Session:
-    """One session. `start` it, `submit` requests from any thread, `close` it (or use it as a context manager)."""
+    """A blocking ZooKeeper session. Call `start`, then `submit` requests from any thread, and finally `close`."""
 
     def __init__(
         self,
@@ -193,14 +196,14 @@ class Session:
         """Guards the state, the protocol and the socket."""
         self._protocol = ClientConnection()
         self._socket: socket.socket | None = None
-        self._ending = False  # closeSession was sent: the end of the connection is expected
+        self._ending = False  # closeSession was sent, so a closed connection is expected
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="zookeeper session", daemon=True)
 
-    # --- for callers
+    # --- public methods
 
     def start(self, timeout_s: float = 10.0) -> Self:
-        """Connect. ConnectionLossError: no server accepted the session within `timeout_s`."""
+        """Connect and return self. Raise ConnectionLossError if no server accepts the session within `timeout_s`."""
         self._thread.start()
         try:
             self.wait_connected(timeout_s)
@@ -210,14 +213,17 @@ class Session:
         return self
 
     def wait_connected(self, timeout_s: float) -> None:
-        """Wait until the session is attached to a server. Raise the reason if that takes longer than `timeout_s`."""
+        """Wait until the session is connected. Raise a KeeperError if it has ended or `timeout_s` passes first."""
         with self._lock:
             self._lock.wait_for(lambda: self.state is not State.CONNECTING, timeout_s)
             if not self.state.is_connected:
                 raise self._unusable()
 
     def submit(self, request: Request, path: str = "", watch: str = "") -> PendingRequest:
-        """Send `request` without waiting. `path` appears in errors; `watch` is remembered if the request succeeds."""
+        """Send `request` without waiting for the reply.
+
+        `path` is used in error messages. `watch` is the kind of watch to record if the request succeeds.
+        """
         pending = PendingRequest(path, watch)
         with self._lock:
             if self.state.is_connected:
@@ -227,18 +233,18 @@ class Session:
         return pending
 
     def add_auth(self, scheme: str, credential: bytes) -> None:
-        """Add an identity to this session, also after a reconnect. AuthFailedError ends the session's use."""
+        """Authenticate now and after every reconnect. After an AuthFailedError the session is unusable."""
         self.submit(Auth(opcodes.XID_AUTH, scheme, credential)).wait()
         self._auths.append((scheme, credential))
 
     def emit(self, event: Event) -> None:
-        """Call `on_event`, with the path as the caller knows it."""
+        """Pass an event to `on_event`, with the chroot removed from its path."""
         if self._on_event is not None:
             path = event.path and self.connect_string.client_path(event.path)
             self._on_event(event._replace(path=path))
 
     def close(self, timeout_s: float = _CLOSE_TIMEOUT_S) -> None:
-        """End the session at the server, if one is connected, and stop the thread. A second call does nothing."""
+        """Close the session on the server if it is connected, and stop the thread. Calling it again does nothing."""
         if self.state.is_connected and timeout_s:
             self._ending = True
             with suppress(KeeperError):
@@ -261,10 +267,10 @@ class Session:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # --- inside, with the lock
+    # --- internals; the caller holds the lock
 
     def _send(self, request: Request, pending: PendingRequest | None = None) -> None:
-        """Send a request. If that fails, the thread finds the connection ended, and fails the request."""
+        """Send a request. On a socket error, shut the socket down, so that the session's thread fails the request."""
         assert self._socket is not None
         try:
             self._socket.sendall(self._protocol.request(request, pending))
@@ -273,11 +279,11 @@ class Session:
 
     def _cut(self) -> None:
         if self._socket is not None:
-            with suppress(OSError):  # the server has done it already
+            with suppress(OSError):  # already closed by the server
                 self._socket.shutdown(socket.SHUT_RDWR)
 
     def _fail_all(self, error: KeeperError) -> None:
-        """Finish every request without a reply with `error`."""
+        """Fail every pending request with `error`."""
         pending: list[PendingRequest | None] = self._protocol.unanswered()
         self._protocol = ClientConnection()
         for each in pending:
@@ -285,7 +291,7 @@ class Session:
                 each.finish(error)
 
     def _unusable(self, path: str = "") -> KeeperError:
-        """Why no request can be sent now."""
+        """Return the error that explains why no request can be sent in the current state."""
         if self.state is State.EXPIRED:
             return SessionExpiredError(path)
         if self.state is State.AUTH_FAILED:
@@ -294,7 +300,7 @@ class Session:
             return ConnectionLossError(path, "this client was closed")
         return ConnectionLossError(path, f"not connected: {self._problem}")
 
-    # --- the thread
+    # --- the session's thread
 
     def _run(self) -> None:
         servers = list(self.connect_string.addresses)
@@ -317,9 +323,9 @@ class Session:
                     self._closing.wait(min(_RETRY_S[0] * 2 ** (failures // len(servers)), _RETRY_S[1]))
 
     def _attach(self, sock: socket.socket) -> int:
-        """Begin the session or attach it, with its identities and watches. Then let callers send requests.
+        """Create or resume the session on `sock`, restore its credentials and watches, and mark it connected.
 
-        Returns the timeout that was granted (ms).
+        Return the granted session timeout in milliseconds.
         """
         protocol = ClientConnection()
         request = ConnectRequest(0, self._last_zxid, self._timeout_ms, self.session_id, self._password, self._read_only)
@@ -328,7 +334,7 @@ class Session:
         while not messages:
             data = sock.recv(_RECEIVE_BYTES)
             if not data:
-                why = "no room for this client, or an older state than this client has seen"
+                why = "too many connections, or its data is older than this client has seen"
                 raise BrokenConnectionError(f"it closed the connection at once ({why})")
             messages = protocol.receive_data(data)
         response = messages[0]
@@ -336,24 +342,24 @@ class Session:
         if response.timeout_ms <= 0:
             raise SessionExpiredError
         if response.read_only and not self._read_only:
-            raise BrokenConnectionError("it serves read-only (no quorum); -r takes that")
+            raise BrokenConnectionError("it is read-only (no quorum); pass -r to connect anyway")
         with self._lock:
             self.session_id, self._password = response.session_id, response.password
-            sock.settimeout(response.timeout_ms / 1000 * _SILENCE_SHARE)  # for sending, in place of that of the connect
+            sock.settimeout(response.timeout_ms / 1000 * _SILENCE_SHARE)  # the send timeout from now on
             self._socket, self._protocol = sock, protocol
             for scheme, credential in self._auths:
                 self._send(Auth(opcodes.XID_AUTH, scheme, credential))
             for set_watches in self.watches.requests(self._last_zxid):
                 self._send(set_watches)
             self.state = State.CONNECTEDREADONLY if response.read_only else State.CONNECTED
-        # A caller that waits for the connection may rely on the event having been delivered.
+        # Emit the event first, so that it has been delivered when `wait_connected` returns.
         self.emit(Event(-1, "ConnectedReadOnly" if response.read_only else "SyncConnected", None))
         with self._lock:
             self._lock.notify_all()
         return response.timeout_ms
 
     def _receive(self, sock: socket.socket, session_timeout_s: float) -> None:
-        """Deliver what the server sends until the session is closed. Raise when the connection ends before that."""
+        """Receive replies and events, and send pings, until the session is closed. Raise if the connection is lost."""
         ping_s, silence_s = session_timeout_s / 3, session_timeout_s * _SILENCE_SHARE
         poller = select.poll()
         poller.register(sock, select.POLLIN)
@@ -369,8 +375,8 @@ class Session:
             wait_s = min(pinged_s + ping_s, heard_s + silence_s) - time.monotonic()
             if not poller.poll(max(0.0, wait_s) * 1000) or self._closing.is_set():
                 continue
-            with self._lock:  # a TLS connection is not for two threads
-                sock.settimeout(0)  # it may be readable and have no data yet
+            with self._lock:  # an SSL socket must not be used by two threads at once
+                sock.settimeout(0)  # with TLS, a readable socket may have no application data yet
                 try:
                     data = sock.recv(_RECEIVE_BYTES)
                 except (BlockingIOError, ssl.SSLWantReadError):
@@ -388,7 +394,7 @@ class Session:
                     self._notified(message)
 
     def _notified(self, event: WatcherEvent) -> None:
-        if event.zxid > 0:  # a replay of setWatches has none
+        if event.zxid > 0:  # events replayed by setWatches have no zxid
             self._last_zxid = event.zxid
         self.watches.fired(event.type, event.path)
         self.emit(Event(event.type, "SyncConnected", event.path, event.zxid))
@@ -399,8 +405,8 @@ class Session:
         if reply.err and isinstance(reply.request, Auth):
             self._end(State.AUTH_FAILED, "AuthFailed", AuthFailedError())
         pending: PendingRequest | None = reply.context
-        if pending is not None:  # the session's own requests have no context: pings, identities, watches
-            # Noted before the request returns, because the watch may fire with the next frame.
+        if pending is not None:  # internal requests (pings, auth, setWatches) have no context
+            # Record the watch before completing the request, because it may fire with the next frame.
             kind = "data" if pending.watch == "exist" and not reply.err else pending.watch
             if kind and (not reply.err or (kind == "exist" and reply.err == NoNodeError.code)):
                 self.watches.add(kind, reply.request.path)  # type: ignore[union-attr]
@@ -421,7 +427,7 @@ class Session:
             self.emit(Event(-1, "Disconnected", None))
 
     def _end(self, state: State, event: str, error: KeeperError) -> None:
-        """Enter a state for good."""
+        """Enter a terminal state, fail the pending requests with `error`, and emit `event`."""
         with self._lock:
             self.state = state
             self._fail_all(error)
@@ -432,7 +438,7 @@ class Session:
 def connect(address: tuple[str, int], tls: ssl.SSLContext | None) -> socket.socket:
     try:
         sock = socket.create_connection(address, _CONNECT_TIMEOUT_S)
-    except UnicodeError:  # a label of the name is empty or longer than 63 letters
+    except UnicodeError:  # a label of the name is empty or longer than 63 characters
         raise BrokenConnectionError("that is not a host name") from None
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock if tls is None else tls.wrap_socket(sock, server_hostname=address[0])  # closes it if that fails

@@ -1,8 +1,8 @@
-"""The texts that zkCli.sh prints: errors, Stats, ACLs, events, hex dumps; and our hints for errors.
+"""Formats errors, Stats, ACLs, events and hex dumps as zkCli.sh does, and adds hints to errors.
 
 ZooKeeper counterparts: CliWrapperException, StatPrinter, AclParser, WatchedEvent, KeeperException.
 
-The first line of an error is the same as ZooKeeper's, so that scripts which search for it find it.
+The first line of an error is identical to ZooKeeper's, so that scripts that grep for it keep working.
 """
 
 import base64
@@ -27,7 +27,7 @@ _PERMS_AS_PRINTED = (
 )
 _PERM_BITS = dict(_PERMS_AS_PRINTED)
 
-# The texts in front of the path (source: CliWrapperException).
+# The messages that are followed by the path (source: CliWrapperException).
 _MESSAGES: dict[type[KeeperError], str] = {
     errors.NoNodeError: "Node does not exist: ",
     errors.NoChildrenForEphemeralsError: "Ephemerals cannot have children: ",
@@ -45,7 +45,7 @@ _MESSAGES_WITHOUT_PATH: dict[type[KeeperError], str] = {
     errors.NewConfigNoQuorumError: "No quorum of new config is connected and up-to-date with the leader of last "
     "commmitted config - try invoking reconfiguration after new servers are connected and synced",
 }
-# The names that differ from those of the error classes (source: KeeperException.getCodeMessage).
+# The names of the remaining error codes (source: KeeperException.getCodeMessage).
 _CODE_NAMES = {
     -1: "SystemError",
     -2: "RuntimeInconsistency",
@@ -69,7 +69,7 @@ _CODE_NAMES = {
 
 
 def keeper_error(error: KeeperError) -> str:
-    """Return what zkCli prints for an error of the service."""
+    """Return the message that zkCli prints for a KeeperError."""
     kind = type(error)
     if kind in _MESSAGES_WITHOUT_PATH:
         return _MESSAGES_WITHOUT_PATH[kind]
@@ -87,11 +87,11 @@ def advice(error: KeeperError, verb: str) -> str:
         return f"{why}. Is the server up? coordination 4lw srvr HOST:PORT"
     if isinstance(error, errors.NoNodeError):
         parent = paths.parent_of(path)
-        return f"make its parent first: create {parent}" if verb == "create" else f"what is there: ls {parent}"
+        return f"create its parent first: create {parent}" if verb == "create" else f"list what exists: ls {parent}"
     if isinstance(error, errors.BadVersionError) and verb == "reconfig":
-        return "the present version, in hexadecimal: config"
+        return "show the current version (hexadecimal): config"
     if isinstance(error, errors.ReconfigDisabledError):
-        return "reconfigEnabled=true in the server's configuration allows it"
+        return "set reconfigEnabled=true in the server's configuration"
     text = _ADVICE.get(type(error), "")
     return text.format(path=path, parent=paths.parent_of(path) if path else "")
 
@@ -99,16 +99,16 @@ def advice(error: KeeperError, verb: str) -> str:
 _ADVICE: dict[type[KeeperError], str] = {
     errors.NodeExistsError: "change its value: set {path} DATA",
     errors.NoChildrenForEphemeralsError: "create it under a znode that is not ephemeral",
-    errors.NotEmptyError: "with all that is under it: deleteall {path}",
-    errors.BadVersionError: "{path} has another version number: dataVersion (aclVersion for setAcl) in: stat {path}",
-    errors.NoAuthError: "see who may: getAcl {path}    authenticate: addauth digest USER:PASSWORD",
+    errors.NotEmptyError: "delete it with its descendants: deleteall {path}",
+    errors.BadVersionError: "check dataVersion (aclVersion for setAcl): stat {path}",
+    errors.NoAuthError: "show the ACL: getAcl {path}    authenticate: addauth digest USER:PASSWORD",
     errors.InvalidACLError: "an ACL is SCHEME:ID:PERMS,... such as world:anyone:cdrwa or auth::cdrwa (after addauth)",
-    errors.AuthFailedError: "the server rejected scheme or credential and closed the connection; start again: connect",
-    errors.SessionExpiredError: "the server gave the session up, its ephemeral znodes are gone; a new one: connect",
-    errors.QuotaExceededError: "the limits: listquota {path} (or a parent of it)",
-    errors.NoWatcherError: "removewatches takes back only watches this session has set",
-    errors.UnimplementedError: "not done here (TTL znodes need extendedTypesEnabled=true, reconfig an ensemble)",
-    errors.NotReadOnlyCallError: "this server has no quorum and only reads",
+    errors.AuthFailedError: "the server rejected the credentials and closed the connection; reconnect: connect",
+    errors.SessionExpiredError: "the session expired and its ephemeral znodes are gone; start a new one: connect",
+    errors.QuotaExceededError: "show the limits: listquota {path} (or a parent of it)",
+    errors.NoWatcherError: "removewatches only removes watches that this session has set",
+    errors.UnimplementedError: "TTL znodes need extendedTypesEnabled=true, and reconfig needs an ensemble",
+    errors.NotReadOnlyCallError: "this server has no quorum and is read-only",
     errors.ThrottledOpError: "it was not executed; try again",
 }
 
@@ -122,7 +122,7 @@ def exit_code(error: KeeperError) -> int:
 
 
 def java_date(ms: int) -> str:
-    """Return ms since 1970 in the local time zone, as java.util.Date prints it."""
+    """Format milliseconds since the Unix epoch in the local time zone, as java.util.Date does."""
     try:
         return time.strftime("%a %b %d %H:%M:%S %Z %Y", time.localtime(ms // 1000))
     except (OverflowError, OSError, ValueError):
@@ -130,14 +130,14 @@ def java_date(ms: int) -> str:
 
 
 def hex_of(number: int) -> str:
-    """Return a Java long in hexadecimal with 0x. A negative number appears as its two's complement."""
+    """Format a Java long in hexadecimal with a 0x prefix, using two's complement for negative numbers."""
     return f"0x{number & 0xFFFFFFFFFFFFFFFF:x}"
 
 
 def stat_json(stat: Stat) -> dict[str, str | int]:
-    """Return a Stat as JSON fields with the names of zkCli.
+    """Return a Stat as a JSON object with zkCli's field names.
 
-    Zxids and session ids are texts, because many JSON readers round large numbers. Times are in ms.
+    Zxids and session ids are strings, because many JSON parsers round large numbers. Times are in milliseconds.
     """
     return {
         "cZxid": hex_of(stat.czxid),
@@ -162,7 +162,7 @@ def stat_lines(stat: Stat) -> str:
 
 
 def data_json(value: bytes | None) -> dict[str, object]:
-    """Return {"data": text} for UTF-8 and null, and {"data_base64": ...} for other values."""
+    """Return a znode value as JSON: {"data": ...} if it is UTF-8 or null, and {"data_base64": ...} otherwise."""
     if value is None:
         return {"data": None}
     try:
@@ -176,7 +176,7 @@ def perms_text(perms: int) -> str:
 
 
 def acl_lines(acl: tuple[Acl, ...]) -> str:
-    # The permissions are on a line of their own, because the record's toString ends with a line break.
+    # zkCli prints the permissions on a separate line, because the Id record's toString ends with a newline.
     return "\n".join(f"'{each.scheme},'{each.id}\n: {perms_text(each.perms)}" for each in acl)
 
 
@@ -185,7 +185,7 @@ def acl_json(acl: tuple[Acl, ...]) -> list[dict[str, str]]:
 
 
 def parse_acl(text: str) -> tuple[tuple[Acl, ...], list[str]]:
-    """Parse `scheme:id:perms,...`. Return the entries, and complaints about the parts that were left out."""
+    """Parse `scheme:id:perms,...`. Return the valid entries, and a warning for each part that was skipped."""
     entries, complaints = [], []
     for part in text.split(","):
         scheme, colon, rest = part.partition(":")
@@ -231,7 +231,7 @@ def event_json(event: "Event") -> dict[str, object]:
 
 
 def hex_dump(data: bytes) -> str:
-    """Return the table that `get -x` prints."""
+    """Format `data` as the hex dump that `get -x` prints."""
     if not data:
         return ""
     rule = "+--------+-------------------------------------------------+----------------+"

@@ -82,7 +82,7 @@ def test_enforcement(properties: dict[str, str], enforced: set[str]) -> None:
     ("properties", "said"),
     [
         ({"zookeeper.authProvider.1": "com.example.Mine"}, "loads no classes"),
-        ({"zookeeper.DigestAuthenticationProvider.digestAlg": "ROT13"}, "not a digest"),
+        ({"zookeeper.DigestAuthenticationProvider.digestAlg": "ROT13"}, "unsupported digest algorithm"),
         ({"zookeeper.enforce.auth.enabled": "true"}, "no client could connect"),
         ({"zookeeper.enforce.auth.enabled": "yes"}, "neither true nor false"),
         ({"zookeeper.enforce.auth.enabled": "true", "zookeeper.enforce.auth.schemes": "x"}, "scheme x is enforced"),

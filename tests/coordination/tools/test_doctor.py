@@ -197,7 +197,7 @@ def test_a_link_that_leads_nowhere(run: Run, data: Path) -> None:
     (version / "log.9").symlink_to(data / "gone")
     ran = run("doctor", data)
     assert ran.code == 7
-    assert "log.9 (a link that leads nowhere)" in ran.out
+    assert "log.9 (a broken symbolic link)" in ran.out
 
 
 @pytest.mark.parametrize("text", ["\u00b2", "", "1 2"])

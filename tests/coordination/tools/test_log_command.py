@@ -130,8 +130,8 @@ def strange(version: Path) -> None:
     [
         (torn, 6, "torn"),
         (damaged, 6, "damaged"),
-        (gone, 6, "10 txns later"),
-        (double, 6, "does not go on"),
+        (gone, 6, "a gap of 10 txns"),
+        (double, 6, "goes back to an earlier zxid"),
         (strange, 6, "not a transaction log"),
     ],
 )
@@ -371,7 +371,7 @@ def test_truncating_takes_a_fuzzy_snapshot_along(run: Run, data: Path) -> None:
     nodes = [("/", b"", -1, (1, 1, 5, 5, 0, 0, 0, 0, 1)), ("/a", b"later", -1, later)]
     SnapshotWriter(version, 4, {}, {}, nodes).write_all()
     assert "holds changes up to 0x7" in run("snapshot", "verify", data).out
-    assert "snapshot.4 goes" in run("log", "truncate", "--after", "5", "-n", data).out
+    assert "snapshot.4 is removed" in run("log", "truncate", "--after", "5", "-n", data).out
     assert "snapshot.4" not in run("log", "truncate", "--after", "8", "-n", data).out
 
 

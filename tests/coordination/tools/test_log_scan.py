@@ -75,7 +75,7 @@ def test_a_wrong_one_in_the_log_is_found(run: Run, data: Path) -> None:
     log.close()
     ran = run("log", "verify", data)
     assert ran.code == 6
-    assert "1 are of another tree than these files give, the first at zxid 0x4" in ran.err
+    assert "1 do not match the tree rebuilt from these files, the first at zxid 0x4" in ran.err
     assert json.loads(run("log", "verify", "--json", data).out)["digests"][0]["first_zxid"] == "0x4"
 
 
@@ -84,7 +84,7 @@ def test_a_wrong_one_in_a_snapshot_is_found(run: Run, data: Path) -> None:
     path = SnapshotWriter(data / "version-2", 5, {}, tree.acl_table(), tree.dump(), lambda: (5, 1, 2)).write_all()
     ran = run("snapshot", "verify", path)
     assert ran.code == 6
-    assert "its digest is 1, that of its znodes" in ran.out
+    assert "its digest is 1, but its znodes add up to" in ran.out
 
 
 def test_logs_without_a_snapshot_are_not_judged(run: Run, data: Path) -> None:

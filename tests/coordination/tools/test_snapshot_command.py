@@ -72,7 +72,7 @@ def test_two_snapshots_compared(run: Run, data: Path) -> None:
     )
     assert "\n+ /more" in ran.out
     assert "\n- /gone\n" in ran.out
-    assert "3 znodes differ; 0 sessions more, 1 less" in ran.out
+    assert "3 znodes differ; 0 sessions added, 1 removed" in ran.out
     kinds = [json.loads(line)["difference"] for line in run("snapshot", "diff", old, new, "--json").out.splitlines()]
     assert sorted(kinds) == ["added", "changed", "removed"]
     assert run("snapshot", "diff", old, old).code == 0

@@ -41,8 +41,8 @@ def test_every_error_has_words_and_a_code_for_scripts(kind: type[errors.KeeperEr
 
 
 def test_advice_names_the_next_command() -> None:
-    assert zkcli_texts.advice(errors.NoNodeError("/a/b"), "create") == "make its parent first: create /a"
-    assert zkcli_texts.advice(errors.NoNodeError("/a/b"), "get") == "what is there: ls /a"
+    assert zkcli_texts.advice(errors.NoNodeError("/a/b"), "create") == "create its parent first: create /a"
+    assert zkcli_texts.advice(errors.NoNodeError("/a/b"), "get") == "list what exists: ls /a"
     lost = errors.ConnectionLossError("/a", "not connected: h:1: connection refused")
     assert zkcli_texts.advice(lost, "ls").startswith("not connected: h:1: connection refused. Is the server up?")
     assert "deleteall /a" in zkcli_texts.advice(errors.NotEmptyError("/a"), "delete")
