@@ -81,7 +81,7 @@ def lines(proposal: Proposal, request: Any, server_user: str) -> Iterator[Line]:
     client: Line = {"session_id": connection.session_id, "user": user_names(connection), "ip": connection.host}
     if type(request) is requests.Multi:
         parts = body.parts if type(body) is MultiTxn else []
-        if not parts or parts[0][0] == opcodes.ERROR:
+        if not parts or any(type_ == opcodes.ERROR for type_, _ in parts):
             yield _line("multiOperation", FAILURE, **client)
             return
         for operation, (_, part) in zip(request.operations, parts, strict=True):

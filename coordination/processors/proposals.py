@@ -6,6 +6,7 @@
 
 from collections import Counter, deque
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from coordination.errors import NoNodeError
 from coordination.processors.connection import Connection
@@ -107,6 +108,13 @@ class ChangeRecord:
             self.acl = before.acl
 
 
+class _ClosingSession(NamedTuple):
+    """The ephemerals that an uncommitted closeSession txn deletes. They all share one change record."""
+
+    deletion: ChangeRecord
+    paths: list[str]
+
+
 class OutstandingChanges:
     """The pending effects of uncommitted txns, as an overlay on the data tree.
 
@@ -122,8 +130,7 @@ class OutstandingChanges:
         self._queue: deque[ChangeRecord] = deque()
         self._created: dict[int, dict[str, ChangeRecord]] = {}
         """The owned znodes that uncommitted txns create, by owner. Includes znodes that a later txn deletes again."""
-        self._closed_sessions: deque[tuple[ChangeRecord, list[str]]] = deque()
-        """The ephemeral paths of each closing session. All paths of a session share one deletion record."""
+        self._closed_sessions: deque[_ClosingSession] = deque()
         self._before_multi: dict[str, ChangeRecord | None] | None = None
         """During a multi, the records that its operations replaced in `_by_path`, kept for a rollback."""
 
@@ -181,7 +188,7 @@ class OutstandingChanges:
             self.add(zxid, parent_path, self.get(parent_path)).child_count -= count
         deleted = ChangeRecord(zxid, "", None)
         by_path.update(dict.fromkeys(paths, deleted))
-        self._closed_sessions.append((deleted, paths))
+        self._closed_sessions.append(_ClosingSession(deleted, paths))
         return paths
 
     # --- removing changes
@@ -195,7 +202,7 @@ class OutstandingChanges:
                 del by_path[change.path]
             if change.exists and change.owner:
                 self._discard_created(change)
-        while closed_sessions and closed_sessions[0][0].zxid <= zxid:
+        while closed_sessions and closed_sessions[0].deletion.zxid <= zxid:
             change, paths = closed_sessions.popleft()
             for path in paths:
                 if by_path.get(path) is change:

@@ -5,6 +5,7 @@ A session's ephemerals are deleted when its closeSession txn is applied (`tree/d
 
 from collections import deque
 from collections.abc import Container, Iterable
+from typing import NamedTuple
 
 from coordination.errors import InternalError
 from coordination.processors.connection import CONNECTING, ESTABLISHED, NEW, REVALIDATING, Connection
@@ -52,6 +53,14 @@ class ConnectionThrottle:
         return True
 
 
+class _Revalidation(NamedTuple):
+    """A client that has reconnected to a learner, and waits for the leader to confirm its session."""
+
+    connection: Connection
+    session_id: int
+    timeout_ms: int
+
+
 class SessionManager:
     """Creates, resumes, expires and closes sessions.
 
@@ -80,8 +89,7 @@ class SessionManager:
         """The ids of the local sessions created in read-only mode. They end when that mode ends."""
         self._reported_ms: dict[int, int] = {}
         """On a leader, the time at which each learner last reported its active sessions."""
-        self._revalidating: deque[tuple[Connection, int, int]] = deque()
-        """On a learner, the reconnecting clients that await revalidation, as (connection, session id, timeout)."""
+        self._revalidating: deque[_Revalidation] = deque()
 
     # --- connecting
 
@@ -139,7 +147,7 @@ class SessionManager:
         if self._context.role is LEARNER and request.password == password_of(request.session_id):
             connection.phase = REVALIDATING
             self._forwarding.revalidations.append((request.session_id, timeout_ms))
-            self._revalidating.append((connection, request.session_id, timeout_ms))
+            self._revalidating.append(_Revalidation(connection, request.session_id, timeout_ms))
             return
         if self._context.role is READ_ONLY:
             self._responses.close(connection)  # only a leader can tell whether the session is still valid
@@ -154,7 +162,7 @@ class SessionManager:
 
     def revalidated(self, session_id: int, *, valid: bool) -> None:
         """Handle the leader's reply to the oldest pending revalidation: resume the session, or report it as expired."""
-        if not self._revalidating or self._revalidating[0][1] != session_id:
+        if not self._revalidating or self._revalidating[0].session_id != session_id:
             self._responses.log("revalidation_unasked", session_id=session_id)
             return
         connection, _, timeout_ms = self._revalidating.popleft()

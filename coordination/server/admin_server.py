@@ -114,9 +114,12 @@ class Guard:
         name, port = split_host(host)
         if self._any_name or host in self._allowed or name in self._allowed:
             return True
-        if server is None or port != (80 if server[1] is None else server[1]):
+        if server is None:
             return False
-        address = server[0].lower().removeprefix("::ffff:")
+        server_host, server_port = server
+        if port != (80 if server_port is None else server_port):
+            return False
+        address = server_host.lower().removeprefix("::ffff:")
         loopback = address.startswith("127.") or address == "::1"
         return name == address or (loopback and name == "localhost")
 

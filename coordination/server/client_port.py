@@ -294,8 +294,8 @@ class ClientPort:
 
     def _accept(self, listener_fd: int) -> None:
         now_ms = self._pipeline.now_ms
-        for sock, address, listener in self._acceptor.accept(listener_fd, now_ms):
-            host = java_text(str(address[0]))
+        for sock, (address, port, *_), listener in self._acceptor.accept(listener_fd, now_ms):
+            host = java_text(address)
             rejection = self._limits.rejection(host, len(self._clients), len(self._lingering))
             if not rejection and listener.context is not None and not listener.port_unification:
                 rejection = self._handshakes.rejection()
@@ -303,13 +303,13 @@ class ClientPort:
                 self._reject(host, rejection)
                 sock.close()
                 continue
-            if source_of(host, address[1]):
-                sock = network.accepted(sock, host, address[1])
+            if source_of(host, port):
+                sock = network.accepted(sock, host, port)
             if self.settings.keep_alive:
                 with suppress(OSError):  # on macOS, if the client has reset the connection
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             connection = self._pipeline.opened(sock.fileno(), host, os.urandom(18).hex())
-            client = self._clients[sock.fileno()] = Client(sock, host, int(address[1]), connection)
+            client = self._clients[sock.fileno()] = Client(sock, host, port, connection)
             self._handshakes.accepted(client, listener)
             self._limits.opened(connection, now_ms)
             self.poller.add(client.fd)

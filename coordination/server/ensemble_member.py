@@ -12,6 +12,7 @@ import socket
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import lru_cache
 
 import trio
@@ -79,6 +80,14 @@ It lets a member with db.autocreate=false vote despite an empty database.
 """
 
 
+@dataclass(slots=True)
+class _PendingAppend:
+    """An append to the txn log that is not yet known to be durable."""
+
+    last_zxid: int
+    write_index: int
+
+
 class EnsembleMember:
     def __init__(
         self,
@@ -133,8 +142,7 @@ class EnsembleMember:
         self._unavailable_since_ms: int | None = pipeline.now_ms
         """The time at which this member stopped serving clients, or None while it serves them."""
         self._last_vote: tuple[int, int, int] | None = None
-        self._appends: deque[tuple[int, int]] = deque()
-        """Log appends that are not yet known to be durable, as (last zxid, write index) pairs."""
+        self._appends: deque[_PendingAppend] = deque()
 
     def start(
         self, listeners: list[socket.socket], poller: Poller, nursery: trio.Nursery, on_event: Callable[[], None]
@@ -241,9 +249,9 @@ class EnsembleMember:
 
     def _write(self, index: int, write: Write) -> None:
         if type(write) is AppendTxns:
-            last_zxid = write.txns[-1][0]
-            self._appends.append((last_zxid, index))
-            self._log_writer.append([payload for _, payload in write.txns], last_zxid)
+            last_zxid = write.txns[-1].zxid
+            self._appends.append(_PendingAppend(last_zxid, index))
+            self._log_writer.append([txn.payload for txn in write.txns], last_zxid)
             return
         self._log_writer.flush()
         self._appends.clear()
@@ -280,8 +288,8 @@ class EnsembleMember:
     def _report_durable(self) -> None:
         appends, durable_zxid = self._appends, self._log_writer.durable_zxid
         index = 0
-        while appends and appends[0][0] <= durable_zxid:
-            _, index = appends.popleft()
+        while appends and appends[0].last_zxid <= durable_zxid:
+            index = appends.popleft().write_index
         if index:
             self.peer.output.persisted(index)
 
@@ -428,9 +436,9 @@ class MemberPipeline:
         match delivery:
             case Committed(txns):
                 if isinstance(self.role, Leader):
-                    pipeline.committed(txns[-1][0])
+                    pipeline.committed(txns[-1].zxid)
                 else:
-                    ensemble.apply([payload for _, payload in txns])
+                    ensemble.apply([txn.payload for txn in txns])
             case Revalidated(session_id, valid):
                 ensemble.sessions.revalidated(session_id, valid=valid)
             case Synced():

@@ -275,7 +275,8 @@ def _last_snapshot(stats: ServerStats) -> Fields:
     newest = stats.newest_snapshot()
     if newest is None:
         return {"zxid": "f" * 16, "timestamp": -1}  # -1 in Java's hexadecimal format
-    return {"zxid": f"{newest[0]:x}", "timestamp": newest[1]}
+    zxid, modified_s = newest
+    return {"zxid": f"{zxid:x}", "timestamp": modified_s}
 
 
 def _read_only(stats: ServerStats) -> Fields:

@@ -356,13 +356,14 @@ class ElectionPort:
         def receive(data: bytes) -> None:
             received.extend(data)
             try:
-                found = decode_opening(bytes(received))
+                decoded = decode_opening(bytes(received))
             except RemoteProtocolError as error:
                 self._server_log.write("election_connection_refused", reason=str(error))
                 connection.close()
                 return
-            if found is not None:
-                self._identified(found[0], connection, bytes(received[found[1] :]))
+            if decoded is not None:
+                opening, size = decoded
+                self._identified(opening, connection, bytes(received[size:]))
 
         connection = MemberSocket(sock, self._sockets, receive)
 

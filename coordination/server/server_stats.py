@@ -200,8 +200,11 @@ class ServerStats:
         """Return the zxid and the modification time (Unix seconds) of the latest snapshot, or None if there is none."""
         directory = self.directory("data")
         try:
-            found = snapshot_files(directory) if directory else []
-            return (found[0][0], int(found[0][1].stat().st_mtime)) if found else None
+            snapshots = snapshot_files(directory) if directory else []
+            if not snapshots:
+                return None
+            zxid, path = snapshots[0]
+            return zxid, int(path.stat().st_mtime)
         except OSError:
             return None
 

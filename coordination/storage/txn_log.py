@@ -155,7 +155,8 @@ class TxnLog:
                     last_zxid = zxid
                 last_zxid = end[0].last_zxid or last_zxid
                 if not newest:
-                    following = first_zxid(files[i + 1][1])
+                    _, next_path = files[i + 1]
+                    following = first_zxid(next_path)
                     check_inner_end(buffer, path, end[0], following, after_zxid, self._data_dir)
 
     # --- writing
@@ -288,7 +289,8 @@ class TxnLog:
             self.roll()
         self._release()
         if self._prepared is not None:
-            os.close(self._prepared[0])
+            prepared_fd, _ = self._prepared
+            os.close(prepared_fd)
             self._prepared = None
             (self.directory / _PREPARED_NAME).unlink(missing_ok=True)
 

@@ -18,6 +18,7 @@ ZooKeeper counterparts: DigestCalculator, AdHash, and the digests that PrepReque
 
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from struct import Struct
 from typing import Any, NamedTuple, TypeAlias
 from zlib import crc32
@@ -52,11 +53,6 @@ _STAT = Struct(">qqqqqiiiq")
 
 DigestStat: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
 """A Stat in digest order: (czxid, mzxid, pzxid, ctime, mtime, version, creations, aversion, owner)."""
-ZnodeState: TypeAlias = tuple[int, int, int | None, bytes | None, DigestStat | None]
-"""A znode's state after a txn: (zxid, znode digest, crc32 of the path, data, Stat).
-
-The crc32 is None if the znode is excluded from the digest, and the Stat is None if the znode does not exist.
-"""
 
 assert QUOTA_ROOT.startswith(_LEFT_OUT)
 
@@ -80,6 +76,20 @@ class Mismatch(NamedTuple):
     zxid: int
     expected: int
     found: int
+
+
+@dataclass(slots=True)
+class _ZnodeState:
+    """The state that a znode will have after the txns in flight."""
+
+    path_crc: int | None
+    """The crc32 of the path, or None if the znode is excluded from the digest."""
+    data: bytes | None = None
+    stat: DigestStat | None = None
+    """The znode's Stat, or None if the znode does not exist."""
+    digest: int = 0
+    zxid: int = 0
+    """The last txn in flight that changed the znode, or 0."""
 
 
 def _path_crc(path: str) -> int | None:
@@ -126,14 +136,14 @@ def digest_of(nodes: Iterable[tuple[str, Node]]) -> int:
 class TreeDigest:
     def __init__(self, tree: DataTree) -> None:
         self._tree = tree
-        self._recent: dict[str, ZnodeState] = {}
-        self._in_flight: deque[tuple[int, int]] = deque()  # zxid, digest
+        self._recent: dict[str, _ZnodeState] = {}
+        self._in_flight: deque[ZxidDigest] = deque()
         self._digest: int | None = None
         """The tree's digest after all txns in flight, or None if it has not been computed yet."""
         self._expected: ZxidDigest | None = None
         """The digest stored in a fuzzy snapshot, kept until the txn that it refers to has been replayed."""
-        self._applied = 0, 0
-        self._history: deque[tuple[int, int]] = deque(maxlen=HISTORY_MAX)
+        self._applied = ZxidDigest(0, 0)
+        self._history: deque[ZxidDigest] = deque(maxlen=HISTORY_MAX)
         self.mismatches = 0
         self.first_mismatch: Mismatch | None = None
 
@@ -169,13 +179,13 @@ class TreeDigest:
         if self._expected is not None:
             found.append(("snapshot_ahead_of_log", {"zxid": self._expected.zxid, "log_zxid": self._tree.last_zxid}))
         self._expected = None
-        self._applied = self._tree.last_zxid, self._current()
+        self._applied = ZxidDigest(self._tree.last_zxid, self._current())
         return found
 
     def restart(self) -> None:
         """Recompute the digest from scratch, after the tree was changed without going through `precalculate`."""
         self._forget()
-        self._applied = self._tree.last_zxid, self._current()
+        self._applied = ZxidDigest(self._tree.last_zxid, self._current())
 
     def _check_snapshot(self, zxid: int) -> None:
         """Compare the tree with the snapshot's digest, once replay has reached the zxid of that digest."""
@@ -222,26 +232,27 @@ class TreeDigest:
         elif kind is not ErrorTxn:
             self._precalculate_other(header, body)
         zxid, digest = header.zxid, self._digest & _LONG  # type: ignore[operator]
-        self._in_flight.append((zxid, digest))
+        entry = tuple.__new__(ZxidDigest, (zxid, digest, DIGEST_VERSION))  # faster than the constructor
+        self._in_flight.append(entry)
         if zxid % HISTORY_EVERY == 0:
-            self._history.append((zxid, digest))
+            self._history.append(entry)
         return b"" if kind is ErrorTxn else TXN_DIGEST.pack(DIGEST_VERSION, digest)
 
     def applied(self, zxid: int) -> None:
         """Record that all txns up to `zxid` have been applied to the tree."""
         in_flight = self._in_flight
-        while in_flight and in_flight[0][0] <= zxid:
+        while in_flight and in_flight[0].zxid <= zxid:
             self._applied = in_flight.popleft()
         if len(self._recent) > _RECENT_MAX:
-            self._recent = {path: each for path, each in self._recent.items() if each[0] > zxid}
+            self._recent = {path: znode for path, znode in self._recent.items() if znode.zxid > zxid}
 
     def latest(self) -> ZxidDigest:
         """Return the digest after the last applied txn."""
-        return ZxidDigest(*self._applied)
+        return self._applied
 
     def history(self) -> list[ZxidDigest]:
         """Return the recorded digests (one per HISTORY_EVERY zxids) of applied txns, oldest first."""
-        return [ZxidDigest(*each) for each in self._history if each[0] <= self._applied[0]]
+        return [entry for entry in self._history if entry.zxid <= self._applied.zxid]
 
     # --- the effect of a txn on digests
 
@@ -252,9 +263,7 @@ class TreeDigest:
             case DeleteTxn(path):
                 self._delete(header.zxid, path)
             case SetAclTxn(path, _, version):
-                found = self._find(path)
-                if found[4] is not None:
-                    self._change(header.zxid, path, found, found[3], (*found[4][:7], version, found[4][8]))
+                self._set_acl(header.zxid, path, version)
             case CreateContainerTxn(path, data, _, parent_cversion):
                 self._create(header, path, data, CONTAINER_OWNER, parent_cversion)
             case CreateTtlTxn(path, data, _, parent_cversion, ttl_ms):
@@ -263,7 +272,7 @@ class TreeDigest:
                 for path in paths or ():
                     self._delete(header.zxid, path)
                 for path in self._tree.ephemerals.get(header.client_id, ()):  # as DataTree does
-                    if self._find(path)[4] is not None:
+                    if self._find(path).stat is not None:
                         self._delete(header.zxid, path)
             case MultiTxn(parts):
                 if not any(type(part) is ErrorTxn for _, part in parts):
@@ -273,42 +282,49 @@ class TreeDigest:
                 self._set_data(header, body)
 
     def _set_data(self, header: TxnHeader, txn: SetDataTxn) -> None:
-        found = self._find(txn.path)
-        stat = found[4]
-        if stat is not None:
+        znode = self._find(txn.path)
+        if znode.stat is not None:
             zxid = header.zxid
-            czxid, _, pzxid, ctime, _, _, creations, aversion, owner = stat
+            czxid, _, pzxid, ctime, _, _, creations, aversion, owner = znode.stat
             after = (czxid, zxid, pzxid, ctime, header.time_ms, txn.version, creations, aversion, owner)
-            self._change(zxid, txn.path, found, txn.data, after)
+            self._change(zxid, txn.path, znode, txn.data, after)
+
+    def _set_acl(self, zxid: int, path: str, aversion: int) -> None:
+        znode = self._find(path)
+        if znode.stat is not None:
+            czxid, mzxid, pzxid, ctime, mtime, version, creations, _, owner = znode.stat
+            after = (czxid, mzxid, pzxid, ctime, mtime, version, creations, aversion, owner)
+            self._change(zxid, path, znode, znode.data, after)
 
     def _create(self, header: TxnHeader, path: str, data: bytes | None, owner: int, parent_cversion: int) -> None:
         zxid, time_ms = header.zxid, header.time_ms
         parent_path = path[: path.rfind("/")] or "/"
         parent = self._find(parent_path)
-        stat = parent[4]
-        if stat is None:
+        if parent.stat is None:
             return
-        czxid, mzxid, _, ctime, mtime, version, creations, aversion, its_owner = stat
+        czxid, mzxid, _, ctime, mtime, version, creations, aversion, parent_owner = parent.stat
         if parent_cversion == -1:
             parent_cversion = wrap32(creations + 1)
         if parent_cversion > creations:
-            after = (czxid, mzxid, zxid, ctime, mtime, version, parent_cversion, aversion, its_owner)
-            self._change(zxid, parent_path, parent, parent[3], after)
-        found = self._find(path)
-        if found[4] is None:
-            self._change(zxid, path, found, data, (zxid, zxid, zxid, time_ms, time_ms, 0, 0, 0, owner))
+            after = (czxid, mzxid, zxid, ctime, mtime, version, parent_cversion, aversion, parent_owner)
+            self._change(zxid, parent_path, parent, parent.data, after)
+        znode = self._find(path)
+        if znode.stat is None:
+            self._change(zxid, path, znode, data, (zxid, zxid, zxid, time_ms, time_ms, 0, 0, 0, owner))
 
     def _delete(self, zxid: int, path: str) -> None:
         parent_path = path[: path.rfind("/")] or "/"
         parent = self._find(parent_path)
-        stat = parent[4]
-        if stat is not None and zxid > stat[2]:
-            self._change(zxid, parent_path, parent, parent[3], (*stat[:2], zxid, *stat[3:]))
-        found = self._find(path)
-        if found[4] is not None:
-            self._change(zxid, path, found, None, None)
+        if parent.stat is not None:
+            czxid, mzxid, pzxid, ctime, mtime, version, creations, aversion, owner = parent.stat
+            if zxid > pzxid:
+                after = (czxid, mzxid, zxid, ctime, mtime, version, creations, aversion, owner)
+                self._change(zxid, parent_path, parent, parent.data, after)
+        znode = self._find(path)
+        if znode.stat is not None:
+            self._change(zxid, path, znode, None, None)
 
-    def _find(self, path: str) -> ZnodeState:
+    def _find(self, path: str) -> _ZnodeState:
         """Return the state that the znode will have after all txns in flight."""
         recent = self._recent.get(path)
         if recent is not None:
@@ -316,12 +332,14 @@ class TreeDigest:
         node = self._tree.nodes.get(path)
         path_crc = _path_crc(path)
         if node is None:
-            return 0, 0, path_crc, None, None
+            return _ZnodeState(path_crc)
         stat = stat_of(node)
-        return 0, _znode_digest(path_crc, node.data, stat), path_crc, node.data, stat
+        return _ZnodeState(path_crc, node.data, stat, _znode_digest(path_crc, node.data, stat))
 
-    def _change(self, zxid: int, path: str, before: ZnodeState, data: bytes | None, stat: DigestStat | None) -> None:
-        path_crc = before[2]
-        digest = 0 if stat is None else _znode_digest(path_crc, data, stat)
-        self._digest += digest - before[1]  # type: ignore[operator]
-        self._recent[path] = zxid, digest, path_crc, data, stat
+    def _change(self, zxid: int, path: str, znode: _ZnodeState, data: bytes | None, stat: DigestStat | None) -> None:
+        """Give `znode` its new data and Stat, and update the tree's digest."""
+        digest = 0 if stat is None else _znode_digest(znode.path_crc, data, stat)
+        self._digest += digest - znode.digest  # type: ignore[operator]
+        znode.data, znode.stat = data, stat
+        znode.digest, znode.zxid = digest, zxid
+        self._recent[path] = znode

@@ -10,10 +10,11 @@ ZooKeeper counterparts: Leader and LearnerHandler.
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import NamedTuple
 
 from coordination.errors import RemoteProtocolError
 from coordination.zab import packets
-from coordination.zab.learner_handler import CommittedLog, LearnerHandler, Phase, plan_sync
+from coordination.zab.learner_handler import COUNTER_MASK, CommittedLog, LearnerHandler, Phase, StateSummary, plan_sync
 from coordination.zab.membership import RECONFIG, TXN_TYPE, Configuration, Membership, Timing, configuration_of
 from coordination.zab.packets import Packet, encode
 from coordination.zab.peer_output import (
@@ -38,6 +39,13 @@ The check runs once per tick, so the limit leaves a margin of about 268 million 
 """
 
 
+class _PendingSync(NamedTuple):
+    """A learner's `sync`, which is answered once all proposals up to `zxid` are committed."""
+
+    zxid: int
+    learner: LearnerHandler
+
+
 class Leader:
     def __init__(
         self,
@@ -60,7 +68,7 @@ class Leader:
         self.learners: dict[int, LearnerHandler] = {}
         self.epoch = 0
         self._accepted_epochs = {my_id: out.accepted_epoch}
-        self._summary = out.current_epoch, out.last_zxid
+        self._summary = StateSummary(out.current_epoch, out.last_zxid)
         self._epoch_accepted_by: set[int] = set()
         self.epoch_is_current = False
         self._synced = {my_id}
@@ -70,7 +78,7 @@ class Leader:
         self.outstanding: deque[Txn] = deque()
         self._acked = {my_id: out.last_zxid}
         """The highest zxid that each member has acked, by server id. Members ack in zxid order."""
-        self._syncs: deque[tuple[int, LearnerHandler]] = deque()
+        self._syncs: deque[_PendingSync] = deque()
         self._began_ms = now_ms
         self._ping_at_ms = now_ms
         self.proposal_sizes = -1, -1, -1
@@ -125,7 +133,7 @@ class Leader:
             learner.observes = packet.type == packets.OBSERVERINFO
             accepted_epoch = packet.zxid >> 32
             self._accepted_epochs[server_id] = max(accepted_epoch, self._accepted_epochs.get(server_id, 0))
-            if accepted_epoch > self.epoch > 0 and server_id in self._membership.voters:
+            if self.epoch and accepted_epoch > self.epoch and server_id in self._membership.voters:
                 self.ended = f"{learner!r} has accepted the epoch {accepted_epoch}, which is newer than {self.epoch}"
             elif self.epoch:
                 self._send_leaderinfo(learner)
@@ -135,7 +143,7 @@ class Leader:
             if packet.data is None or len(packet.data) < 4:
                 raise RemoteProtocolError("an ACKEPOCH without an epoch")
             current_epoch = int.from_bytes(packet.data[:4], "big", signed=True)
-            learner.summary = current_epoch, packet.zxid
+            learner.summary = StateSummary(current_epoch, packet.zxid)
             if self.epoch_is_current:
                 self._synchronise(learner)
                 return
@@ -145,7 +153,7 @@ class Leader:
                 raise RejectedError(f"{learner!r} has a newer history than its leader")
             # Two kinds of ack do not count towards the quorum. Epoch -1: the learner had already accepted this epoch,
             # perhaps from another leader. zxid -1: the learner has lost its database.
-            if -1 not in learner.summary:
+            if current_epoch != -1 and packet.zxid != -1:
                 self._epoch_accepted_by.add(learner.server_id)
             self._establish_epoch()
         else:
@@ -201,7 +209,7 @@ class Leader:
         self._acked.pop(learner.server_id, None)  # a TRUNC may remove txns that the learner acked earlier
         committed = self._log.last_zxid
         last_zxid = self.epoch << 32 if self.phase is Phase.BROADCAST and committed >> 32 < self.epoch else committed
-        plan = plan_sync(learner.summary[1], self._log, last_zxid)
+        plan = plan_sync(learner.summary.last_zxid, self._log, last_zxid)
         learner.send(encode(plan.type, plan.zxid))
         if plan.type == packets.SNAP:
             learner.held = []
@@ -263,7 +271,7 @@ class Leader:
         for payload in payloads:
             if payload[TXN_TYPE] == RECONFIG:
                 self._membership.proposed = configuration_of(payload)
-        txns = list(enumerate(payloads, first))
+        txns = [Txn(zxid, payload) for zxid, payload in enumerate(payloads, first)]
         self.outstanding += txns
         encoded = packets.encode_proposals(packets.PROPOSAL, first, payloads)
         for learner in self.learners.values():
@@ -281,17 +289,17 @@ class Leader:
         """Commit all outstanding proposals up to the highest zxid that a quorum has acked."""
         if not self.outstanding:
             return
-        first = self.outstanding[0][0]
+        first = self.outstanding[0].zxid
         candidates = sorted({zxid for zxid in self._acked.values() if zxid >= first}, reverse=True)
         for zxid in candidates:
             if self._membership.has_quorum([id_ for id_, acked in self._acked.items() if acked >= zxid], zxid):
                 break
         else:
             return
-        zxid = min(zxid, self.outstanding[-1][0])
+        zxid = min(zxid, self.outstanding[-1].zxid)
         while first <= zxid:
             # Split the commits at each pending `sync`, so that its reply keeps its place among the txns.
-            last = min(zxid, max(first, self._syncs[0][0])) if self._syncs else zxid
+            last = min(zxid, max(first, self._syncs[0].zxid)) if self._syncs else zxid
             if (proposed := self._membership.proposed) is not None and first <= proposed.version <= last:
                 last = max(first, proposed.version - 1)
                 if first == proposed.version:
@@ -305,9 +313,9 @@ class Leader:
 
     def _commit_reconfig(self, configuration: Configuration) -> None:
         """Commit a reconfig txn and activate its configuration. Step down if this member is no longer a voter."""
-        zxid, payload = self.outstanding.popleft()
-        self._log.extend([(zxid, payload)])
-        self._out.deliver.append(Committed([(zxid, payload)]))
+        txn = self.outstanding.popleft()
+        self._log.extend([txn])
+        self._out.deliver.append(Committed([txn]))
         self._membership.activate()
         self._out.deliver.append(ConfigurationChanged(configuration))
         leader = self._my_id
@@ -317,19 +325,19 @@ class Leader:
         designated = leader.to_bytes(8, "big", signed=True)
         for learner in self.learners.values():
             if learner.receives and learner.observes:
-                learner.send(encode(packets.INFORMANDACTIVATE, zxid, designated + payload))
+                learner.send(encode(packets.INFORMANDACTIVATE, txn.zxid, designated + txn.payload))
             elif learner.receives:
-                learner.send(encode(packets.COMMITANDACTIVATE, zxid, designated))
+                learner.send(encode(packets.COMMITANDACTIVATE, txn.zxid, designated))
 
     def _commit_through(self, first: int, last: int) -> None:
         txns = [self.outstanding.popleft() for _ in range(last - first + 1)]
         self._log.extend(txns)
         self._out.deliver.append(Committed(txns))
-        commits = packets.encode_each(packets.COMMIT, [zxid for zxid, _ in txns])
+        commits = packets.encode_each(packets.COMMIT, [txn.zxid for txn in txns])
         informs = b""
         for learner in self.learners.values():
             if learner.receives and learner.observes:
-                informs = informs or packets.encode_proposals(packets.INFORM, first, [payload for _, payload in txns])
+                informs = informs or packets.encode_proposals(packets.INFORM, first, [txn.payload for txn in txns])
                 learner.send(informs)
             elif learner.receives:
                 learner.send(commits)
@@ -341,12 +349,12 @@ class Leader:
         """
         learner = self.learners.get(connection)
         if learner is not None:
-            self._syncs.append((zxid, learner))
+            self._syncs.append(_PendingSync(zxid, learner))
             self._answer_syncs()
 
     def _answer_syncs(self) -> None:
-        while self._syncs and (not self.outstanding or self._syncs[0][0] < self.outstanding[0][0]):
-            _, learner = self._syncs.popleft()
+        while self._syncs and (not self.outstanding or self._syncs[0].zxid < self.outstanding[0].zxid):
+            learner = self._syncs.popleft().learner
             if learner.connection in self.learners:
                 learner.send(encode(packets.SYNC, 0))
 
@@ -387,7 +395,7 @@ class Leader:
             elif learner.phase is Phase.BROADCAST:
                 learner.send(encode(packets.PING, self.last_zxid))
         self._check_quorum()
-        if self.last_zxid & 0xFFFFFFFF > COUNTER_MAX:
+        if self.last_zxid & COUNTER_MASK > COUNTER_MAX:
             self.ended = "the zxids of this epoch are used up"
 
     def next_deadline(self) -> int:

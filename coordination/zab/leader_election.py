@@ -81,7 +81,8 @@ class Notification(NamedTuple):
 
     def encode(self) -> bytes:
         text = self.config.encode()
-        body = _NOTIFICATION.pack(*self[:5], NOTIFICATION_VERSION, len(text)) + text
+        fields = self.state, self.leader, self.zxid, self.round, self.peer_epoch
+        body = _NOTIFICATION.pack(*fields, NOTIFICATION_VERSION, len(text)) + text
         return _LENGTH.pack(len(body)) + body
 
 
@@ -148,6 +149,12 @@ class _Heard(NamedTuple):
     vote: Vote
     round: int
     state: ServerState
+
+    def supports(self, vote: Vote) -> bool:
+        """Return True if this member agrees with `vote`. Once it follows or leads, the zxid no longer matters."""
+        if self.state is ServerState.LOOKING:
+            return self.vote == vote
+        return self.vote.leader == vote.leader and self.vote.peer_epoch == vote.peer_epoch
 
 
 class LeaderElection:
@@ -264,12 +271,7 @@ class LeaderElection:
 
     def _is_outcome(self, votes: dict[int, _Heard], heard: _Heard, round_: int) -> bool:
         wanted, leader = heard.vote, heard.vote.leader
-        same = {
-            id_
-            for id_, other in votes.items()
-            if other.vote == wanted
-            or (other.state is not ServerState.LOOKING and other.vote[::2] == wanted[::2])  # ignore the zxid
-        }
+        same = {id_ for id_, other in votes.items() if other.supports(wanted)}
         if votes is self._votes and self.vote == wanted:
             same.add(self._my_id)
         if not self._membership.has_quorum(same):

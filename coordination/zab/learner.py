@@ -185,8 +185,8 @@ class Learner:
         out, log = self._out, self._log
         txns = [*self._committed, *self._proposed]
         end = sync.zxid if sync.type == packets.SNAP else min(sync.zxid, out.last_zxid)
-        if txns and txns[0][0] <= (end if sync.type != packets.DIFF else out.last_zxid):
-            raise RemoteProtocolError(f"the leader's history resumes at 0x{txns[0][0]:x}, which is already logged")
+        if txns and txns[0].zxid <= (end if sync.type != packets.DIFF else out.last_zxid):
+            raise RemoteProtocolError(f"the leader's history resumes at 0x{txns[0].zxid:x}, which is already logged")
         self.phase = Phase.WRITING
         if sync.type == packets.TRUNC and end < out.last_zxid:
             log.truncate(end)
@@ -203,7 +203,7 @@ class Learner:
         if committed:
             log.extend(committed)
             out.deliver.append(Synchronised(committed))
-        open_zxids = [zxid for zxid, _ in self._proposed]
+        open_zxids = [txn.zxid for txn in self._proposed]
         out.once_persisted(lambda: self._ack_history(open_zxids))
 
     def _ack_history(self, open_zxids: list[int]) -> None:
@@ -219,15 +219,15 @@ class Learner:
         proposal, commit, inform = packets.PROPOSAL, packets.COMMIT, packets.INFORM
         proposed, committed = self._proposed, self._committed
         for packet in received:
-            type_ = packet[0]
+            type_ = packet.type
             if type_ == proposal:
                 txn = _txn(packet)
                 txns.append(txn)
                 proposed.append(txn)
-                if txn[1][TXN_TYPE] == RECONFIG:
-                    self._membership.proposed = configuration_of(txn[1])
+                if txn.payload[TXN_TYPE] == RECONFIG:
+                    self._membership.proposed = configuration_of(txn.payload)
             elif type_ == commit:
-                self._commit(packet[1])
+                self._commit(packet.zxid)
             elif type_ == inform:
                 txn = _txn(packet)
                 txns.append(txn)
@@ -244,7 +244,7 @@ class Learner:
                 if self.phase is Phase.BROADCAST:  # the leader expects no reply before UPTODATE
                     self._send(encode(type_, packet.zxid, packets.encode_sessions(self._heard_sessions())))
             elif type_ == packets.SYNC:
-                self._syncs.append(committed[-1][0] if committed else 0)
+                self._syncs.append(committed[-1].zxid if committed else 0)
                 self._deliver()
             elif type_ == packets.REVALIDATE:
                 self._out.deliver.append(Revalidated(*packets.decode_validity(packet.data)))
@@ -252,7 +252,7 @@ class Learner:
                 self._deliver()
                 self.phase = Phase.BROADCAST
                 newest = self._membership.newest
-                if not any(zxid == newest.version for zxid, _ in proposed) and self._membership.activate():
+                if not any(txn.zxid == newest.version for txn in proposed) and self._membership.activate():
                     self._out.deliver.append(ConfigurationChanged(newest))
                 self._out.deliver.append(Following(self.leader, self.epoch))
             else:
@@ -262,15 +262,15 @@ class Learner:
                 self.commits_received += len(txns)
             else:
                 self.proposals_received += len(txns)
-            if txns[0][0] <= self._out.last_zxid:
-                raise RemoteProtocolError(f"the txn 0x{txns[0][0]:x} came after 0x{self._out.last_zxid:x}")
+            if txns[0].zxid <= self._out.last_zxid:
+                raise RemoteProtocolError(f"the txn 0x{txns[0].zxid:x} came after 0x{self._out.last_zxid:x}")
             self._out.write(AppendTxns(txns))
-            zxids = [zxid for zxid, _ in txns]
+            zxids = [txn.zxid for txn in txns]
             self._out.once_persisted(lambda: self._ack(zxids))
         self._deliver()
 
     def _commit(self, zxid: int) -> None:
-        if not self._proposed or self._proposed[0][0] != zxid:
+        if not self._proposed or self._proposed[0].zxid != zxid:
             raise RemoteProtocolError(f"the txn 0x{zxid:x} was committed, but is not the oldest pending proposal")
         self._committed.append(self._proposed.popleft())
         self.commits_received += 1
@@ -302,12 +302,12 @@ class Learner:
         while committed or syncs:
             limit = min(syncs[0], self._persisted_zxid) if syncs else self._persisted_zxid
             txns: list[Txn] = []
-            while committed and committed[0][0] <= limit:
+            while committed and committed[0].zxid <= limit:
                 txns.append(committed.popleft())
             if txns:
                 self._log.extend(txns)
                 deliver.append(Committed(txns))
-            if not syncs or (committed and committed[0][0] <= syncs[0]):
+            if not syncs or (committed and committed[0].zxid <= syncs[0]):
                 break
             syncs.popleft()
             deliver.append(Synced())
@@ -342,4 +342,5 @@ class Learner:
 def _txn(packet: Packet) -> Txn:
     if packet.data is None:
         raise RemoteProtocolError(f"{packet!r} holds no txn")
-    return packet.zxid, packet.data[8:] if packet.type == packets.INFORMANDACTIVATE else packet.data
+    payload = packet.data[8:] if packet.type == packets.INFORMANDACTIVATE else packet.data
+    return tuple.__new__(Txn, (packet.zxid, payload))  # faster than the constructor

@@ -21,6 +21,13 @@ class Phase(Enum):
     BROADCAST = auto()
 
 
+class StateSummary(NamedTuple):
+    """How recent a member's history is. Summaries are compared field by field, and the larger one is more recent."""
+
+    current_epoch: int
+    last_zxid: int
+
+
 class LearnerHandler:
     """The leader's state for one connected learner."""
 
@@ -31,7 +38,7 @@ class LearnerHandler:
         self.server_id = 0
         self.observes = False
         self.heard_ms = now_ms
-        self.summary: tuple[int, int] | None = None
+        self.summary: StateSummary | None = None
         """The learner's currentEpoch and last zxid, from its ACKEPOCH; None until then."""
         self.receives = False
         """True once the learner receives every new proposal and commit."""
@@ -62,7 +69,7 @@ class CommittedLog:
     """An in-memory window of the most recent committed txns, used to send a DIFF to a learner that lags slightly."""
 
     def __init__(self, last_zxid: int = 0, *, txns_max: int = TXNS_MAX) -> None:
-        self._txns: deque[tuple[int, bytes]] = deque()
+        self._txns: deque[Txn] = deque()
         self._bytes = 0
         self._txns_max = txns_max
         self.last_zxid = last_zxid
@@ -73,19 +80,20 @@ class CommittedLog:
 
     @property
     def first_zxid(self) -> int:
-        return self._txns[0][0] if self._txns else self.last_zxid
+        return self._txns[0].zxid if self._txns else self.last_zxid
 
-    def extend(self, txns: Iterable[tuple[int, bytes]]) -> None:
-        """Append committed (zxid, payload) pairs in zxid order, and evict the oldest txns beyond the size limits."""
+    def extend(self, txns: Iterable[Txn]) -> None:
+        """Append committed txns in zxid order, and evict the oldest txns beyond the size limits."""
         kept, last_zxid = self._txns, self.last_zxid
-        for zxid, payload in txns:
+        for txn in txns:
+            zxid, payload = txn
             assert zxid > last_zxid, f"0x{zxid:x} was committed after 0x{last_zxid:x}"
             last_zxid = zxid
-            kept.append((zxid, payload))
+            kept.append(txn)
             self._bytes += len(payload)
         self.last_zxid = last_zxid
         while len(kept) > self._txns_max or self._bytes > BYTES_MAX:
-            self._bytes -= len(kept.popleft()[1])
+            self._bytes -= len(kept.popleft().payload)
 
     def add(self, zxid: int, payload: bytes) -> None:
         """Append a txn that is replayed at startup.
@@ -93,12 +101,12 @@ class CommittedLog:
         A repeated zxid is skipped: ZooKeeper may log an error txn with the zxid of its predecessor.
         """
         if zxid > self.last_zxid:
-            self.extend([(zxid, payload)])
+            self.extend([Txn(zxid, payload)])
 
     def truncate(self, after_zxid: int) -> None:
         """Remove all txns after `after_zxid`."""
-        while self._txns and self._txns[-1][0] > after_zxid:
-            self._bytes -= len(self._txns.pop()[1])
+        while self._txns and self._txns[-1].zxid > after_zxid:
+            self._bytes -= len(self._txns.pop().payload)
         self.last_zxid = min(self.last_zxid, after_zxid)
 
     def restart(self, last_zxid: int) -> None:
@@ -107,21 +115,22 @@ class CommittedLog:
         self._bytes = 0
         self.last_zxid = last_zxid
 
-    def after(self, zxid: int) -> Iterator[tuple[int, bytes]]:
-        """Return the (zxid, payload) pairs of all txns after `zxid`."""
+    def after(self, zxid: int) -> Iterator[Txn]:
+        """Return all txns in the window after `zxid`."""
         count = 0
-        for found, _ in reversed(self._txns):
-            if found <= zxid:
+        for txn in reversed(self._txns):
+            if txn.zxid <= zxid:
                 break
             count += 1
         return islice(self._txns, len(self._txns) - count, None)
 
     def last_at_or_before(self, zxid: int) -> int | None:
         """Return the highest zxid in the window that is at most `zxid`, or None if there is none."""
-        return next((found for found, _ in reversed(self._txns) if found <= zxid), None)
+        return next((txn.zxid for txn in reversed(self._txns) if txn.zxid <= zxid), None)
 
 
-COUNTER = 0xFFFFFFFF
+COUNTER_MASK = 0xFFFFFFFF
+"""The low half of a zxid, which counts the txns of an epoch. The high half is the epoch."""
 
 
 class SyncPlan(NamedTuple):
@@ -140,7 +149,7 @@ def plan_sync(learner_zxid: int, log: CommittedLog, last_zxid: int) -> SyncPlan:
 
     A zxid with counter 0 marks the start of an epoch, not a txn, so it never needs a TRUNC.
     """
-    newest, is_txn = log.last_zxid, learner_zxid & COUNTER != 0
+    newest, is_txn = log.last_zxid, learner_zxid & COUNTER_MASK != 0
     if learner_zxid == last_zxid:
         return SyncPlan(packets.DIFF, last_zxid, ())
     if learner_zxid > newest and is_txn:

@@ -11,7 +11,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from coordination.errors import RemoteProtocolError
-from coordination.wire.jute import NULL, get_string, pack_int, put_string, unpack_int
+from coordination.wire.jute import FRAME_BYTES_MAX, NULL, get_string, pack_int, put_string, unpack_int
 
 SIGNATURE = put_string("BenWasHere")
 _SESSION_BYTES = 12
@@ -125,7 +125,7 @@ INFORMANDACTIVATE = 19
 NAMES = {value: name for name, value in list(globals().items()) if name.isupper() and isinstance(value, int)}
 
 PROTOCOL_VERSION = 0x10000
-DATA_BYTES_MAX = 2 * 1048575
+DATA_BYTES_MAX = 2 * FRAME_BYTES_MAX
 """The default jute.maxbuffer plus the default jute.maxbuffer.extrasize, since a txn can outgrow its request."""
 
 AuthInfo = tuple[tuple[str, str], ...]
@@ -192,8 +192,9 @@ class PacketReader:
         self._needed = 0
         self._snapshot: SnapshotScanner | None = None
         self._snapshot_zxid = 0
-        self._authinfo: tuple[bytes, AuthInfo] = NULL, ()
-        """The most recent authinfo, encoded and decoded. Cached because a client's requests tend to be consecutive."""
+        self._authinfo: AuthInfo = ()
+        """The most recently decoded authinfo. It is cached because a client's requests tend to be consecutive."""
+        self._encoded_authinfo = NULL
 
     def receive_data(self, data: bytes) -> list[Packet]:
         """Buffer `data` and return all complete packets. Raises `RemoteProtocolError` on malformed input."""
@@ -225,22 +226,22 @@ class PacketReader:
             authinfo = None
             if data[body : body + 4] == NULL:
                 body += 4
-            elif data.startswith(self._authinfo[0], body):
-                body += len(self._authinfo[0])
-                authinfo = self._authinfo[1]
+            elif data.startswith(self._encoded_authinfo, body):
+                body += len(self._encoded_authinfo)
+                authinfo = self._authinfo
             else:
                 found = _decode_authinfo(data, body)
                 if found is None:
                     needed = size - pos + 1
                     break
                 authinfo, end = found
-                self._authinfo = data[body:end], authinfo
+                self._authinfo, self._encoded_authinfo = authinfo, data[body:end]
                 body = end
             pos = body
             if type_ == SNAP:
                 self._snapshot, self._snapshot_zxid = SnapshotScanner(), zxid
                 return packets + self._receive_snapshot(self._snapshot, data[pos:])
-            add(Packet(type_, zxid, value, authinfo))
+            add(tuple.__new__(Packet, (type_, zxid, value, authinfo)))  # faster than the constructor
         if pos < size:
             self._kept += data[pos:]
             self._needed = needed or _BARE.size

@@ -6,14 +6,19 @@ depend on a write are queued here until that report, so the caller cannot run th
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from coordination.zab.leader_election import Notification
 from coordination.zab.membership import Configuration
 from coordination.zab.packets import AuthInfo, ForwardedRequest
 
-Txn = tuple[int, bytes]
-"""A log entry: its zxid and its payload."""
+
+class Txn(NamedTuple):
+    """An entry of the transaction log."""
+
+    zxid: int
+    payload: bytes
 
 
 # --- writes
@@ -171,6 +176,14 @@ class RejectedError(Exception):
     """The peer follows the protocol, but its epoch or history is incompatible with this member's."""
 
 
+@dataclass(slots=True)
+class _Waiter:
+    """A callback that runs once the write with this index is on disk."""
+
+    write_index: int
+    callback: Callable[[], None]
+
+
 class Outgoing:
     """Accumulates the next `PeerOutput`, and queues callbacks that must wait for disk writes."""
 
@@ -194,14 +207,14 @@ class Outgoing:
         self._writes: list[Write] = []
         self._write_index = 0
         self._persisted_index = 0
-        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
+        self._waiting: deque[_Waiter] = deque()
 
     def send_notification(self, member: int, notification: Notification) -> None:
         self.notify.append((member, notification))
 
     def write(self, write: Write) -> None:
         if type(write) is AppendTxns:
-            self.last_zxid = write.txns[-1][0]
+            self.last_zxid = write.txns[-1].zxid
         elif type(write) is SaveAcceptedEpoch:
             self.accepted_epoch = write.epoch
         elif type(write) is SaveCurrentEpoch:
@@ -213,12 +226,12 @@ class Outgoing:
         self._writes.append(write)
         self._write_index += 1
 
-    def once_persisted(self, act: Callable[[], None]) -> None:
-        """Call `act` once all writes issued so far are on disk, or immediately if none is pending."""
+    def once_persisted(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once all writes issued so far are on disk, or immediately if none is pending."""
         if self._persisted_index == self._write_index:
-            act()
+            callback()
         else:
-            self._waiting.append((self._write_index, act))
+            self._waiting.append(_Waiter(self._write_index, callback))
 
     def persisted(self, index: int) -> None:
         """Record that all writes up to `index` are on disk, and run the callbacks that were waiting for them.
@@ -227,9 +240,8 @@ class Outgoing:
         """
         assert index >= self._persisted_index, "writes are reported in their order"
         self._persisted_index = index
-        while self._waiting and self._waiting[0][0] <= index:
-            _, act = self._waiting.popleft()
-            act()
+        while self._waiting and self._waiting[0].write_index <= index:
+            self._waiting.popleft().callback()
 
     def forget_waiting(self) -> None:
         """Discard the callbacks that wait for disk writes. Called when this member stops leading or following."""

@@ -63,7 +63,7 @@ class Disk:
 
     @property
     def last_zxid(self) -> int:
-        return self.log[-1][0] if self.log else self.snapshot_zxid
+        return self.log[-1].zxid if self.log else self.snapshot_zxid
 
 
 class Tree:
@@ -76,12 +76,12 @@ class Tree:
     def apply(self, txns: Iterable[Txn], *, tolerant: bool = False) -> None:
         """`tolerant`: a fuzzy snapshot may hold some of them."""
         for txn in txns:
-            if txn[0] <= self.last_zxid:
-                raise Violation(f"0x{txn[0]:x} is applied behind 0x{self.last_zxid:x}")
-            self.last_zxid = txn[0]
-            if self.txns and self.txns[-1][0] >= txn[0]:
+            if txn.zxid <= self.last_zxid:
+                raise Violation(f"0x{txn.zxid:x} is applied behind 0x{self.last_zxid:x}")
+            self.last_zxid = txn.zxid
+            if self.txns and self.txns[-1].zxid >= txn.zxid:
                 if not tolerant or txn not in self.txns:
-                    raise Violation(f"0x{txn[0]:x} is applied to a tree that ends at 0x{self.txns[-1][0]:x}")
+                    raise Violation(f"0x{txn.zxid:x} is applied to a tree that ends at 0x{self.txns[-1].zxid:x}")
             else:
                 self.txns.append(txn)
 
@@ -94,25 +94,27 @@ class Promises:
         """By epoch: the member that led in it, and which of its lives that was."""
         self._before: dict[int, tuple[int, bytes]] = {}
         """By txn: the one before it in every log, and its payload."""
-        self.newest_committed: Txn = (0, b"")
+        self.newest_committed = Txn(0, b"")
         self.commits = 0
 
     def append(self, disk: Disk, txns: Iterable[Txn]) -> None:
         """A member writes these txns behind the end of its log."""
         for txn in txns:
             real = (
-                disk.log[-1][0]
+                disk.log[-1].zxid
                 if disk.log
                 else max((z for z, _ in disk.snapshot if z <= disk.snapshot_zxid), default=0)
             )
-            known = self._before.setdefault(txn[0], (real, txn[1]))
-            if known != (real, txn[1]):
-                raise Violation(f"0x{txn[0]:x} follows 0x{real:x} in one log and 0x{known[0]:x} in another, or differs")
+            known = self._before.setdefault(txn.zxid, (real, txn.payload))
+            if known != (real, txn.payload):
+                raise Violation(
+                    f"0x{txn.zxid:x} follows 0x{real:x} in one log and 0x{known[0]:x} in another, or differs"
+                )
             disk.log.append(txn)
 
     def committed(self, txns: list[Txn]) -> None:
         """A client may have seen them."""
-        if txns and txns[-1][0] > self.newest_committed[0]:
+        if txns and txns[-1].zxid > self.newest_committed.zxid:
             self.newest_committed = txns[-1]
             self.commits += 1
 
@@ -120,11 +122,11 @@ class Promises:
         known = self._leader_of.setdefault(epoch, (member.id, member.life))
         if known != (member.id, member.life):
             raise Violation(f"epoch {epoch} has the leaders {known} and {(member.id, member.life)}")
-        if self.newest_committed[0] and self.newest_committed not in member.tree.txns:
-            raise Violation(f"member {member.id} leads without 0x{self.newest_committed[0]:x}, which was committed")
+        if self.newest_committed.zxid and self.newest_committed not in member.tree.txns:
+            raise Violation(f"member {member.id} leads without 0x{self.newest_committed.zxid:x}, which was committed")
         self.committed(member.tree.txns[-1:])  # its clients see all of it
-        if (newest := member.tree.txns[-1:]) and member.disk.last_zxid < newest[0][0]:
-            raise Violation(f"the tree of member {member.id} holds 0x{newest[0][0]:x}, and its log does not")
+        if (newest := member.tree.txns[-1:]) and member.disk.last_zxid < newest[0].zxid:
+            raise Violation(f"the tree of member {member.id} holds 0x{newest[0].zxid:x}, and its log does not")
 
 
 class SimulatedMember:
@@ -212,7 +214,7 @@ class SimulatedMember:
         elif type(write) is TruncateLog:
             if write.zxid < disk.snapshot_zxid:
                 raise Violation(f"the log is to be cut before its snapshot 0x{disk.snapshot_zxid:x}")
-            disk.log = [txn for txn in disk.log if txn[0] <= write.zxid]
+            disk.log = [txn for txn in disk.log if txn.zxid <= write.zxid]
             self._load()
         elif type(write) is InstallSnapshot:
             disk.snapshot_zxid, disk.snapshot, disk.log = write.zxid, decode_snapshot(write.content), []
@@ -285,6 +287,6 @@ def decode_snapshot(content: bytes) -> list[Txn]:
     while pos < 16 + size:
         (length,) = _INT.unpack_from(content, pos)
         (zxid,) = _ZXID.unpack_from(content, pos + 4)
-        txns.append((zxid, content[pos + 12 : pos + 12 + length]))
+        txns.append(Txn(zxid, content[pos + 12 : pos + 12 + length]))
         pos += 12 + length
     return txns

@@ -13,7 +13,7 @@ from coordination.zab.leader_election import (
 )
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Configuration, Membership, Timing, parse_configuration
-from coordination.zab.peer_output import AppendTxns, Outgoing
+from coordination.zab.peer_output import AppendTxns, Outgoing, Txn
 from coordination.zab.quorum_peer import QuorumPeer
 
 THREE = parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13")
@@ -131,7 +131,7 @@ def test_a_member_votes_only_for_what_is_on_its_disk() -> None:
     peer = QuorumPeer(1, THREE, Timing(), accepted_epoch=1, current_epoch=1, log=CommittedLog(1 << 32 | 5))
     peer.start()
     assert len(peer.output.take().notify) == 2
-    peer.output.write(AppendTxns([(1 << 32 | 6, b"")]))
+    peer.output.write(AppendTxns([Txn(1 << 32 | 6, b"")]))
     peer.end_role("a test")
     assert peer.output.take().notify == []
     peer.output.persisted(1)

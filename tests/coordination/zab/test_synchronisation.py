@@ -7,7 +7,15 @@ from coordination.zab.learner import Learner, SnapshotNeededError
 from coordination.zab.learner_handler import CommittedLog, plan_sync
 from coordination.zab.membership import Membership, Timing, parse_configuration
 from coordination.zab.packets import Packet, PacketReader, encode
-from coordination.zab.peer_output import AppendTxns, Committed, Following, Outgoing, SaveAcceptedEpoch, SaveCurrentEpoch
+from coordination.zab.peer_output import (
+    AppendTxns,
+    Committed,
+    Following,
+    Outgoing,
+    SaveAcceptedEpoch,
+    SaveCurrentEpoch,
+    Txn,
+)
 
 ALONE = parse_configuration("server.1=h:1:11")
 E1, E2, E3 = 1 << 32, 2 << 32, 3 << 32
@@ -15,7 +23,7 @@ E1, E2, E3 = 1 << 32, 2 << 32, 3 << 32
 
 def log(*zxids: int, last_zxid: int = 0) -> CommittedLog:
     found = CommittedLog(last_zxid)
-    found.extend((zxid, b"") for zxid in zxids)
+    found.extend(Txn(zxid, b"") for zxid in zxids)
     return found
 
 
@@ -42,14 +50,14 @@ def test_a_snapshot_leaves_a_hole_that_no_diff_crosses() -> None:
     """ZOOKEEPER-2846."""
     found = log(E1 + 4, E1 + 5)
     found.restart(E1 + 90)
-    found.extend([(E1 + 91, b"")])
+    found.extend([Txn(E1 + 91, b"")])
     assert plan_sync(E1 + 4, found, E1 + 91).type == packets.SNAP
     assert plan_sync(E1 + 90, found, E1 + 91).type == packets.SNAP  # correct too, only slower
 
 
 def test_the_committed_log_keeps_the_newest_txns() -> None:
     found = CommittedLog(txns_max=2)
-    found.extend([(1, b""), (2, b""), (3, b"")])
+    found.extend([Txn(1, b""), Txn(2, b""), Txn(3, b"")])
     assert (len(found), found.first_zxid, found.last_zxid) == (2, 2, 3)
     found.truncate(2)
     assert (list(found.after(0)), found.last_zxid) == ([(2, b"")], 2)
