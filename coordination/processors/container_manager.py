@@ -69,7 +69,10 @@ class ContainerManager:
             return unchanged_ms > ttl_of_owner(node.owner)
         if node.owner != CONTAINER_OWNER:  # the container was replaced by another znode during the scan
             return False
-        return node.creations > 0 or 0 < self._settings.container_never_used_ms < unchanged_ms
+        if node.creations > 0:
+            return True
+        never_used_ms = self._settings.container_never_used_ms
+        return never_used_ms > 0 and unchanged_ms > never_used_ms
 
     def _delete(self, path: str) -> bool:
         """Propose deleting the znode. Return False if a txn in flight has given it a child or already deleted it."""

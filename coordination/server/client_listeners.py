@@ -188,6 +188,11 @@ def descriptors_for_clients() -> int:
     return 0 if soft == resource.RLIM_INFINITY else max(1, soft - DESCRIPTORS_RESERVED)
 
 
+def _is_at_limit(count: int, limit: int) -> bool:
+    """Return True if `count` has reached `limit`. A limit of 0 or less means unlimited."""
+    return limit > 0 and count >= limit
+
+
 class ConnectionLimits:
     """Enforces the connection limits (per host, total, file descriptors) and the ConnectRequest timeout.
 
@@ -211,12 +216,12 @@ class ConnectionLimits:
         towards the file descriptor limit.
         """
         of_host = self._per_host.get(host, 0)
-        if 0 < self._settings.connections_per_host_max <= of_host:
+        if _is_at_limit(of_host, self._settings.connections_per_host_max):
             return f"{of_host} connections from this host (maxClientCnxns)"
-        if 0 < self._settings.connections_max <= connections:
+        if _is_at_limit(connections, self._settings.connections_max):
             return f"{connections} connections in total (maxCnxns)"
         descriptors = connections + lingering
-        if 0 < self._descriptors_max <= descriptors:
+        if _is_at_limit(descriptors, self._descriptors_max):
             return f"{descriptors} connections in total; this process may not open more files (ulimit -n)"
         return ""
 
@@ -273,7 +278,7 @@ class TlsHandshakes:
 
     def rejection(self) -> str:
         """Return the reason to reject a new TLS client, or "" to accept it."""
-        if not 0 < self._handshakes_max <= len(self.in_progress):
+        if not _is_at_limit(len(self.in_progress), self._handshakes_max):
             return ""
         self._traffic.handshakes_exceeded += 1
         return f"{self._handshakes_max} TLS handshakes in progress (netty.server.outstandingHandshake.limit)"

@@ -413,12 +413,12 @@ class MemberPipeline:
     def replicate(self, txns: list[bytes]) -> None:
         """On a leader, propose `txns`. On a learner, forward pending client requests to the leader."""
         leader, learner = self._peer.leader, self._peer.learner
-        if self.role is leader is not None:
+        if leader is not None and self.role is leader:
             if txns:
                 leader.propose(txns)
             for connection, zxid in self._syncs:
                 leader.sync(connection, zxid)
-        elif self.role is learner is not None:
+        elif learner is not None and self.role is learner:
             requests, sessions = self._pipeline.ensemble.forwarding.take()
             for request in requests:
                 learner.forward(*request)

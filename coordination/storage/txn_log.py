@@ -169,7 +169,7 @@ class TxnLog:
         if not payloads:
             return
         self._check_usable()
-        if self._fd >= 0 and 0 < self._file_bytes_max < self._position:
+        if self._fd >= 0 and self._is_file_full():
             self.roll()  # with forceSync=no, `sync` is never called to roll the file
         parts: list[bytes] = []
         add, head, zxid_of = parts.append, RECORD_HEAD.pack, ZXID.unpack_from
@@ -219,7 +219,7 @@ class TxnLog:
             )
             raise LogWriteError(self._failed, errno.ENOENT)
         self._dirty = False
-        if 0 < self._file_bytes_max < self._position:
+        if self._is_file_full():
             self.roll()
 
     def roll(self) -> None:
@@ -295,6 +295,9 @@ class TxnLog:
             (self.directory / _PREPARED_NAME).unlink(missing_ok=True)
 
     # --- internals
+
+    def _is_file_full(self) -> bool:
+        return self._file_bytes_max > 0 and self._position > self._file_bytes_max
 
     def _check_usable(self) -> None:
         if self._failed is not None:

@@ -107,15 +107,15 @@ class Configuration:
         """
         if not self.groups:
             return 2 * len(self.voters.intersection(ids)) > len(self.voters)
-        whole: dict[int, int] = {}
-        present: dict[int, int] = {}
+        total_weights: dict[int, int] = {}
+        voted_weights: dict[int, int] = {}
         for id_ in self.voters:
             group, weight = self.groups[id_], self.weight(id_)
-            whole[group] = whole.get(group, 0) + weight
+            total_weights[group] = total_weights.get(group, 0) + weight
             if id_ in ids:
-                present[group] = present.get(group, 0) + weight
-        won = sum(1 for group, weight in whole.items() if 2 * present.get(group, 0) > weight > 0)
-        return 2 * won > sum(1 for weight in whole.values() if weight)
+                voted_weights[group] = voted_weights.get(group, 0) + weight
+        won = sum(1 for group, total in total_weights.items() if total > 0 and 2 * voted_weights.get(group, 0) > total)
+        return 2 * won > sum(1 for total in total_weights.values() if total)
 
     def __str__(self) -> str:
         lines = [str(self.members[id_]) for id_ in sorted(self.members)]
