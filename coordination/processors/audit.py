@@ -16,8 +16,10 @@ from typing import Any
 
 from coordination.processors.connection import Connection, Responses
 from coordination.processors.proposals import Proposal, Proposals
+from coordination.processors.session_tracker import java_hex
 from coordination.tree.txn import CloseSessionTxn, ErrorTxn, MultiTxn
 from coordination.wire import opcodes, requests
+from coordination.wire.opcodes import PERM_ADMIN, PERM_CREATE, PERM_DELETE, PERM_READ, PERM_WRITE
 from coordination.wire.records import Acl
 
 AUDIT = "audit"
@@ -45,7 +47,8 @@ _CREATE_MODES = (
     "persistent_with_ttl",
     "persistent_sequential_with_ttl",
 )
-_PERMISSIONS = ((4, "c"), (8, "d"), (1, "r"), (2, "w"), (16, "a"))  # in ZooKeeper's order
+# In the order in which ZooKeeper prints them.
+_PERMISSIONS = {"c": PERM_CREATE, "d": PERM_DELETE, "r": PERM_READ, "w": PERM_WRITE, "a": PERM_ADMIN}
 
 Line = dict[str, Any]
 
@@ -120,11 +123,11 @@ def _acl_text(acl: Acl) -> str:
     name = acl.id or ""
     if acl.scheme == "digest":
         name = name.partition(":")[0] + ":x"
-    return f"{acl.scheme}:{name}:" + "".join(letter for bit, letter in _PERMISSIONS if acl.perms & bit)
+    return f"{acl.scheme}:{name}:" + "".join(letter for letter, bit in _PERMISSIONS.items() if acl.perms & bit)
 
 
 def _line(operation: str, result: str, *, session_id: int | None = None, **fields: Any) -> Line:
-    line: Line = {} if session_id is None else {"session": f"0x{session_id & ((1 << 64) - 1):x}"}
+    line: Line = {} if session_id is None else {"session": java_hex(session_id)}
     first = ("user", "ip")
     line |= {key: fields[key] for key in first if fields.get(key)}
     line["operation"] = operation

@@ -25,6 +25,7 @@ Closing a session takes 30 us plus 15 us per ephemeral, and no client is served 
 RECHECK_MS = EXPIRY_BUCKET_MS
 """The delay before an overdue session is checked again, while the leader waits for its learner's next report."""
 _MASK48 = (1 << 48) - 1
+_MASK64 = (1 << 64) - 1
 _JAVA_MULTIPLIER = 0x5DEECE66D
 # Must equal ZooKeeper's constant, or clients could not resume sessions after moving between the two servers.
 _PASSWORD_SEED = 0xB3415C00
@@ -171,8 +172,13 @@ def _bucket_end(time_ms: int) -> int:
 
 def first_session_id(wall_ms: int, server_id: int = 0) -> int:
     """Return the first session id after startup: the server id in the top byte, then the time (SessionTrackerImpl)."""
-    id_ = ((wall_ms << 24) & ((1 << 64) - 1)) >> 8 | ((server_id & 0xFF) << 56)
+    id_ = ((wall_ms << 24) & _MASK64) >> 8 | ((server_id & 0xFF) << 56)
     return id_ - (1 << 64) if id_ >> 63 else id_  # a Java long is signed
+
+
+def java_hex(number: int) -> str:
+    """Format a session id or a zxid as ZooKeeper does: in hexadecimal, with a negative number shown as unsigned."""
+    return f"0x{number & _MASK64:x}"
 
 
 def password_of(session_id: int) -> bytes:

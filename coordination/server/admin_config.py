@@ -17,6 +17,7 @@ _OTHER_PROVIDERS = (
     "org.apache.zookeeper.metrics.impl.DefaultMetricsProvider",
     "org.apache.zookeeper.metrics.impl.NullMetricsProvider",
 )
+IDLE_TIMEOUT_MS = 30_000
 AUDIT_LOGGER = "org.apache.zookeeper.audit.Slf4jAuditLogger"
 
 
@@ -25,7 +26,7 @@ class AdminSettings:
     host: str = "127.0.0.1"
     port: int = 8080
     command_url: str = "/commands"
-    idle_timeout_ms: int = 30_000
+    idle_timeout_ms: int = IDLE_TIMEOUT_MS
     allowed_hosts: tuple[str, ...] = ()
     """Host names accepted in the Host header, in addition to localhost and the server's own addresses."""
     token_file: Path | None = None
@@ -81,7 +82,7 @@ def admin_settings(reader: ConfigReader) -> AdminSettings | None:
         host=reader.host("admin.serverAddress", "127.0.0.1"),
         port=reader.port("admin.serverPort", 8080),
         command_url=url,
-        idle_timeout_ms=reader.integer("admin.idleTimeout", 30_000, at_least=1),
+        idle_timeout_ms=reader.integer("admin.idleTimeout", IDLE_TIMEOUT_MS, at_least=1),
         allowed_hosts=reader.names("admin.allowedHosts"),
         token_file=Path(token_file) if token_file else None,
         snapshot_enabled=reader.flag("admin.snapshot.enabled", True),

@@ -30,6 +30,7 @@ from coordination.processors.stats import Histogram
 from coordination.properties import is_loopback
 from coordination.secret import Secret
 from coordination.server import four_letter_words, server_metrics
+from coordination.server.admin_config import IDLE_TIMEOUT_MS
 from coordination.server.four_letter_words import ACTIONS, PRIMARY_NAMES, QUERIES, SNAPSHOT
 from coordination.server.server_config import AdminSettings, Config, ConfigError, MetricsSettings
 from coordination.server.server_log import ServerLog
@@ -158,7 +159,7 @@ def start_admin_ports(
         def failed(error: BaseException, name: str = name) -> None:
             server_log.write("http_request_failed", name=name, what=repr(error))
 
-        idle_timeout_ms = 30_000
+        idle_timeout_ms = IDLE_TIMEOUT_MS
         if name == "admin" and config.admin is not None:
             pages = admin_application(config.admin, stats, take_snapshot, failed)
             idle_timeout_ms = config.admin.idle_timeout_ms

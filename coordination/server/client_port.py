@@ -30,6 +30,7 @@ from coordination.server.client_listeners import Acceptor, ConnectionLimits, Tls
 from coordination.server.client_sockets import (
     CONNECTIONS_MIN,
     READABLE,
+    RECEIVE_BYTES,
     WRITABLE,
     Broadcast,
     Client,
@@ -80,7 +81,6 @@ class FairQueue:
         return client
 
 
-RECEIVE_BYTES = 65536
 WAITING_MAX = 2000
 
 

@@ -25,6 +25,8 @@ from coordination.server.tls_socket import ReloadedContext, TlsSocket
 ReadySockets: TypeAlias = list[tuple[int, int]]
 """(descriptor, events) pairs, where the events are READABLE, WRITABLE or both."""
 
+RECEIVE_BYTES = 65536
+"""The maximum number of bytes read from a client socket at a time."""
 READY_MAX = 1000
 """`Poller.ready` returns at most this many sockets. The remaining ones come first in the next call."""
 
@@ -357,7 +359,6 @@ class Broadcast:
 DRAIN_BYTES_MAX = 4 << 20
 DRAIN_MS = 2000
 LINGERING_MAX = 512
-_RECEIVE_BYTES = 65536
 
 
 @dataclass(slots=True)
@@ -408,7 +409,7 @@ class LingeringClose:
         """Discard the input of a readable socket; close it at the end of the stream or at the limit."""
         lingering = self._by_fd[fd]
         try:
-            received = len(lingering.sock.recv(_RECEIVE_BYTES))
+            received = len(lingering.sock.recv(RECEIVE_BYTES))
         except BlockingIOError:
             return
         except OSError:

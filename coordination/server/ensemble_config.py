@@ -19,7 +19,7 @@ from pathlib import Path
 from coordination import tls
 from coordination.durable_file import replace_file
 from coordination.errors import RemoteProtocolError
-from coordination.properties import JAVA_INT_MAX, PORT_MAX, ConfigError, ConfigReader, without_keys
+from coordination.properties import ALL_ADDRESSES, JAVA_INT_MAX, PORT_MAX, ConfigError, ConfigReader, without_keys
 from coordination.text_files import JAVA, read_bytes, read_text, rewrite
 from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.zab.learner_handler import TXNS_MAX
@@ -238,7 +238,7 @@ def _check_client_port(static: Mapping[str, str], client: Address, key: str) -> 
     if _JAVA_NUMBER.fullmatch(port) and int(port) != client.port:
         raise ConfigError(f"clientPort={port} and {key} (port {client.port}) differ. Make them equal, or drop one.")
     host = static.get("clientPortAddress", "")
-    if host and _are_different(host, client.host or "0.0.0.0"):
+    if host and _are_different(host, client.host or ALL_ADDRESSES):
         raise ConfigError(
             f"clientPortAddress={host} and {key} ({client.host or 'any address'}) differ. Make them equal."
         )

@@ -43,7 +43,7 @@ from coordination.tree.data_tree import CONFIG_PATH
 from coordination.wire import opcodes
 from coordination.wire.requests import Reconfig
 from coordination.zab.leader import Leader
-from coordination.zab.leader_election import Notification, ServerState
+from coordination.zab.leader_election import EMPTY_ZXID, Notification, ServerState
 from coordination.zab.learner import Learner
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Configuration, parse_configuration, reconfigure
@@ -326,7 +326,8 @@ class EnsembleMember:
     def _log_vote(self, sent: Notification) -> None:
         """Log a vote once, although it is sent to every member. An election's first vote is for this member itself."""
         vote = (sent.round, sent.leader, sent.zxid)
-        if sent.state is ServerState.LOOKING and vote != self._last_vote and not self.peer.observes and sent.zxid != -1:
+        is_voting = sent.state is ServerState.LOOKING and not self.peer.observes and sent.zxid != EMPTY_ZXID
+        if is_voting and vote != self._last_vote:
             self._last_vote = vote
             self._server_log.write("voted", leader=sent.leader, epoch=sent.peer_epoch, zxid=sent.zxid, round=sent.round)
 

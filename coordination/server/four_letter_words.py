@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
 from coordination.processors.connection import Connection
+from coordination.processors.session_tracker import java_hex
 from coordination.server.server_metrics import monitor
 from coordination.server.server_stats import VERSION_LINE, ServerStats
 from coordination.wire.server_connection import FourLetterWord
@@ -119,19 +120,19 @@ class FourLetterWords:
         yield f"Session Sets ({len(sessions)})/({sum(map(len, sessions.values()))}):"
         for at_ms, ids in sessions.items():
             yield f"{len(ids)} expire at {_date(stats.wall_ms(at_ms))}:"
-            yield from (f"\t{_hex(each)}" for each in ids)
+            yield from (f"\t{java_hex(each)}" for each in ids)
         ephemerals = stats.ephemerals()
         yield "ephemeral nodes dump:"
         yield f"Sessions with Ephemerals ({len(ephemerals)}):"
         for owner, paths in ephemerals.items():
-            yield f"{_hex(owner)}:"
+            yield f"{java_hex(owner)}:"
             yield from (f"\t{path}" for path in paths)
         yield "Connections dump:"
         yield f"Connections Sets ({len(connections)})/({sum(map(len, connections.values()))}):"
         for at_ms, clients in connections.items():
             yield f"{len(clients)} expire at {_date(stats.wall_ms(at_ms))}:"
             for client in clients:
-                yield f"\tip: /{client.address} sessionId: {_hex(client.connection.session_id)}"
+                yield f"\tip: /{client.address} sessionId: {java_hex(client.connection.session_id)}"
 
     def _wchs(self) -> str:
         connections, paths, watches = self._stats.watches()
@@ -139,11 +140,11 @@ class FourLetterWords:
 
     def _wchc(self) -> str:
         found = self._stats.watched_paths()
-        return "".join(f"{_hex(each)}\n" + "".join(f"\t{path}\n" for path in found[each]) for each in found) + "\n"
+        return "".join(f"{java_hex(each)}\n" + "".join(f"\t{path}\n" for path in found[each]) for each in found) + "\n"
 
     def _wchp(self) -> str:
         found = self._stats.watching_sessions()
-        return "".join(f"{path}\n" + "".join(f"\t{_hex(each)}\n" for each in found[path]) for path in found) + "\n"
+        return "".join(f"{path}\n" + "".join(f"\t{java_hex(each)}\n" for each in found[path]) for path in found) + "\n"
 
 
 def _ensemble_lines(peer: QuorumPeer | None) -> str:
@@ -171,12 +172,7 @@ def _line(fields: dict[str, Any], *, brief: bool) -> str:
             line += ",lcxid=0x{last_cxid:x}"
         line += ",lzxid={zxid},lresp={last_response_time},llat={last_latency}"
         line += ",minlat={min_latency},avglat={avg_latency},maxlat={max_latency}"
-    return line.format(**fields, session=_hex(fields["session_id"]), zxid=_hex(fields["last_zxid"])) + ")"
-
-
-def _hex(number: int) -> str:
-    """Format a number in hexadecimal like Java's Long.toHexString, which shows negative numbers as unsigned."""
-    return f"0x{number & ((1 << 64) - 1):x}"
+    return line.format(**fields, session=java_hex(fields["session_id"]), zxid=java_hex(fields["last_zxid"])) + ")"
 
 
 def _date(wall_ms: int) -> str:

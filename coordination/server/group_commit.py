@@ -29,6 +29,7 @@ from collections.abc import Callable
 from coordination.processors.connection import Connection
 from coordination.processors.stats import Histogram
 from coordination.server.client_port import ClientPort
+from coordination.server.server_config import SLOW_SYNC_MS
 from coordination.storage import TransactionLog
 
 TO_THREAD_ABOVE_US = 3000.0
@@ -50,7 +51,6 @@ THREAD_BATCHES_MIN, THREAD_BATCHES_MAX = 100, 800
 
 The number doubles, up to the maximum, whenever such a trial fails immediately.
 """
-SLOW_SYNC_MS = 1000  # fsync.warningthresholdms
 _WEIGHT = 0.1  # weight of the latest sample in the moving averages
 
 

@@ -47,6 +47,9 @@ from coordination.server.ensemble_config import (
     ensemble_settings,
     read_ensemble_lines,
 )
+from coordination.storage.txn_log import DEFAULT_PREALLOC_BYTES
+from coordination.storage.txn_snap_log import MIN_RETAIN_COUNT
+from coordination.wire.jute import FRAME_BYTES_MAX
 from coordination.wire.server_connection import WORDS
 from coordination.zab.membership import Address
 
@@ -55,6 +58,7 @@ __all__ += ["MetricsSettings", "build", "parse_properties"]
 
 ALL_WORDS = frozenset(word.decode() for word in WORDS)
 SNAP_COUNT_DEFAULT = 100_000
+SLOW_SYNC_MS = 1000  # fsync.warningthresholdms
 _SECRETS = ("password", "digest", "secret", "token")
 _NO_SECRETS = ("connection_throttle_tokens", "digest.enabled", "admin.tokenFile")
 _COMMENT = re.compile(r"\s#")
@@ -116,7 +120,7 @@ class Config:
     """Reload the key store and the trust store when their files change."""
     directory_autocreate: bool = True
     """Create the data directory if it does not exist."""
-    prealloc_bytes: int = 64 << 20
+    prealloc_bytes: int = DEFAULT_PREALLOC_BYTES
     log_bytes_max: int = 0
     """Roll the txn log when its file exceeds this size (txnLogSizeLimitInKb). If 0, roll it only at snapshots."""
     snapshot_compression: str = ""
@@ -124,14 +128,14 @@ class Config:
     snap_count: int = SNAP_COUNT_DEFAULT
     snap_log_bytes: int = 4 << 30
     """Take a snapshot after at most this many bytes of txn log (snapSizeLimitInKb); 0 means unlimited."""
-    snap_retain_count: int = 3
+    snap_retain_count: int = MIN_RETAIN_COUNT
     purge_interval_h: int = 0
     """Hours between purges of old snapshots and logs, the first at startup. 0 (the default) disables purging."""
     log: LogSettings = field(default_factory=LogSettings)
     audit: AuditSettings | None = None
     admin: AdminSettings | None = None
     metrics: MetricsSettings | None = None
-    slow_sync_ms: int = 1000
+    slow_sync_ms: int = SLOW_SYNC_MS
     text: str = ""
     """The text of zoo.cfg, with secrets masked."""
     properties: Mapping[str, str] = field(default_factory=dict)
@@ -259,14 +263,14 @@ def _with_files(config: Config, reader: ConfigReader) -> Config:
         data_log_dir=Path(data_log) if data_log else None,
         directory_autocreate=reader.flag("datadir.autocreate", True),
         force_sync=reader.flag("forceSync", True),
-        slow_sync_ms=reader.integer("fsync.warningthresholdms", 1000, at_least=0),
-        prealloc_bytes=reader.integer("preAllocSize", 64 << 10, at_least=0) << 10,
+        slow_sync_ms=reader.integer("fsync.warningthresholdms", SLOW_SYNC_MS, at_least=0),
+        prealloc_bytes=reader.integer("preAllocSize", DEFAULT_PREALLOC_BYTES >> 10, at_least=0) << 10,
         log_bytes_max=max(0, reader.integer("txnLogSizeLimitInKb", -1)) << 10,
         snapshot_compression="gz" if compression else "",
         snap_count=reader.integer("snapCount", SNAP_COUNT_DEFAULT, at_least=2),
         snap_log_bytes=max(0, reader.integer("snapSizeLimitInKb", 4 << 20)) << 10,
         # ZooKeeper also enforces a minimum of three.
-        snap_retain_count=max(3, reader.integer("autopurge.snapRetainCount", 3)),
+        snap_retain_count=max(MIN_RETAIN_COUNT, reader.integer("autopurge.snapRetainCount", MIN_RETAIN_COUNT)),
         purge_interval_h=max(0, reader.integer("autopurge.purgeInterval", 0)),
     )
 
@@ -297,7 +301,7 @@ def _pipeline_settings(
         tick_time_ms=tick_ms,
         min_session_timeout_ms=least,
         max_session_timeout_ms=most,
-        frame_bytes_max=reader.integer("jute.maxbuffer", 0xFFFFF, at_least=64),
+        frame_bytes_max=reader.integer("jute.maxbuffer", FRAME_BYTES_MAX, at_least=64),
         container_check_ms=reader.integer("znode.container.checkIntervalMs", 60_000, at_least=1),
         connect_tokens=reader.integer("connection_throttle_tokens", 0, at_least=0),
         connect_fill_ms=reader.integer("connection_throttle_fill_time", 1, at_least=1),

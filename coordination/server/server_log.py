@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TextIO
 
 from coordination.processors.audit import AUDIT
+from coordination.processors.session_tracker import java_hex
 from coordination.server.server_config import AuditSettings, ConfigError, LogSettings
 
 LEVELS = ("debug", "info", "warning", "error", "off")
@@ -61,7 +62,6 @@ _RATE_LIMITED = [
 ]
 LINES_PER_S_MAX = 10
 _IN_HEX = frozenset(("session_id", "zxid", "client_zxid", "log_zxid"))
-_LONG = (1 << 64) - 1  # negative ids are shown as unsigned, as in Java
 _MASKED = frozenset(("password", "credential", "digest", "token", "secret"))
 
 
@@ -122,7 +122,7 @@ class ServerLog:
                 fields["suppressed"], rate_limit.suppressed = rate_limit.suppressed, 0
         line = {"time_ms": time_ms, "level": LEVELS[level], "event": event}
         for key, value in fields.items():
-            line[key] = "***" if key in _MASKED else f"0x{value & _LONG:x}" if key in _IN_HEX else value
+            line[key] = "***" if key in _MASKED else java_hex(value) if key in _IN_HEX else value
         for sink in wanted:
             try:
                 sink.write(sink.render(line) + "\n")

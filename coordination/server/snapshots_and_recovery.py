@@ -23,7 +23,7 @@ from coordination.server.server_stats import StorageStats
 from coordination.storage import SnapshotWriter, StorageError, TxnSnapLog
 from coordination.storage.errors import repair_command
 from coordination.storage.purge import purge
-from coordination.storage.snapshot import END_OF_NODES, HEADER_BYTES, encode_head, encode_nodes
+from coordination.storage.snapshot import END_OF_NODES, HEADER_BYTES, OPEN_ACL_ID, encode_head, encode_nodes
 from coordination.storage.txn_log import VERSION_DIRECTORY
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, read_epoch, write_epoch
 from coordination.zab.packets import SIGNATURE
@@ -350,7 +350,7 @@ def snapshot_for_learner(pipeline: Pipeline) -> Iterator[bytes]:
     acls = tree.acl_table()
     head, closed_acl = encode_head(sessions, acls)
     yield head[len(HEADER_BYTES) :]
-    known_acls, nodes = {-1, *acls}, tree.dump()
+    known_acls, nodes = {OPEN_ACL_ID, *acls}, tree.dump()
     while piece := encode_nodes(islice(nodes, LEARNER_SLICE_NODES), known_acls, closed_acl):
         yield piece
     yield END_OF_NODES + SIGNATURE

@@ -23,6 +23,7 @@ from coordination.errors import (
     ReconfigInProcessError,
     RemoteProtocolError,
 )
+from coordination.wire import opcodes
 from coordination.wire.jute import get_buffer, get_string
 from coordination.wire.requests import Reconfig
 
@@ -227,7 +228,7 @@ def _port(text: str) -> int:
     return port
 
 
-RECONFIG = (16).to_bytes(4, "big")
+RECONFIG = opcodes.RECONFIG.to_bytes(4, "big")
 TXN_TYPE = slice(28, 32)
 """The position of the type field in a txn's payload."""
 _TXN_HEADER_BYTES = 32
