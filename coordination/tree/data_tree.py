@@ -307,7 +307,8 @@ class DataTree:
             todo += [f"{below}/{name}" for name in child.children or ()]
             self.acls.release(child.acl)
             self.data_bytes -= len(below) + (len(child.data) if child.data else 0)
-            self.data_bytes += self.quota_usage.grow(below, -1, -len(child.data) if child.data else 0)
+            if self.limited:
+                self.data_bytes += self.quota_usage.grow(below, -1, -len(child.data) if child.data else 0)
             if child.owner:
                 self._owned.discard(below, child.owner)
 
