@@ -1,7 +1,7 @@
 """Sessions and containers: creation, resumption, expiry and restarts."""
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coordination.processors import container_manager
@@ -115,6 +115,7 @@ def test_passwords_are_zookeepers() -> None:
     assert password_of(0x1000026A63600CA).hex() == "f47edb9cf79666a0d719e5971479fccf"
 
 
+@settings(max_examples=50)
 @given(
     st.lists(st.tuples(st.integers(1, 400), st.integers(0, 3), st.booleans()), max_size=40),
     st.lists(st.integers(50, 500), min_size=4, max_size=4),

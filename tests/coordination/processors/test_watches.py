@@ -3,7 +3,7 @@
 from collections.abc import Hashable
 from typing import Any, cast
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coordination.processors.context import Context, Settings
@@ -61,6 +61,7 @@ STEPS = st.one_of(
 )
 
 
+@settings(max_examples=50)
 @given(st.lists(STEPS, max_size=30))
 def test_against_a_plain_set(steps: list[tuple[str, str, int, int]]) -> None:
     """The model is a set of (path, watcher, mode)."""

@@ -54,9 +54,10 @@ def server_identity(authority: trustme.CA) -> trustme.LeafCert:
     return authority.issue_cert("localhost", "127.0.0.1", common_name="the server")
 
 
-@pytest.fixture
-def stores(tmp_path: Path, authority: trustme.CA, server_identity: trustme.LeafCert) -> Path:
+@pytest.fixture(scope="session")
+def stores(tmp_path_factory: pytest.TempPathFactory, authority: trustme.CA, server_identity: trustme.LeafCert) -> Path:
     """A directory of key stores and trust stores in all formats, valid and invalid. Their password is sesame."""
+    tmp_path = tmp_path_factory.mktemp("stores")
     server_identity.private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
     server_identity.private_key_pem.write_to_path(tmp_path / "key.pem")
     server_identity.cert_chain_pems[0].write_to_path(tmp_path / "cert.pem")

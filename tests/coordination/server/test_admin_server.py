@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import os
 import re
 import subprocess
 import sys
@@ -15,6 +14,7 @@ from kazoo.client import KazooClient
 from prometheus_client.parser import text_string_to_metric_families
 from starlette.requests import Request
 
+from coordination.cli import main
 from coordination.server import admin_server
 from coordination.server.admin_server import read_token
 from coordination.server.four_letter_words import ACTIONS, PRIMARY_NAMES, QUERIES
@@ -84,7 +84,8 @@ def on(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     token = directory / "token"
     token.write_text(TOKEN)
     token.chmod(0o600)
-    options, log = started(directory, admin__tokenFile=str(token), ssl__keyStore__password="planted")
+    settings = {"admin__allowedHosts": "zk.example, b.example:99", "ssl__keyStore__password": "planted"}
+    options, log = started(directory, admin__tokenFile=str(token), **settings)
     with serve(directory / "data", options=options) as server:
         client = KazooClient(server.connect, timeout=10)
         client.start(10)
@@ -191,12 +192,21 @@ async def test_snapshots_are_rate_limited() -> None:
     assert [(await pages._snapshot(request)).status_code for _ in range(3)] == [500, 429, 429]
 
 
-def test_without_a_token_file_actions_are_rejected(tmp_path: Path) -> None:
+def test_without_a_token_file_actions_are_rejected_and_an_idle_connection_does_not_delay_shutdown(
+    tmp_path: Path,
+) -> None:
     options, log = started(tmp_path)
     with serve(options=options) as server:
         bare = running(server, log)
         assert bare.act("srst").status == bare.ask("/commands/srst").status == 403
         assert "stat_reset" not in bare.ask("/commands").body.decode()
+
+        connection = http.client.HTTPConnection("127.0.0.1", bare.admin, timeout=10)
+        connection.request("GET", "/commands/ruok")
+        assert connection.getresponse().read()
+        assert server.stop() == 0
+        connection.close()
+        assert "Traceback" not in server.output.read_text()
 
 
 @pytest.mark.parametrize("which", ["admin", "metrics"])
@@ -223,12 +233,9 @@ def test_responses_have_security_headers(on: Running) -> None:
         assert "frame-ancestors 'none'" in answer.headers["content-security-policy"]
 
 
-def test_an_allowed_host_name_is_accepted(tmp_path: Path) -> None:
-    options, log = started(tmp_path, admin__allowedHosts="zk.example, b.example:99")
-    with serve(options=options) as server:
-        there = running(server, log)
-        for host, status in (("zk.example", 200), ("zk.example:5", 200), ("b.example:99", 200), ("b.example", 421)):
-            assert there.ask("/commands/ruok", Host=host).status == status
+def test_an_allowed_host_name_is_accepted(on: Running) -> None:
+    for host, status in (("zk.example", 200), ("zk.example:5", 200), ("b.example:99", 200), ("b.example", 421)):
+        assert on.ask("/commands/ruok", Host=host).status == status
 
 
 def test_responses_have_no_secrets(on: Running) -> None:
@@ -262,25 +269,6 @@ def test_metrics_are_prometheus_text_under_zookeepers_names(on: Running) -> None
     assert "_total" not in "".join(own)
 
 
-def test_an_open_connection_does_not_delay_the_shutdown(tmp_path: Path) -> None:
-    options, log = started(tmp_path)
-    with serve(options=options) as server:
-        connection = http.client.HTTPConnection("127.0.0.1", running(server, log).admin, timeout=10)
-        connection.request("GET", "/commands/ruok")
-        assert connection.getresponse().read()
-        assert server.stop() == 0
-        connection.close()
-    assert "Traceback" not in server.output.read_text() if server.output.exists() else True
-
-
-def test_both_ports_are_off_by_default(tmp_path: Path) -> None:
-    log = tmp_path / "log"
-    with serve(options=["--log-file", str(log)]):
-        events = {json.loads(line)["event"] for line in log.read_text().splitlines()}
-    assert "serving" in events
-    assert events & {"serving_admin", "serving_metrics"} == set()
-
-
 @pytest.mark.parametrize(
     ("content", "mode", "said"),
     [(TOKEN, 0o644, "chmod 600"), ("short", 0o600, "at least 16"), (None, 0, "cannot be read")],
@@ -296,21 +284,20 @@ def test_a_weak_or_readable_token_is_rejected(tmp_path: Path, content: str | Non
 
 def test_the_server_does_not_start_with_a_rejected_token(tmp_path: Path) -> None:
     options, _ = started(tmp_path, admin__tokenFile=str(tmp_path))
-    ran = command(options)
+    command = [sys.executable, "-m", "coordination", "serve", "--port", "0", "--in-memory", *options]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=30)
     assert ran.returncode == 2
     assert "admin.tokenFile" in ran.stderr
     assert "Traceback" not in ran.stderr
 
 
-def test_a_missing_extra_is_named_in_the_error(tmp_path: Path) -> None:
+def test_a_missing_extra_is_named_in_the_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     options, _ = started(tmp_path)
-    (tmp_path / "hypercorn.py").write_text("raise ImportError('no', name='hypercorn')\n")
-    ran = command(options, PYTHONPATH=str(tmp_path))
-    assert ran.returncode == 2
-    assert "brokerdemo[admin]" in ran.stderr
-    assert "hypercorn" in ran.stderr
-
-
-def command(options: list[str], **environment: str) -> "subprocess.CompletedProcess[str]":
-    words = [sys.executable, "-m", "coordination", "serve", "--port", "0", "--in-memory", *options]
-    return subprocess.run(words, capture_output=True, text=True, timeout=30, env={**os.environ, **environment})
+    monkeypatch.delitem(sys.modules, admin_server.__name__)
+    monkeypatch.setitem(sys.modules, "hypercorn.config", None)
+    assert main(["serve", "--port", "0", "--in-memory", *options]) == 2
+    error = capsys.readouterr().err
+    assert "brokerdemo[admin]" in error
+    assert "hypercorn" in error

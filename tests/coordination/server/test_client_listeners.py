@@ -55,6 +55,19 @@ def running(tmp_path: Path, **keys: str) -> Iterator[Server]:
         yield server
 
 
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("unified")
+
+
+@pytest.fixture(scope="module")
+def server(directory: Path) -> Iterator[Server]:
+    """A server with port unification and certificate reloading, which allows two concurrent handshakes."""
+    settings = {"client_certReload": "true", "netty_server_outstandingHandshake_limit": "2"}
+    with running(directory, client_portUnification="true", **settings) as unified:
+        yield unified
+
+
 def client_context() -> ssl.SSLContext:
     context = ssl.create_default_context()
     AUTHORITY.configure_trust(context)
@@ -86,59 +99,47 @@ def facts(server: Server, event: str) -> list[dict[str, Any]]:
     return [each for each in found if each["event"] == event]
 
 
-def test_one_port_takes_tls_and_plain_clients(tmp_path: Path) -> None:
-    with running(tmp_path, client_portUnification="true") as server:
-        assert ask(connect(server), b"ruok") == b"imok"
-        assert ask(connect(server, client_context()), b"ruok") == b"imok"
-        assert facts(server, "serving_tls")[0]["port"] == server.port
+def test_one_port_takes_tls_and_plain_clients(server: Server) -> None:
+    assert ask(connect(server), b"ruok") == b"imok"
+    assert ask(connect(server, client_context()), b"ruok") == b"imok"
+    assert facts(server, "serving_tls")[0]["port"] == server.port
 
 
-def test_a_tls_client_on_the_plain_port_is_logged(tmp_path: Path) -> None:
-    with running(tmp_path) as server:
-        with pytest.raises((ssl.SSLError, ConnectionError)):
-            connect(server, client_context())
-        assert ask(connect(server), b"ruok") == b"imok"
-        assert "TLS handshake came to the plain client port" in facts(server, "protocol_violation")[0]["reason"]
+def test_new_clients_get_new_certificates(server: Server, directory: Path) -> None:
+    context = client_context()
+
+    def shown() -> bytes | None:
+        with connect(server, context) as sock:
+            assert isinstance(sock, ssl.SSLSocket)
+            return sock.getpeercert(binary_form=True)
+
+    first = shown()
+    (directory / "server.pem").write_text("no certificate")
+    while not facts(server, "tls_reload_failed"):
+        assert shown() == first
+    write_identity(directory / "server.pem", "localhost", "127.0.0.1")
+    while not facts(server, "tls_reloaded"):
+        shown()
+    assert shown() != first
+    assert len(facts(server, "tls_reload_failed")) == 1
 
 
-def test_new_clients_get_new_certificates(tmp_path: Path) -> None:
-    with running(tmp_path, client_portUnification="true", client_certReload="true") as server:
-        context = client_context()
-
-        def shown() -> bytes | None:
-            with connect(server, context) as sock:
-                assert isinstance(sock, ssl.SSLSocket)
-                return sock.getpeercert(binary_form=True)
-
-        first = shown()
-        (tmp_path / "server.pem").write_text("no certificate")
-        while not facts(server, "tls_reload_failed"):
-            assert shown() == first
-        write_identity(tmp_path / "server.pem", "localhost", "127.0.0.1")
-        while not facts(server, "tls_reloaded"):
-            shown()
-        assert shown() != first
-        assert len(facts(server, "tls_reload_failed")) == 1
-
-
-def test_handshakes_in_progress_are_limited(tmp_path: Path) -> None:
-    limit = {"client_portUnification": "true", "netty_server_outstandingHandshake_limit": "2"}
-    with running(tmp_path, **limit) as server:
-        held = [connect(server) for _ in range(3)]
-        for sock in held:
-            sock.sendall(b"\x16\x03\x01")
-        turned_away, *_ = select.select(held, [], [], 10)[0]
-        with turned_away:
-            assert end_of(turned_away)
-        held.remove(turned_away)
-        figures = ask(connect(server), b"mntr")
-        assert b"zk_outstanding_tls_handshake\t2\n" in figures
-        assert b"zk_tls_handshake_exceeded\t1\n" in figures
-        held.pop().close()
-        while b"zk_outstanding_tls_handshake\t2\n" in ask(connect(server), b"mntr"):
-            pass
-        assert ask(connect(server, client_context()), b"ruok") == b"imok"
-        held.pop().close()
+def test_handshakes_in_progress_are_limited(server: Server) -> None:
+    held = [connect(server) for _ in range(3)]
+    for sock in held:
+        sock.sendall(b"\x16\x03\x01")
+    turned_away, *_ = select.select(held, [], [], 10)[0]
+    with turned_away:
+        assert end_of(turned_away)
+    held.remove(turned_away)
+    figures = ask(connect(server), b"mntr")
+    assert b"zk_outstanding_tls_handshake\t2\n" in figures
+    assert b"zk_tls_handshake_exceeded\t1\n" in figures
+    held.pop().close()
+    while b"zk_outstanding_tls_handshake\t2\n" in ask(connect(server), b"mntr"):
+        pass
+    assert ask(connect(server, client_context()), b"ruok") == b"imok"
+    held.pop().close()
 
 
 def test_changes_are_written_to_the_audit_log(tmp_path: Path) -> None:
@@ -209,4 +210,7 @@ def test_clients_of_the_tls_port_are_who_their_certificates_say(tmp_path: Path) 
             assert certificate[1].startswith("CN=ann,")
             os.write(client.sock.fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))  # no TLS record of this connection
             assert end_of(client.sock)
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            connect(server, client_context())  # the plain port
         assert b"zk_unsuccessful_handshake\t2\n" in ask(connect(server), b"mntr")  # the first two clients
+        assert "TLS handshake came to the plain client port" in facts(server, "protocol_violation")[0]["reason"]

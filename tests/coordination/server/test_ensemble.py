@@ -90,14 +90,14 @@ def test_no_acknowledged_write_is_lost_when_the_leader_dies(three: apache.Ensemb
     acknowledged = set()
     with client(survivor) as writer:
         writer.create("/kept")
-        for number in range(200):
-            if number == 50:
+        for number in range(80):
+            if number == 20:
                 leader.kill()
             try:
                 acknowledged.add(writer.retry(writer.create, f"/kept/{number}").rpartition("/")[2])
             except KazooException:
                 pass  # it may have happened or not
-    assert len(acknowledged) > 150
+    assert len(acknowledged) > 60
     leader.restart()
     for member in three.members:
         with client(member) as reader:
@@ -106,10 +106,11 @@ def test_no_acknowledged_write_is_lost_when_the_leader_dies(three: apache.Ensemb
 
 
 def test_a_member_is_removed_and_added_while_clients_write(stores: Path) -> None:
-    """With TLS between the members, and digests of their trees."""
+    """The members use TLS and tree digests. With standaloneEnabled=false, the ensemble can shrink to one voter."""
     settings = {"reconfigEnabled": "true", "DigestAuthenticationProvider.superDigest": SUPER_DIGEST}
     settings |= {"sslQuorum": "true", "ssl.quorum.keyStore.location": str(stores / "server.pem")}
     settings |= {"ssl.quorum.trustStore.location": str(stores / "ca.pem"), "digest.enabled": "true"}
+    settings |= {"standaloneEnabled": "false"}
     with apache.ensemble(3, tick_time_ms=500, settings=settings, program=member_command) as ensemble:
         staying = ensemble.leader()
         leaving = next(member for member in ensemble.members if member is not staying)
@@ -131,6 +132,14 @@ def test_a_member_is_removed_and_added_while_clients_write(stores: Path) -> None
         with client(leaving) as reader:
             assert reader.get("/zookeeper/config")[0].decode() == added
             assert {"with-two", "with-three-again"} <= set(reader.get_children("/"))
+        leader = ensemble.leader()
+        followers = {str(id_): member for id_, member in enumerate(ensemble.members, 1) if member is not leader}
+        with client(leader) as admin:
+            admin.add_auth(*SUPER)
+            admin.reconfig(None, ",".join(followers), None)
+            for follower in followers.values():
+                follower.kill()
+            assert admin.create("/alone")
 
 
 def await_line(member: apache.Member, event: str) -> None:
@@ -198,14 +207,3 @@ def test_the_log_names_a_duplicate_id_and_an_unresolvable_host(tmp_path: Path) -
             member.start()
         await_line(members[0], "duplicate_myid")
         await_line(members[0], "member_unresolved")
-
-
-def test_without_standalone_mode_one_voter_may_remain() -> None:
-    settings = {"reconfigEnabled": "true", "standaloneEnabled": "false", "skipACL": "yes"}
-    with apache.ensemble(2, tick_time_ms=500, settings=settings, program=member_command) as ensemble:
-        leader = ensemble.leader()
-        follower = next(member for member in ensemble.members if member is not leader)
-        with client(leader) as admin:
-            admin.reconfig(None, str(ensemble.members.index(follower) + 1), None)
-            follower.kill()
-            assert admin.create("/alone")

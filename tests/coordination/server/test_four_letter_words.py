@@ -123,36 +123,34 @@ def test_watch_events_are_counted_by_type(server: Server, said: dict[str, str]) 
         client.close()
 
 
-def test_quotas_are_reported_by_namespace() -> None:
-    with serve(options=["--4lw", "all"]) as running:
-        client = KazooClient(running.connect, timeout=10)
-        client.start(10)
-        try:
-            assert "per_namespace" not in ask(running.port, b"mntr")
-            client.create("/q/x/y", b"12345", makepath=True)
-            client.ensure_path("/zookeeper/quota/q/x")
-            client.create("/zookeeper/quota/q/x/zookeeper_stats", b"count=0,bytes=0")
-            client.create(
-                "/zookeeper/quota/q/x/zookeeper_limits", b"count=10,bytes=-1=;byteHardLimit=-1;countHardLimit=20"
-            )
-            client.create("/q/x/z", b"123")
-            found = figures(ask(running.port, b"mntr"))
-            assert found["zk_q_quota_count_limit_per_namespace"] == "20"
-            assert found["zk_q_quota_bytes_limit_per_namespace"] == "-1"
-            assert int(found["zk_q_quota_count_usage_per_namespace"]) >= 1
-            assert int(found["zk_q_quota_bytes_usage_per_namespace"]) >= 3
-        finally:
-            client.stop()
-            client.close()
+def test_quotas_are_reported_by_namespace(server: Server, said: dict[str, str]) -> None:
+    client = KazooClient(server.connect, timeout=10)
+    client.start(10)
+    try:
+        assert "per_namespace" not in ask(server.port, b"mntr")
+        client.create("/q/x/y", b"12345", makepath=True)
+        client.ensure_path("/zookeeper/quota/q/x")
+        client.create("/zookeeper/quota/q/x/zookeeper_stats", b"count=0,bytes=0")
+        client.create("/zookeeper/quota/q/x/zookeeper_limits", b"count=10,bytes=-1=;byteHardLimit=-1;countHardLimit=20")
+        client.create("/q/x/z", b"123")
+        found = figures(ask(server.port, b"mntr"))
+        assert found["zk_q_quota_count_limit_per_namespace"] == "20"
+        assert found["zk_q_quota_bytes_limit_per_namespace"] == "-1"
+        assert int(found["zk_q_quota_count_usage_per_namespace"]) >= 1
+        assert int(found["zk_q_quota_bytes_usage_per_namespace"]) >= 3
+    finally:
+        client.stop()
+        client.close()
 
 
-def test_a_ping_does_not_change_the_last_cxid() -> None:
-    with serve(options=["--4lw", "all"]) as running, RawClient(running.port) as client:
+def test_a_ping_does_not_change_the_last_cxid(server: Server, said: dict[str, str]) -> None:
+    with RawClient(server.port) as client:
         client.call(requests.Exists(0, "/", False))
         client.call(requests.Ping(opcodes.XID_PING))
-        said = ask(running.port, b"cons")
-    assert ",lop=PING," in said
-    assert ",lcxid=0x1," in said
+        connections = ask(server.port, b"cons")
+        client.call(requests.CloseSession(0))
+    assert ",lop=PING," in connections
+    assert ",lcxid=0x1," in connections
 
 
 def test_stmk_waits_for_its_argument(server: Server) -> None:
@@ -164,21 +162,24 @@ def test_stmk_waits_for_its_argument(server: Server) -> None:
     assert ask(server.port, b"gtmk") == "9"
 
 
-def test_a_word_outside_the_whitelist_is_rejected_as_by_zookeeper() -> None:
-    with serve(options=["--4lw", "ruok"]) as running:
-        assert ask(running.port, b"ruok") == "imok"
-        for word in (b"mntr", b"wchc", b"crst", b"stmk"):  # stmk without waiting for its argument
-            assert ask(running.port, word) == f"{word.decode()} is not executed because it is not in the whitelist.\n"
+@pytest.fixture(scope="module")
+def empty() -> Iterator[Server]:
+    """An in-memory server without sessions, whose whitelist has only a few words."""
+    with serve(options=["--4lw", "ruok,wchc,wchp,wchs,dirs,dump"]) as running:
+        yield running
 
 
-def test_a_session_without_anything_and_an_empty_server() -> None:
-    with serve(options=["--4lw", "all"]) as running:
-        assert ask(running.port, b"wchc") == ask(running.port, b"wchp") == "\n"
-        assert ask(running.port, b"wchs") == "0 connections watching 0 paths\nTotal watches:0\n"
-        assert ask(running.port, b"dirs") == "datadir_size: 0\nlogdir_size: 0\n"
-        assert "Session Sets (0)/(0):\nephemeral nodes dump:\nSessions with Ephemerals (0):" in ask(
-            running.port, b"dump"
-        )
+def test_a_word_outside_the_whitelist_is_rejected_as_by_zookeeper(empty: Server) -> None:
+    assert ask(empty.port, b"ruok") == "imok"
+    for word in (b"mntr", b"cons", b"crst", b"stmk"):  # stmk without waiting for its argument
+        assert ask(empty.port, word) == f"{word.decode()} is not executed because it is not in the whitelist.\n"
+
+
+def test_the_replies_of_an_empty_server(empty: Server) -> None:
+    assert ask(empty.port, b"wchc") == ask(empty.port, b"wchp") == "\n"
+    assert ask(empty.port, b"wchs") == "0 connections watching 0 paths\nTotal watches:0\n"
+    assert ask(empty.port, b"dirs") == "datadir_size: 0\nlogdir_size: 0\n"
+    assert "Session Sets (0)/(0):\nephemeral nodes dump:\nSessions with Ephemerals (0):" in ask(empty.port, b"dump")
 
 
 # --- beside the real one

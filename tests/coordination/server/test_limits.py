@@ -2,6 +2,7 @@
 
 import socket
 import struct
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -50,34 +51,49 @@ def has_ipv6() -> bool:
     return True
 
 
+@pytest.fixture(scope="module")
+def dual_stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A server that listens on IPv4 and IPv6, and allows two connections per host."""
+    settings = options(tmp_path_factory.mktemp("dual"), maxClientCnxns="2")
+    with server.serve(options=[*settings, "--host", "::", "--4lw", "cons"]) as running:
+        yield running
+
+
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
 @pytest.mark.parametrize(
     ("host", "other", "shown"),
     [("127.0.0.1", "::1", "/127.0.0.1:"), ("::1", "127.0.0.1", "/[0:0:0:0:0:0:0:1]:")],
 )
-def test_connections_are_counted_by_address_in_any_spelling(tmp_path: Path, host: str, other: str, shown: str) -> None:
+def test_connections_are_counted_by_address_in_any_spelling(
+    dual_stack: Server, host: str, other: str, shown: str
+) -> None:
     """For an IPv6 socket 127.0.0.1 is ::ffff:127.0.0.1, and Java writes ::1 as 0:0:0:0:0:0:0:1."""
-    settings = options(tmp_path, maxClientCnxns="2")
     with (
-        server.serve(options=[*settings, "--host", "::", "--4lw", "cons"]) as running,
-        RawClient(running.port, host=host) as one,
-        RawClient(running.port, host=host) as two,
-        RawClient(running.port, host=host) as three,
+        RawClient(dual_stack.port, host=host) as one,
+        RawClient(dual_stack.port, host=host) as two,
+        RawClient(dual_stack.port, host=host) as three,
     ):
         assert one.session is not None
         assert two.session is not None
         assert three.session is None
-        with socket.create_connection((other, running.port), 10) as sock, sock.makefile() as answer:
+        with socket.create_connection((other, dual_stack.port), 10) as sock, sock.makefile() as answer:
             sock.sendall(b"cons")
             assert answer.read().count(shown) == 2
+        for client in (one, two):  # wait until the server has freed the slots, for the next test
+            assert client.error_codes(requests.CloseSession(1)) == [0]
+            assert client.receive() is None
 
 
-def test_a_small_outstanding_limit_loses_no_request(tmp_path: Path) -> None:
-    with (
-        server.serve(options=options(tmp_path, globalOutstandingLimit="1")) as running,
-        RawClient(running.port) as one,
-        RawClient(running.port) as two,
-    ):
+@pytest.fixture(scope="module")
+def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A server that enforces quotas, and pauses reading when more than one txn is in flight."""
+    settings = options(tmp_path_factory.mktemp("strict"), globalOutstandingLimit="1", enforceQuota="true")
+    with server.serve(options=[*settings, "--4lw", "all"]) as running:
+        yield running
+
+
+def test_a_small_outstanding_limit_loses_no_request(strict: Server) -> None:
+    with RawClient(strict.port) as one, RawClient(strict.port) as two:
         many = [requests.Create(n, opcodes.CREATE, f"/n{n}", b"", OPEN_ACL, 0) for n in range(300)]
         for client in (one, two):
             client.send(*many)
@@ -89,11 +105,8 @@ def test_a_small_outstanding_limit_loses_no_request(tmp_path: Path) -> None:
         assert one.error_codes(requests.Ping(opcodes.XID_PING)) == [0]
 
 
-def test_a_write_beyond_a_hard_quota_is_rejected(tmp_path: Path) -> None:
-    with (
-        server.serve(options=[*options(tmp_path, enforceQuota="true"), "--4lw", "all"]) as running,
-        RawClient(running.port) as client,
-    ):
+def test_a_write_beyond_a_hard_quota_is_rejected(strict: Server) -> None:
+    with RawClient(strict.port) as client:
 
         def create(path: str, data: bytes = b"") -> int:
             return client.error_codes(requests.Create(1, opcodes.CREATE, path, data, OPEN_ACL, 0))[0]
@@ -104,9 +117,9 @@ def test_a_write_beyond_a_hard_quota_is_rejected(tmp_path: Path) -> None:
         assert create("/zookeeper/quota/q/zookeeper_stats", b"count=0,bytes=0") == 0
         assert [create("/q/1"), create("/q/2")] == [0, QUOTA_EXCEEDED]
         client.error_codes(requests.Ping(opcodes.XID_PING))  # what happened before it is in the log now
-        told = [line for line in server_log(running) if line["event"] == "quota_exceeded"]
+        told = [line for line in server_log(strict) if line["event"] == "quota_exceeded"]
         assert told[0]["path"] == "/q"
-        assert "zk_q_quota_exceeded_error_per_namespace\t1\n" in ask(running.port, "mntr")
+        assert "zk_q_quota_exceeded_error_per_namespace\t1\n" in ask(strict.port, "mntr")
 
 
 JAAS = 'Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_bob="planted-jaas"; };'

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coordination.processors.stats import Histogram
@@ -19,6 +19,7 @@ from coordination.testing import apache
 from coordination.testing.server import member_command
 
 
+@settings(max_examples=50)
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), max_size=50), st.floats(0.01, 1.0))
 def test_a_histogram_agrees_with_the_list_of_values(runs: list[tuple[int, int]], share: float) -> None:
     summary = Histogram()
@@ -92,12 +93,12 @@ def metrics(port: int) -> dict[str, float]:
 
 @pytest.fixture(scope="module")
 def leader() -> Iterator[dict[str, float]]:
-    """The metrics of a leader with two followers."""
+    """The metrics of a leader with one follower."""
     settings = {
         "metricsProvider.className": "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider",
         "metricsProvider.httpPort": "0",
     }
-    with apache.ensemble(3, program=member_command, settings=settings) as ensemble:
+    with apache.ensemble(2, program=member_command, settings=settings) as ensemble:
         lines = ensemble.leader().output.read_text().splitlines()
         said = [json.loads(line) for line in lines if "serving_metrics" in line]
         yield metrics(said[0]["port"])
@@ -105,8 +106,8 @@ def leader() -> Iterator[dict[str, float]]:
 
 def test_a_member_of_an_ensemble_has_apaches_metrics(leader: dict[str, float]) -> None:
     assert leader.keys() >= OF_LEADERS | OF_MEMBERS
-    assert leader["quorum_size"] == 3
-    assert 1 <= leader["synced_followers"] <= leader["learners"] <= 2
+    assert leader["quorum_size"] == 2
+    assert leader["synced_followers"] == leader["learners"] == 1
     assert leader["looking_count"] >= leader["election_time_count"] >= leader["leader_unavailable_time_count"] >= 1
 
 

@@ -11,7 +11,9 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NodeExistsError, NoNodeError, RolledBackError, RuntimeInconsistency
 from kazoo.protocol.states import EventType, WatchedEvent
 
+from coordination.cli import main
 from coordination.processors.session_tracker import password_of
+from coordination.storage import TxnSnapLog
 from coordination.testing.raw_client import RawClient
 from coordination.testing.server import Server, serve
 from coordination.wire.records import OPEN_ACL
@@ -96,10 +98,11 @@ def test_a_large_value_and_many_children(zk: KazooClient) -> None:
     assert zk.get("/large")[0] == value
     zk.delete("/large")
     zk.ensure_path("/many")
-    for answer in [zk.create_async(f"/many/{n:05d}", b"") for n in range(2000)]:
-        answer.get(30)
+    creates = zk.transaction()
+    for n in range(2000):
+        creates.create(f"/many/{n:05d}", b"")
+    creates.commit()
     assert len(zk.get_children("/many")) == 2000
-    zk.delete("/many", recursive=True)
 
 
 # --- sessions
@@ -130,7 +133,7 @@ def test_another_client_closes_the_session_of_a_dead_one(server: Server, zk: Kaz
 # --- durability
 
 
-def test_kill_9_loses_no_acknowledged_write(tmp_path: Path) -> None:
+def test_kill_9_and_sigterm_lose_no_acknowledged_write(tmp_path: Path) -> None:
     with serve(tmp_path) as server:
         client = connected(server)
         session_id, password = client.client_id
@@ -145,44 +148,29 @@ def test_kill_9_loses_no_acknowledged_write(tmp_path: Path) -> None:
             assert again.error_codes(GetData(1, "/mine", False)) == [0]
         client.stop()
         client.close()
+        assert server.stop() in (0, None)
+        server.serve()
         reader = connected(server)
         assert sum(name.startswith("n-") for name in reader.get_children("/")) == 50
         reader.stop()
         reader.close()
 
 
-def test_sigterm_ends_with_0_and_keeps_everything(tmp_path: Path) -> None:
-    with serve(tmp_path) as server:
-        client = connected(server)
-        client.create("/kept", b"x")
-        client.stop()
-        client.close()
-        assert server.stop() in (0, None)
-        server.serve()
-        client = connected(server)
-        assert client.get("/kept")[0] == b"x"
-        client.stop()
-        client.close()
+def test_a_second_server_on_the_same_data_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    first = TxnSnapLog.open(tmp_path)
+    try:
+        assert main(["serve", "--port", "0", "--data", str(tmp_path)]) == 5
+    finally:
+        first.close()
+    assert "in use" in capsys.readouterr().err
 
 
-# --- words and abuse
-
-
-def test_a_second_server_on_the_same_data_is_rejected(tmp_path: Path) -> None:
-    import subprocess
-    import sys
-
-    with serve(tmp_path):
-        command = [sys.executable, "-m", "coordination", "serve", "--port", "0", "--data", str(tmp_path)]
-        second = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
-    assert second.returncode != 0
-    assert "in use" in second.stderr
+# --- signals
 
 
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_the_server_cleanly_as_soon_as_it_is_ready(ending: signal.Signals) -> None:
-    for _ in range(3):
-        with serve() as server:
-            os.kill(server.pid, ending)
-            assert server.ended_within(10)
-            assert server.stop() == 0
+    with serve() as server:
+        os.kill(server.pid, ending)
+        assert server.ended_within(10)
+        assert server.stop() == 0

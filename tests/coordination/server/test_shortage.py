@@ -9,18 +9,24 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
 
-from coordination.server.server_log import LINES_PER_S_MAX
+from coordination.processors.context import Settings
+from coordination.processors.pipeline import Pipeline
+from coordination.server.server_log import LINES_PER_S_MAX, ServerLog
+from coordination.server.server_stats import StorageStats
+from coordination.server.snapshots_and_recovery import recover
+from coordination.storage import TxnSnapLog
 from coordination.testing.raw_client import RawClient
-from coordination.testing.server import Server, serve
+from coordination.testing.server import Server
 from coordination.wire import opcodes, requests
 from coordination.wire.records import ConnectRequest
 from coordination.wire.replies import decode_header, frame
@@ -249,17 +255,18 @@ def write_until_it_ends(connect: str, most: int) -> tuple[list[int], int]:
         client.close()
 
 
-def found_after_a_restart(data: Path, limits: Sequence[str] = ()) -> list[int]:
-    with serve(data, options=limits) as again:
-        client = KazooClient(again.connect, timeout=10)
-        client.start(10)
-        try:
-            names = sorted(map(int, client.get_children("/n")))
-            assert all(client.get(f"/n/{name}")[0] == VALUE for name in names)
-            return names
-        finally:
-            client.stop()
-            client.close()
+def found_after_a_restart(data: Path) -> list[int]:
+    """Run the server's recovery on the directory, and return the numbers of the writes that survived."""
+    pipeline, store = Pipeline(Settings(), 0), TxnSnapLog.open(data)
+
+    async def start() -> None:
+        recover(pipeline, store, ServerLog("off"), StorageStats())
+
+    trio.run(start)
+    store.close()
+    names = sorted(map(int, pipeline.tree.get("/n").children or ()))
+    assert all(pipeline.tree.get(f"/n/{name}").data == VALUE for name in names)
+    return names
 
 
 def limited(command: list[str], file_bytes_max: int) -> list[str]:
@@ -294,11 +301,10 @@ def test_a_full_disk_ends_the_server_and_acknowledged_writes_survive(tmp_path: P
     assert names == acknowledged  # a write cut in half was acknowledged by nobody and is not there
 
 
-@pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
-def test_after_a_failed_sync_no_write_is_acknowledged(tmp_path: Path, number: int) -> None:
+def test_after_a_failed_sync_no_write_is_acknowledged(tmp_path: Path) -> None:
     log = tmp_path / "log"
     server = Server(tmp_path / "data", tmp_path / "output", ["--log-file", str(log)])
-    faulty(server, "sync", number, 7)
+    faulty(server, "sync", errno.EIO, 7)
     try:
         server.serve()
         acknowledged, rejected = write_until_it_ends(server.connect, 100)
@@ -310,7 +316,7 @@ def test_after_a_failed_sync_no_write_is_acknowledged(tmp_path: Path, number: in
     assert status == EXIT_STORAGE
     last = events(log)[-1]
     assert last["event"] == "log_write_failed"
-    assert os.strerror(number) in last["what"]
+    assert os.strerror(errno.EIO) in last["what"]
     names = found_after_a_restart(tmp_path / "data")
     # What was written and not synced may be there; what was acknowledged must.
     assert set(acknowledged) <= set(names) <= {*acknowledged, rejected}

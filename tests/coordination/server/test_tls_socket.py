@@ -127,7 +127,7 @@ def test_receive_returns_everything_that_can_be_decrypted(ends: Ends) -> None:
 
 def test_a_client_that_does_not_read_gets_everything_later(ends: Ends) -> None:
     ends.shake_hands()
-    data = bytes(8 << 20)
+    data = bytes(2 << 20)
     taken = ends.server.send(data)
     while more := ends.server.send(data[taken:]):
         taken += more

@@ -1,11 +1,12 @@
 """Payloads and logs for the tests of the storage."""
 
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from coordination.storage import TxnLog
+from coordination.storage import TxnLog, txn_log
 
 
 def payload(zxid: int, data: bytes = b"") -> bytes:
@@ -27,6 +28,21 @@ def reopened(directory: Path) -> list[int]:
         return [zxid for zxid, _ in log.read()]
     finally:
         log.close()
+
+
+def overwrite(path: Path, content: bytes) -> None:
+    """Replace a file with a new one. Rewriting it in place would be slow, because ext4 then flushes it to disk."""
+    path.unlink()
+    path.write_bytes(content)
+
+
+@pytest.fixture(scope="module")
+def no_syncs() -> Iterator[None]:
+    """Skip fsync for the rest of the module. Its tests write hundreds of files, and none needs a real sync."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "fsync", lambda fd: None)
+        patch.setattr(txn_log, "datasync", lambda fd: None)
+        yield
 
 
 MakeLog = Callable[..., Path]

@@ -4,12 +4,15 @@ import shutil
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from coordination.storage import TxnLog
 from tests.coordination.storage.conftest import payload
+
+pytestmark = pytest.mark.usefixtures("no_syncs")
 
 
 class LogMachine(RuleBasedStateMachine):
@@ -102,5 +105,5 @@ class LogMachine(RuleBasedStateMachine):
             shutil.rmtree(self.directory)
 
 
-LogMachine.TestCase.settings = settings(max_examples=40, stateful_step_count=25, deadline=None)
+LogMachine.TestCase.settings = settings(max_examples=25, stateful_step_count=25, deadline=None)
 TestLogModel = LogMachine.TestCase

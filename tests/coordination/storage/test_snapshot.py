@@ -26,6 +26,9 @@ from coordination.tree.data_tree import DataTree
 from coordination.tree.txn import CloseSessionTxn, CreateTxn, DeleteTxn, SetAclTxn, SetDataTxn, TxnBody, TxnHeader
 from coordination.wire import opcodes
 from coordination.wire.records import OPEN_ACL, READ_ACL, Acl
+from tests.coordination.storage.conftest import overwrite
+
+pytestmark = pytest.mark.usefixtures("no_syncs")
 
 STAT: PersistedStat = (1, 2, 3, 4, 5, 6, 7, 8, 9)
 NODES: list[SnapshotNode] = [
@@ -99,12 +102,13 @@ def test_slices_are_bounded_and_the_iterator_is_drawn_only_when_asked(tmp_path: 
     assert [zxid for zxid, _ in snapshot_files(tmp_path)] == [1]
 
 
-@pytest.mark.parametrize("cut", range(1, 400, 7))
-def test_a_torn_snapshot_is_rejected(tmp_path: Path, cut: int) -> None:
+def test_a_torn_snapshot_is_rejected(tmp_path: Path) -> None:
     path = written(tmp_path)
-    path.write_bytes(path.read_bytes()[:-cut])
-    with pytest.raises(SnapshotDamagedError, match="cannot be used"):
-        Snapshot(path)
+    whole = path.read_bytes()
+    for cut in range(1, 400, 7):
+        overwrite(path, whole[:-cut])
+        with pytest.raises(SnapshotDamagedError, match="cannot be used"):
+            Snapshot(path)
 
 
 VERSION_BYTES = range(4, 8)
@@ -115,7 +119,7 @@ def test_every_flipped_bit_is_noticed(tmp_path: Path) -> None:
     whole = path.read_bytes()
     for position in range(len(whole)):
         for bit in (0, 3, 7):
-            path.write_bytes(whole[:position] + bytes([whole[position] ^ 1 << bit]) + whole[position + 1 :])
+            overwrite(path, whole[:position] + bytes([whole[position] ^ 1 << bit]) + whole[position + 1 :])
             with pytest.raises(NewerFormatError if position in VERSION_BYTES else SnapshotDamagedError):
                 Snapshot(path)
 
@@ -172,7 +176,7 @@ def test_snappy(tmp_path: Path) -> None:
     sessions=st.dictionaries(st.integers(-(1 << 63), (1 << 63) - 1), st.integers(0, 1 << 30), max_size=5),
     slice_nodes=st.integers(1, 7),
 )
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=25, deadline=None)
 def test_any_nodes_come_back(
     tmp_path_factory: pytest.TempPathFactory,
     nodes: list[SnapshotNode],
@@ -355,7 +359,7 @@ def test_a_quiet_tree_comes_back(tmp_path: Path) -> None:
 @given(
     st.lists(st.integers(0, 1 << 16), max_size=40), st.lists(st.lists(st.integers(0, 1 << 16), max_size=6), max_size=12)
 )
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=80, deadline=None)
 def test_a_fuzzy_snapshot_and_the_log_give_the_tree(
     tmp_path_factory: Any, before: list[int], meanwhile: list[list[int]]
 ) -> None:

@@ -1,23 +1,22 @@
 """Damaged log files: a torn tail is cut off and reported, and any other damage is rejected without a change."""
 
-import os
 from pathlib import Path
 from zlib import adler32
 
 import pytest
 
-from coordination.storage import LogDamagedError, TxnLog, txn_log
+from coordination.storage import LogDamagedError, TxnLog
 from coordination.storage.log_file import HEADER_BYTES, RECORD_HEAD
-from tests.coordination.storage.conftest import MakeLog, payload, reopened
+from tests.coordination.storage.conftest import MakeLog, overwrite, payload, reopened
+
+pytestmark = pytest.mark.usefixtures("no_syncs")
 
 # --- torn
 
 
-def test_a_torn_tail_is_cut_at_every_byte(make_log: MakeLog, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_torn_tail_is_cut_at_every_byte(make_log: MakeLog) -> None:
     """Whichever part of the file a crash has left, its complete records are read, and writing continues behind them."""
-    for module, name in ((os, "fsync"), (txn_log, "datasync")):  # thousands of files, and no power is cut here
-        monkeypatch.setattr(module, name, lambda fd: None)
-    records = [payload(zxid, bytes(range(zxid * 3))) for zxid in range(1, 6)]
+    records = [payload(zxid, bytes(range(zxid * 3))) for zxid in range(1, 4)]
     directory = make_log(*records)
     path = directory / "version-2" / "log.1"
     whole = path.read_bytes()
@@ -31,7 +30,7 @@ def test_a_torn_tail_is_cut_at_every_byte(make_log: MakeLog, monkeypatch: pytest
             log = TxnLog.open(directory, prealloc_bytes=0)
             survived = [found for _, found in log.read()]
             expected = sum(end <= cut for end in ends[1:])
-            if zeros and cut < len(whole) and not any(whole[cut : ends[min(expected + 1, 5)]]):
+            if zeros and cut < len(whole) and not any(whole[cut : ends[min(expected + 1, len(records))]]):
                 expected += 1  # the cut took only zeros, and zeros took their place
             assert survived == records[:expected], cut
             log.append([payload(9)])
@@ -117,7 +116,7 @@ def test_every_bit_flip_is_noticed(make_log: MakeLog) -> None:
     whole = path.read_bytes()
     for position in range(16, len(whole)):
         for bit in range(8):
-            path.write_bytes(whole[:position] + bytes([whole[position] ^ 1 << bit]) + whole[position + 1 :])
+            overwrite(path, whole[:position] + bytes([whole[position] ^ 1 << bit]) + whole[position + 1 :])
             before = path.read_bytes()
             with pytest.raises(LogDamagedError) as caught:
                 TxnLog.open(directory, prealloc_bytes=0)

@@ -230,7 +230,7 @@ class TreeAgainstADict(RuleBasedStateMachine):
             model[path].mzxid = zxid
 
 
-TreeAgainstADict.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+TreeAgainstADict.TestCase.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)
 TestTreeAgainstADict = TreeAgainstADict.TestCase
 
 

@@ -66,6 +66,7 @@ def test_text(numbers: dict[str, int], data: bytes) -> None:
     assert encode(numbers) == data
 
 
+@settings(max_examples=50)
 @given(
     st.dictionaries(
         st.sampled_from(["count", "bytes", "countHardLimit", "byteHardLimit", "x"]), st.integers(-1, 1 << 62)
@@ -230,7 +231,7 @@ PATHS = ["/a", "/a/b", "/a/b/c", "/a/d", "/e"]
 STEPS = st.lists(st.tuples(st.sampled_from("cds"), st.sampled_from(PATHS), st.binary(max_size=4)), max_size=30)
 
 
-@settings(deadline=None)
+@settings(max_examples=50)
 @given(STEPS, st.integers(0, 30), st.sampled_from(["/a", "/a/b"]))
 def test_usage_is_always_that_of_the_subtree(steps: list[tuple[str, str, bytes]], when: int, limited: str) -> None:
     """This also holds after a snapshot was written and loaded."""

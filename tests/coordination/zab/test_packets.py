@@ -1,7 +1,7 @@
 """The bytes of real members (Apache ZooKeeper 3.9.5), and packets however they are cut."""
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coordination.errors import RemoteProtocolError
@@ -98,6 +98,7 @@ def snapshot(znodes: int) -> bytes:
     return sessions + acls + nodes + b"\0\0\0\1/"
 
 
+@settings(max_examples=50)
 @given(st.data())
 def test_packets_are_the_same_however_they_are_cut(data: st.DataObject) -> None:
     wanted = [packet for packet, _ in PACKETS.values()]

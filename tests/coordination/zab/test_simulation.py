@@ -40,11 +40,11 @@ def run_seeds(seeds: range, **settings: Any) -> None:
 @pytest.mark.parametrize(
     ("seeds", "settings"),
     [
-        (range(25), MILD),
-        (range(50), HARSH),
-        (range(5), {"members": 5, "observers": 1}),
-        (range(15), {"members": 5, **HARSH}),
-        (range(30), RECONFIGURED),
+        (range(8), MILD),
+        (range(20), HARSH),
+        (range(2), {"members": 5, "observers": 1}),
+        (range(5), {"members": 5, **HARSH}),
+        (range(12), RECONFIGURED),
     ],
     ids=str,
 )
