@@ -15,16 +15,24 @@ from coordination.testing import apache
 from coordination.testing.process import Process
 
 VERSION = "3.9.2"
-LIBRARIES = (("org.apache.kafka", "kafka_2.13", VERSION), ("org.slf4j", "slf4j-nop", "1.7.36"))
+LIBRARIES = (
+    ("org.apache.kafka", "kafka_2.13", VERSION),
+    ("org.apache.kafka", "kafka-tools", VERSION),
+    ("org.slf4j", "slf4j-nop", "1.7.36"),
+)
 JVM = ("-server", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
 READY_TIMEOUT_S = 60
 LOOK_EVERY_S = 0.2
 
 
+def class_path() -> str:
+    """Return the Java class path of the broker and Kafka's tools. The first call downloads them."""
+    return f"{apache.fetch(apache.cache_dir().with_name(f'kafka-with-tools-{VERSION}'), LIBRARIES)}/*"
+
+
 @contextmanager
 def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
     """A cluster: its bootstrap servers, and the pids of its brokers. At the end of the block it is gone."""
-    jars = apache.fetch(apache.cache_dir().with_name(f"kafka-{VERSION}"), LIBRARIES)
     ports = apache.free_ports(brokers)
     with tempfile.TemporaryDirectory(prefix="kafka-") as scratch, ExitStack() as stack:
         zoo = stack.enter_context(apache.standalone())
@@ -38,7 +46,10 @@ def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
                 "zookeeper.connect": zoo.connect,
             }
             config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-            broker = Process(["java", *JVM, "-cp", f"{jars}/*", "kafka.Kafka", str(config)], config.with_suffix(".out"))
+            command = ["java", *JVM, "-cp", class_path(), "kafka.Kafka", str(config)]
+            broker = Process(command, config.with_suffix(".out"))
+                ["java", *JVM, "-cp", class_path(), "kafka.Kafka", str(config)], config.with_suffix(".out")
+            )
             broker.start()
             stack.callback(broker.stop)
             started.append(broker)

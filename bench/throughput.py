@@ -4,28 +4,35 @@
     python -m bench.throughput --quick    # one short round
     python -m bench.throughput --json
 
-A client (confluent-kafka, default settings, acks=all) writes half a million records of 1 KiB or of 100 bytes, and
-another one reads them back.
-Both clusters have three brokers. They run all the time and are measured in turn, so that other load on the
-machine affects both. The table shows the medians of all rounds, and the ratio ours / theirs. The rounds that warm up
-the JVM do not count: they go on until its rates no longer rise.
+One client (confluent-kafka with acks=all and otherwise default settings) writes half a million records of 1 KiB or 100
+bytes. Then each of these readers reads them back from offset 0:
 
-librdkafka waits for half a second before it asks where "the beginning" is, so the reader begins at offset 0. When a
-broker has filled its queue, it asks for more only after `fetch.queue.backoff.ms`, a second by default: a broker that is
-faster than the program is then measured as slower. "read it" sets that to 1 ms, and "with defaults" does not.
+    read it             confluent-kafka with fetch.queue.backoff.ms=1
+    with defaults       confluent-kafka, which pauses for a second whenever a fast broker has filled its queue
+    consumer-perf-test  Kafka's own tool, in a new JVM; the time that it needs to join its group does not count
+    fetch only          Fetch requests of 1 MiB, one at a time, whose records are not decoded: the broker is the limit
 
-Client and brokers share the cores. The last columns are the processor time of all brokers per record.
+Both clusters have three brokers. They run all the time and are measured in turn, so that other load on the machine
+affects both. The table shows the medians of all rounds, and the ratio ours / theirs. The rounds that warm up the
+brokers' JVMs do not count: they continue until the rates no longer rise.
+
+Clients and brokers share the cores. The last columns are the CPU time per record of all brokers, and of the client
+when it uses our cluster. A client that needs much more CPU time than the brokers is the limit of its row.
 """
 
 import argparse
 import json
 import os
+import resource
+import socket
 import statistics
+import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import product
 from typing import Any
 
@@ -34,14 +41,21 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench.failover import running
 from bench.kafka_client import READ_TIMEOUT_S, FailedSend
-from bench.kafka_peer import kafka
+from bench.kafka_peer import class_path, kafka
 from bench.load import cpu_s, load_average
+from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
+from brokerdemo.kafka.client_connection import ClientConnection
 from coordination.testing import apache
 
 BROKERS = 3
-RECORD = bytes(1024)
-SMALL_RECORD = bytes(100)
+RECORD_BYTES, SMALL_RECORD_BYTES = 1024, 100
+RECORD = bytes(RECORD_BYTES)
+READ, READ_WITH_DEFAULTS = "   read it", "   with defaults"
+PERF_TEST, FETCH_ONLY = "   consumer-perf-test", "   fetch only"
 DEFAULT_BACKOFF_MS = 1000
+FETCH_BYTES = 1 << 20  # the default of max.partition.fetch.bytes
+FETCH_VERSION = 12  # the last one with topic names
 READ_AT_ONCE = 10_000
 CALLS_PER_POLL = 1000
 # The JVM is warm when neither of two rounds in a row was faster than the best one by more than this.
@@ -66,22 +80,18 @@ class Line:
     """One line of the table: MB/s, and microseconds of processor time per record."""
 
     name: str
-    record_bytes: int = len(RECORD)
+    record_bytes: int
     rates: dict[str, list[float]] = field(default_factory=dict)
     cpu_us: dict[str, list[float]] = field(default_factory=dict)
+    client_cpu_us: dict[str, list[float]] = field(default_factory=dict)
 
-    @contextmanager
-    def measure(self, cluster: Contender, records: int) -> Iterator[None]:
-        """The block writes or reads so many records."""
-        cpu, begin = cluster.cpu_s(), time.perf_counter()
-        yield
-        took_s = time.perf_counter() - begin
+    def measure(self, cluster: Contender, records: int, client: Callable[[], float | None]) -> None:
+        """Call `client`, which writes or reads `records` records. It may return the seconds that count."""
+        cpu, client_cpu, begin = cluster.cpu_s(), client_cpu_s(), time.perf_counter()
+        took_s = client() or time.perf_counter() - begin
         self.rates.setdefault(cluster.name, []).append(records * self.record_bytes / took_s / 1e6)
         self.cpu_us.setdefault(cluster.name, []).append((cluster.cpu_s() - cpu) / records * 1e6)
-
-    def forget(self) -> None:
-        self.rates.clear()
-        self.cpu_us.clear()
+        self.client_cpu_us.setdefault(cluster.name, []).append((client_cpu_s() - client_cpu) / records * 1e6)
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -90,6 +100,7 @@ class Line:
             "n": len(self.rates["ours"]),
             "mb_per_s": {name: statistics.median(values) for name, values in self.rates.items()},
             "cpu_us": {name: statistics.median(values) for name, values in self.cpu_us.items()},
+            "client_cpu_us": {name: statistics.median(values) for name, values in self.client_cpu_us.items()},
         }
 
     def __str__(self) -> str:
@@ -98,9 +109,16 @@ class Line:
         theirs, ratio, their_cpu = "-", "-", "-"
         if "kafka" in rates:
             theirs, ratio = f"{rates['kafka']:.0f}", f"{rates['ours'] / rates['kafka']:.2f}"
-            their_cpu = f"{cpu['kafka']:.1f}"
+            their_cpu = f"{cpu['kafka']:.2f}"
         ours = f"{self.name:<28}{rates['ours']:>8.0f}"
-        return f"{ours}{theirs:>8}{ratio:>8}{found['n']:>5}{cpu['ours']:>10.1f}{their_cpu:>8}"
+        client = found["client_cpu_us"]["ours"]
+        return f"{ours}{theirs:>8}{ratio:>8}{found['n']:>5}{cpu['ours']:>10.2f}{their_cpu:>8}{client:>8.2f}"
+
+
+def client_cpu_s() -> float:
+    """Return the CPU time of this process and of its children that have exited."""
+    usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+    return sum(usage.ru_utime + usage.ru_stime for usage in usages)
 
 
 def produce(bootstrap: str, topic: str, records: int, record: bytes = RECORD) -> None:
@@ -142,39 +160,84 @@ def consume(bootstrap: str, topic: str, records: int, backoff_ms: int = 1) -> No
         consumer.close()
 
 
+def consumer_perf_test(bootstrap: str, topic: str, records: int) -> float:
+    """Read the records with `kafka-consumer-perf-test`, and return the seconds that it spent fetching."""
+    tool = ["java", "-cp", class_path(), "org.apache.kafka.tools.ConsumerPerformance"]
+    options = ["--bootstrap-server", bootstrap, "--topic", topic, "--messages", str(records), "--group", topic]
+    header, values = subprocess.run(tool + options, check=True, capture_output=True, text=True).stdout.splitlines()
+    result = dict(zip(header.split(", "), values.split(", "), strict=True))
+    if int(result["data.consumed.in.nMsg"]) < records:
+        raise FailedSend(f"consumer-perf-test read {result['data.consumed.in.nMsg']} of {records} records")
+    return int(result["fetch.time.ms"]) / 1000
+
+
+def fetch_only(leader: tuple[str, int], topic: str, records: int) -> None:
+    """Fetch the records, and read only the headers of their batches."""
+    protocol, offset = ClientConnection("bench"), 0
+    with socket.create_connection(leader, READ_TIMEOUT_S) as connection:
+        while offset < records:
+            partition = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=FETCH_BYTES)
+            request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[FetchTopic(topic=topic, partitions=[partition])])
+            connection.sendall(protocol.request(FETCH, request, FETCH_VERSION))
+            while not (responses := protocol.received(connection.recv_into(protocol.space()))):
+                pass
+            (data,) = responses[0].responses[0].partitions
+            if data.error_code or not data.records:
+                raise FailedSend(f"the fetch at offset {offset} returned no records (error {data.error_code})")
+            position = 0
+            while position + record_batch.HEADER_BYTES <= len(data.records):
+                header = record_batch.read_header(data.records, position)
+                position += header.size_bytes
+                if position <= len(data.records):  # Apache Kafka also sends the beginning of the next batch
+                    offset = header.last_offset + 1
+
+
+def run_round(cluster: Contender, topic: str, factor: int, records: int, lines: list[Line]) -> None:
+    """Create a topic, measure each of the lines on it, and delete it. The first line writes."""
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+    admin.create_topics([NewTopic(topic, 1, factor)])[topic].result()
+    write, *reads = lines
+    write.measure(cluster, records, partial(produce, cluster.bootstrap, topic, records, bytes(write.record_bytes)))
+    metadata = admin.list_topics(topic, READ_TIMEOUT_S)
+    leader = metadata.brokers[metadata.topics[topic].partitions[0].leader]
+    readers = {
+        READ: partial(consume, cluster.bootstrap, topic, records),
+        READ_WITH_DEFAULTS: partial(consume, cluster.bootstrap, topic, records, DEFAULT_BACKOFF_MS),
+        PERF_TEST: partial(consumer_perf_test, cluster.bootstrap, topic, records),
+        FETCH_ONLY: partial(fetch_only, (leader.host, leader.port), topic, records),
+    }
+    for read in reads:
+        read.measure(cluster, records, readers[read.name])
+    admin.delete_topics([topic])[topic].result()
+
+
+def warm_up(cluster: Contender, prefix: str, factor: int, records: int, record_bytes: int) -> None:
+    """Write and read until the rates no longer rise."""
+    best, steady = 0.0, 0
+    for number in range(WARM_UPS_MAX):
+        lines = [Line(name, record_bytes) for name in ("write", READ, FETCH_ONLY)]
+        run_round(cluster, f"{prefix}-warm-up-{number}", factor, records, lines)
+        rate = sum(line.rates[cluster.name][0] for line in lines)
+        steady = steady + 1 if rate < WARM_RISE * best else 0
+        best = max(best, rate)
+        if steady == 2:
+            return
+
+
 def measure(clusters: list[Contender], rounds: int, records: int) -> Iterator[Line]:
-    """All lines, each measured in turn."""
-    for record, factor in product((RECORD, SMALL_RECORD), (1, BROKERS)):
-        size = "" if record is RECORD else f", {len(record)} B"
-        names = f"write, {factor} replica{'s' * (factor > 1)}{size}", "   read it", "   with defaults"
-        write, read, read_with_defaults = (Line(name, len(record)) for name in names)
-        best, warm_ups, steady, measured = 0.0, 0, 0, 0
-        while measured < rounds:
-            is_warm = steady == 2 or warm_ups == WARM_UPS_MAX
-            if is_warm and not measured:
-                write.forget()
-                read.forget()
-            number = warm_ups + measured
-            for cluster in clusters:
-                topic = f"bench-{len(record)}-{factor}-{number}"
-                admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
-                admin.create_topics([NewTopic(topic, 1, factor)])[topic].result()
-                with write.measure(cluster, records):
-                    produce(cluster.bootstrap, topic, records, record)
-                with read.measure(cluster, records):
-                    consume(cluster.bootstrap, topic, records)
-                if is_warm:
-                    with read_with_defaults.measure(cluster, records):
-                        consume(cluster.bootstrap, topic, records, DEFAULT_BACKOFF_MS)
-                admin.delete_topics([topic])[topic].result()
-            if is_warm:
-                measured += 1
-                continue
-            warm_ups += 1
-            rate = write.rates[clusters[-1].name][-1] + read.rates[clusters[-1].name][-1]
-            steady = steady + 1 if rate < WARM_RISE * best else 0
-            best = max(best, rate)
-        yield from (write, read, read_with_defaults)
+    """Yield all lines. The clusters take turns."""
+    with_kafka = len(clusters) > 1
+    readers = [READ, READ_WITH_DEFAULTS, *([PERF_TEST] if with_kafka else []), FETCH_ONLY]
+    for record_bytes, factor in product((RECORD_BYTES, SMALL_RECORD_BYTES), (1, BROKERS)):
+        replicas = "1 replica" if factor == 1 else f"{factor} replicas"
+        size = "" if record_bytes == RECORD_BYTES else f", {record_bytes} B"
+        lines = [Line(name, record_bytes) for name in (f"write, {replicas}{size}", *readers)]
+        prefix = f"bench-{record_bytes}-{factor}"
+        if with_kafka:
+            warm_up(clusters[-1], prefix, factor, records, record_bytes)
+        for number, cluster in product(range(rounds), clusters):
+            run_round(cluster, f"{prefix}-{number}", factor, records, lines)
+        yield from lines
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -196,9 +259,8 @@ def main(argv: list[str] | None = None) -> int:
             print(f"without Apache Kafka: {reason}")
         if not options.json:
             print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {BROKERS} brokers")
-            print(
-                f"{'MB/s, 1 KiB unless named':<28}{'ours':>8}{'Kafka':>8}{'ratio':>8}{'n':>5}{'cpu us':>10}{'Kafka':>8}"
-            )
+            rates = f"{'MB/s, 1 KiB unless named':<28}{'ours':>8}{'Kafka':>8}{'ratio':>8}{'n':>5}"
+            print(f"{rates}{'cpu us':>10}{'Kafka':>8}{'client':>8}")
         for line in measure(clusters, rounds, records):
             lines.append(line)
             if not options.json:

@@ -88,7 +88,7 @@ def test_throughput(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypa
     assert [line["name"].strip() for line in result["lines"]] == [
         name
         for write in ("1 replica", "3 replicas", "1 replica, 100 B", "3 replicas, 100 B")
-        for name in (f"write, {write}", "read it", "with defaults")
+        for name in (f"write, {write}", "read it", "with defaults", "fetch only")
     ]
     assert all(line["mb_per_s"]["ours"] > 0 for line in result["lines"])
 
