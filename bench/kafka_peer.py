@@ -48,8 +48,6 @@ def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
             config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
             command = ["java", *JVM, "-cp", class_path(), "kafka.Kafka", str(config)]
             broker = Process(command, config.with_suffix(".out"))
-                ["java", *JVM, "-cp", class_path(), "kafka.Kafka", str(config)], config.with_suffix(".out")
-            )
             broker.start()
             stack.callback(broker.stop)
             started.append(broker)
