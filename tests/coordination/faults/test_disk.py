@@ -1,4 +1,4 @@
-"""The disk fault of a process: what a log makes of it, and that the log is whole afterwards."""
+"""Injected disk faults: how the partition log and the txn log react, and that they are intact afterwards."""
 
 import time
 from collections.abc import Iterator
@@ -52,7 +52,7 @@ def test_a_txn_log_takes_no_write_after_a_failed_one(tmp_path: Path) -> None:
         log.sync()
 
 
-def test_a_slow_disk_takes_its_time() -> None:
+def test_a_slow_disk_delays_writes() -> None:
     disk.apply({"kind": "slow", "delay_ms": 20})
     begin = time.monotonic()
     disk.before_write()

@@ -1,4 +1,4 @@
-"""Network faults on real sockets, with both processes of a link in one."""
+"""Injected network faults on real sockets. Both ends of each link run in the test process."""
 
 import socket
 import time
@@ -19,7 +19,7 @@ CUT = {"send_s": FOREVER, "receive_s": FOREVER, "jitter_s": 0.0}
 
 
 class Link:
-    """Broker 1 has dialled broker 2, as they and a client see it."""
+    """A link from broker 1 to broker 2, with one `Network` for each side."""
 
     def __init__(self, listener: socket.socket) -> None:
         self.one, self.two, self.outside = Network(), Network(), Network()
@@ -33,7 +33,7 @@ class Link:
         return dialled, self.two.accepted(sock, *address)
 
     def fault(self, **fault: Any) -> None:
-        """Apply a fault of the link on both sides."""
+        """Apply a fault to both sides of the link."""
         self.one.apply([{**fault, "peers": [source(2), self.port]}] if fault else None)
         back = {**fault, "send_s": fault["receive_s"], "receive_s": fault["send_s"]} if fault else {}
         self.two.apply([{**back, "peers": [source(1)]}] if fault else None)
@@ -41,7 +41,7 @@ class Link:
 
 @pytest.fixture(params=["addresses", "ports"])
 async def link(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Link]:
-    """On a system where each process has a loopback address, and on one where it has ports of its own."""
+    """A `Link`, parametrized by how processes are identified: by loopback address (Linux) or by port range (macOS)."""
     if request.param == "addresses" and not faults._has_many_addresses():
         pytest.skip("this system has one loopback address")
     monkeypatch.setattr(faults, "_has_many_addresses", lambda: request.param == "addresses")
@@ -140,7 +140,7 @@ async def test_a_connection_over_a_cut_link_hangs_until_it_heals(link: Link, nur
     opened[0].close()
 
 
-async def test_a_client_outside_is_neither_read_nor_answered(link: Link, nursery: trio.Nursery) -> None:
+async def test_an_external_client_on_a_cut_link_is_neither_read_nor_answered(link: Link, nursery: trio.Nursery) -> None:
     client, two = await link.connect(link.outside)
     async with closing(client, two):
         assert two.peer == ""
@@ -173,8 +173,8 @@ async def test_a_client_closes_its_connection_while_the_link_heals(link: Link) -
     link.fault()
     with link.one.changed:
         held.deliver(time.monotonic())
-        link.one._held.clear()  # the network's own thread has nothing left to do
-    connection.held = held  # as `close` has found it, in its thread, a moment before
+        link.one._held.clear()  # so that the delivery thread has nothing left to do
+    connection.held = held  # as `close` saw it a moment earlier, in another thread
     with trio.fail_after(5):
         await trio.to_thread.run_sync(connection.close, abandon_on_cancel=True)
     assert connection.fileno() == -1

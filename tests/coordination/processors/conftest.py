@@ -1,4 +1,4 @@
-"""A pipeline without sockets, clock and disk, and clients that send it ZooKeeper's frames."""
+"""Test drivers for the request pipeline: an in-memory server, and clients that send it ZooKeeper frames."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ WALL_MS = 1_700_000_000_000
 
 @dataclass
 class Machine:
-    """A pipeline with a log in memory. Txns are committed when the test calls `persist`."""
+    """A pipeline with an in-memory txn log. Txns are committed when the test calls `persist`."""
 
     settings: Settings = field(default_factory=lambda: Settings(min_session_timeout_ms=100))
     log: list[bytes] = field(default_factory=list)
@@ -41,7 +41,7 @@ class Machine:
         self.log_events += [fact.name for fact in self.pipeline.take().log_events]
 
     def persist(self) -> None:
-        """Write everything to the log, and commit it."""
+        """Append all proposed txns to the log, and commit them."""
         self.take()
         self.pipeline.committed(self.pipeline.last_proposed_zxid)
         self.take()
@@ -57,7 +57,7 @@ class Machine:
         return client
 
     def restart(self) -> "Machine":
-        """The pipeline of a server that was killed and has replayed this log."""
+        """Simulate a crash and restart: return a new `Machine` that has replayed this log."""
         successor = Machine(self.settings, now_ms=self.now_ms)
         for payload in self.log:
             successor.pipeline.replay(payload)
@@ -95,14 +95,14 @@ class Client:
         self.machine.pipeline.receive(self.connection, b"".join(encode(each) for each in wanted))
 
     def answers(self) -> list[Answer]:
-        """The replies since the last call. There must be no watch event among them."""
+        """Return the replies received since the previous call, asserting that there is no watch event among them."""
         received = self.received()
         found = [each for each in received if isinstance(each, Answer)]
         assert found == received
         return found
 
     def received(self) -> list[Answer | WatcherEvent]:
-        """The replies and watch events since the last call."""
+        """Return the replies and watch events received since the previous call."""
         raw = b"".join(self.connection.out)
         self.connection.out.clear()
         return list(self._frames(raw))

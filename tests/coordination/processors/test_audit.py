@@ -1,4 +1,4 @@
-"""Audit lines for successful and rejected changes, with the fields of ZooKeeper's AuditHelper."""
+"""Audit entries for successful and rejected writes, with the fields of ZooKeeper's AuditHelper."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ MINE = (Acl(31, "digest", "ann:6DNjxbmXY/TjDjKO7rZWTzLvAJY="),)
 
 
 class Server:
-    """A pipeline that commits everything at once."""
+    """A pipeline that commits every txn immediately."""
 
     def __init__(self, audit_user: str | None) -> None:
         self.pipeline = Pipeline(Settings(auth=AuthSettings(), audit_user=audit_user), 1_700_000_000_000)
@@ -31,7 +31,7 @@ class Server:
         return [fact.fields for fact in self.pipeline.take().log_events if fact.name == "audit"]
 
     def ask(self, *wanted: requests.Request) -> list[dict[str, Any]]:
-        """Send requests and return their audit lines, without the session."""
+        """Send requests and return their audit entries, without the session field."""
         self.pipeline.receive(self.connection, b"".join(encode(each) for each in wanted))
         lines = self.told()
         assert all(line.pop("session") == f"0x{self.connection.session_id:x}" for line in lines)

@@ -1,4 +1,6 @@
-"""What a leader decides for clients of its learners, and that a learner treats its clients as a single server does."""
+"""How a leader handles forwarded requests, and how a learner gives its clients the guarantees of a standalone
+server.
+"""
 
 from coordination.errors import SessionMovedError, UnimplementedError
 from coordination.processors.connection import REVALIDATING, PipelineOutput
@@ -24,7 +26,7 @@ def machine_with_session() -> Machine:
 
 
 def test_a_lone_check_is_rejected() -> None:
-    """ZOOKEEPER-2623: no member of ZooKeeper can read such a txn."""
+    """A check outside a multi must not become a txn, because ZooKeeper members cannot read it (ZOOKEEPER-2623)."""
     machine = machine_with_session()
     machine.pipeline.ensemble.learner_requests.decide(LEARNER, SESSION, 1, opcodes.CHECK, b"\0\0\0\1/\0\0\0\0", ())
     machine.persist()
@@ -32,7 +34,7 @@ def test_a_lone_check_is_rejected() -> None:
     assert (header.client_id, header.cxid, body) == (SESSION, 1, ErrorTxn(UnimplementedError.code))
 
 
-def test_a_request_from_the_last_member_does_not_overtake() -> None:
+def test_a_late_request_via_the_previous_member_is_rejected() -> None:
     machine = machine_with_session()
     learner_requests = machine.pipeline.ensemble.learner_requests
     assert learner_requests.revalidate(OTHER_LEARNER, SESSION, 4000)
@@ -41,8 +43,8 @@ def test_a_request_from_the_last_member_does_not_overtake() -> None:
     assert decode_entry(machine.log[-1])[1] == ErrorTxn(SessionMovedError.code)
 
 
-def test_the_end_of_a_session_with_many_ephemerals_stays_readable() -> None:
-    """ZOOKEEPER-4306: a txn beyond jute.maxbuffer ends the members of ZooKeeper."""
+def test_a_close_session_txn_with_many_ephemerals_stays_small() -> None:
+    """Apache ZooKeeper members fail on a txn larger than jute.maxbuffer (ZOOKEEPER-4306)."""
     machine = machine_with_session()
     learner_requests = machine.pipeline.ensemble.learner_requests
     for number in range(60):
@@ -55,7 +57,7 @@ def test_the_end_of_a_session_with_many_ephemerals_stays_readable() -> None:
 
 
 def leader_and_learner() -> tuple[Machine, Machine]:
-    """A learner whose leader has told it of a session and of the znode /a."""
+    """Return a leader and a learner that both have one session and the znode /a."""
     leader = machine_with_session()
     leader.client().call(create("/a"))
     machine = Machine()
@@ -66,7 +68,7 @@ def leader_and_learner() -> tuple[Machine, Machine]:
 
 
 def decide(leader: Machine, request: Forwarded) -> list[bytes]:
-    """The txn of a learner's request."""
+    """Have the leader process a forwarded request, and return the payloads of the resulting txns."""
     session_id, cxid, opcode, record, identities = request
     leader.pipeline.ensemble.learner_requests.decide(LEARNER, session_id, cxid, opcode, record, identities or ())
     leader.persist()
@@ -74,7 +76,7 @@ def decide(leader: Machine, request: Forwarded) -> list[bytes]:
 
 
 def connect(machine: Machine, *behind: requests.Request) -> Client:
-    """A client of the session, which sends its requests in the packet of its ConnectRequest."""
+    """Connect a client to the session, sending the requests `behind` in the same packet as its ConnectRequest."""
     client = Client(machine, machine.pipeline.opened(next(machine.keys), "127.0.0.1"))
     hello = frame(ConnectRequest(0, 0, 4000, SESSION, password_of(SESSION), False).encode())
     machine.pipeline.receive(client.connection, hello + b"".join(map(encode, behind)))
@@ -92,7 +94,8 @@ def test_requests_wait_until_the_leader_has_confirmed_the_session() -> None:
     _, machine = leader_and_learner()
     client = connect(machine, requests.GetData(1, "/a", False), requests.CloseSession(2))
     client.send(requests.GetData(3, "/a", False))
-    machine.pipeline.resume(client.connection)  # nothing is sent, so the socket layer may ask at any time
+    # there is no output to send, so the client port may call this at any time
+    machine.pipeline.resume(client.connection)
     assert client.connection.phase is REVALIDATING
     assert client.connection.out == []
     confirm(machine, client)
@@ -109,8 +112,8 @@ def test_the_newest_connection_keeps_the_session() -> None:
     assert (first.connection.closing, second.connection.closing) == (True, False)
 
 
-def test_a_txn_of_a_client_that_has_moved_answers_nothing_here() -> None:
-    """Many clients count their requests from 1 again after each reconnect."""
+def test_a_txn_for_a_request_via_the_previous_member_answers_no_local_request() -> None:
+    """Many clients restart their xids at 1 after each reconnect."""
     leader, machine = leader_and_learner()
     client = connect(machine, requests.Sync(1, "/a"), requests.SetData(2, "/a", b"new", -1))
     confirm(machine, client)
@@ -122,7 +125,7 @@ def test_a_txn_of_a_client_that_has_moved_answers_nothing_here() -> None:
     assert [(each.header.xid, each.header.err) for each in client.answers()] == [(1, 0), (2, 0)]
 
 
-def test_answers_in_another_order_disconnect_one_client() -> None:
+def test_out_of_order_txns_disconnect_only_the_affected_client() -> None:
     leader, machine = leader_and_learner()
     client = connect(machine, requests.Sync(1, "/a"), requests.SetData(2, "/a", b"new", -1))
     confirm(machine, client)
@@ -135,7 +138,7 @@ def test_answers_in_another_order_disconnect_one_client() -> None:
     assert machine.pipeline.tree.get("/a").data == b"new"
 
 
-def test_silence_is_only_what_a_learner_has_reported() -> None:
+def test_a_learners_session_expires_only_after_the_learner_reports_it_idle() -> None:
     leader, _ = leader_and_learner()
     leader.tick(5000)
     assert SESSION in leader.pipeline.sessions.by_id, "the learner has said nothing: it may be paused"

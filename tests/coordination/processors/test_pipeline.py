@@ -169,7 +169,7 @@ def test_a_long_list_of_children_is_encoded_once_until_it_changes(machine: Machi
 
 
 def test_requests_are_deferred_while_the_output_is_full(machine: Machine) -> None:
-    """A reply can be a thousand times larger than its request."""
+    """A reply can be a thousand times larger than its request, so the output must be bounded."""
     client = machine.client()
     client.call(requests.Create(1, opcodes.CREATE, "/big", bytes(400_000), OPEN_ACL, 0))
     client.send(
@@ -189,7 +189,7 @@ def test_requests_are_deferred_while_the_output_is_full(machine: Machine) -> Non
 
 
 @pytest.mark.parametrize("kind", ["getData", "multiRead"])
-def test_a_znode_that_a_waiting_write_makes_large_counts_as_large(machine: Machine, kind: str) -> None:
+def test_reply_size_estimates_include_writes_in_flight(machine: Machine, kind: str) -> None:
     client = machine.client()
     client.call(create("/a"))
     client.send(
@@ -227,7 +227,7 @@ def test_unexpectedly_large_replies_behind_a_write_end_the_connection(
     assert "/behind" in machine.pipeline.tree.nodes
 
 
-# --- how long requests took
+# --- latencies
 
 
 def test_reads_are_counted_and_slow_ones_are_timed(machine: Machine) -> None:
@@ -316,7 +316,7 @@ def test_an_undecodable_record_gets_an_error_reply(machine: Machine) -> None:
     assert client.call(create("/a"))[0].err == 0
 
 
-# --- frames that cannot be
+# --- invalid frames
 
 
 NONSENSE = (-5).to_bytes(4, "big", signed=True)
@@ -328,12 +328,12 @@ def test_an_invalid_frame_ends_the_connection_after_the_connect_response(machine
     machine.pipeline.receive(connection, frame(hello.encode()) + NONSENSE)
     machine.take()
     assert not connection.out
-    assert not connection.closing  # or the socket would be closed before the log has the session
+    assert not connection.closing  # otherwise the socket would close before the session is logged
     machine.pipeline.receive(connection, encode(requests.Exists(1, "/", False)))
     machine.persist()
     raw = b"".join(connection.out)
     welcome = decode_connect_response(raw, 4, len(raw))
-    assert len(raw) == 4 + int.from_bytes(raw[:4])  # and nothing behind it
+    assert len(raw) == 4 + int.from_bytes(raw[:4])  # nothing follows the ConnectResponse
     assert list(machine.pipeline.sessions.by_id) == [welcome.session_id]
     assert connection.closing
     assert "protocol_violation" in machine.log_events
@@ -360,7 +360,7 @@ def test_an_invalid_frame_ends_an_idle_connection_at_once(machine: Machine) -> N
     assert [answer.header.xid for answer in client.answers()] == [1]
 
 
-# --- authentication that says nothing
+# --- malformed authentication requests
 
 
 @pytest.mark.parametrize(("opcode", "body"), [(opcodes.AUTH, b""), (opcodes.SASL, b""), (opcodes.SASL, b"\xff" * 4)])

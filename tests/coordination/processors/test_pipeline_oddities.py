@@ -1,4 +1,4 @@
-"""Undocumented behaviour of ZooKeeper 3.9.5 that `tests/differential` has found."""
+"""Undocumented behaviour of ZooKeeper 3.9.5 that this server reproduces. `tests/differential` found these cases."""
 
 import pytest
 
@@ -87,7 +87,7 @@ def test_in_a_multi_the_mode_is_checked_before_the_opcode(machine: Machine) -> N
     body = client.call(requests.Multi(1, parts)).body
     types = []
     for path in (b"/container", b"/plain", b"/too"):
-        at = body.index(path) - 4 - 9  # a header of 9 bytes and the length of the path stand in front
+        at = body.index(path) - 4 - 9  # a 9-byte header and the path's length precede it
         types.append(int.from_bytes(body[at : at + 4]))
     assert types == [opcodes.CREATE2] * 3
     assert set(machine.pipeline.tree.containers) == {"/container", "/too"}
@@ -115,12 +115,12 @@ def test_a_multi_read_sets_no_watches(machine: Machine) -> None:
     assert xids(client.received()) == [3, 4]
 
 
-# --- counters at their end
+# --- counter overflow
 
 
 @pytest.mark.parametrize("digests", [False, True])
 def test_the_last_sequence_number_is_2147483647(digests: bool) -> None:
-    """After that the count of creations stays the same, and so does the name."""
+    """After this number the creation count stops increasing, so the next sequential name is the same."""
     machine = Machine(Settings(min_session_timeout_ms=100, digest_enabled=digests))
     machine.pipeline.finish_recovery()
     client = machine.client()

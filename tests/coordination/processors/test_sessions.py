@@ -80,7 +80,7 @@ def test_sessions_with_a_high_cost_expire_in_several_steps() -> None:
 
 
 def test_many_sessions_expire_in_several_steps() -> None:
-    """Other clients are served between the steps."""
+    """Expiry is split into steps so that other clients can be served in between."""
     table = SessionTracker(1)
     sessions = [table.track(i, 1000, 0) for i in range(1, EXPIRED_MAX * 2 + 11)]
     sessions[3].touched_ms = 500
@@ -104,14 +104,14 @@ def test_after_a_restart_every_session_has_its_full_timeout() -> None:
 def test_session_ids_are_unique() -> None:
     table = SessionTracker(first_session_id(1_700_000_000_000))
     first = table.new_id()
-    table.track(first + 10, 1000, 0)  # seen in the log
+    table.track(first + 10, 1000, 0)  # an id found in the log
     assert table.new_id() == first + 11
     assert 0 < first < 1 << 56
     assert first_session_id(1_700_000_000_001) > first_session_id(1_700_000_000_000)
 
 
 def test_passwords_are_zookeepers() -> None:
-    """A session id with the password that Apache ZooKeeper 3.9.5 derives from it."""
+    """The expected password is the one that Apache ZooKeeper 3.9.5 derives from this session id."""
     assert password_of(0x1000026A63600CA).hex() == "f47edb9cf79666a0d719e5971479fccf"
 
 
@@ -121,7 +121,7 @@ def test_passwords_are_zookeepers() -> None:
     st.lists(st.integers(50, 500), min_size=4, max_size=4),
 )
 def test_against_a_table_without_buckets(moves: list[tuple[int, int, bool]], timeouts: list[int]) -> None:
-    """No session expires early, and none later than one bucket."""
+    """Compared with exact deadlines, no session expires early, and none expires more than one bucket late."""
     table = SessionTracker(1)
     sessions: dict[int, Session] = {i: table.track(i, timeout, 0) for i, timeout in enumerate(timeouts)}
     now = 0
@@ -171,8 +171,8 @@ def test_sessions_with_many_ephemerals_expire_in_several_steps(machine: Machine)
     assert left == [2, 1, 0]
 
 
-def test_a_storm_of_clients_is_spread_in_time() -> None:
-    """connection_throttle_tokens=2, and one comes back each 100 ms."""
+def test_the_connection_throttle_spreads_out_a_connection_storm() -> None:
+    """The bucket holds two tokens (connection_throttle_tokens), and gains one every 100 ms."""
     machine = Machine(Settings(connect_tokens=2, connect_fill_ms=100, connect_fill_count=1))
     came = []
     for ms in (0, 0, 0, 99, 1, 0, 1000, 0, 0):

@@ -1,4 +1,4 @@
-"""Watches: one-shot, persistent and recursive ones, and events for many clients at once."""
+"""One-shot, persistent and recursive watches, and the events that they trigger."""
 
 from collections.abc import Hashable
 from typing import Any, cast
@@ -64,7 +64,7 @@ STEPS = st.one_of(
 @settings(max_examples=50)
 @given(st.lists(STEPS, max_size=30))
 def test_against_a_plain_set(steps: list[tuple[str, str, int, int]]) -> None:
-    """The model is a set of (path, watcher, mode)."""
+    """Compare the watch table with a simple model: a set of (path, watcher, mode)."""
     table: WatchTable[int] = WatchTable()
     twin: set[tuple[str, int, int]] = set()
     for what, path, who, mode in steps:
@@ -89,7 +89,7 @@ def test_against_a_plain_set(steps: list[tuple[str, str, int, int]]) -> None:
 
 
 class Watcher:
-    """A connection that fails the test when it is compared with another one."""
+    """A fake connection that fails the test if it is compared with another one for equality."""
 
     def __init__(self) -> None:
         self.out: list[bytes] = []

@@ -23,7 +23,7 @@ from coordination.tls import TlsSettings, settings_from
 from coordination.wire import opcodes, requests
 from coordination.wire.records import OPEN_ACL
 
-# A connection that is answered within this was not harmed; a loaded machine is slow, too.
+# A client counts as unaffected if it gets its replies within this time. The limit allows for a loaded machine.
 UNHARMED_S = 5.0
 SESSIONLESS_MS = 700
 
@@ -56,7 +56,7 @@ def server_identity(authority: trustme.CA) -> trustme.LeafCert:
 
 @pytest.fixture(scope="session")
 def stores(tmp_path_factory: pytest.TempPathFactory, authority: trustme.CA, server_identity: trustme.LeafCert) -> Path:
-    """A directory of key stores and trust stores in all formats, valid and invalid. Their password is sesame."""
+    """A directory of valid and invalid key stores and trust stores in all formats. Their password is "sesame"."""
     tmp_path = tmp_path_factory.mktemp("stores")
     server_identity.private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
     server_identity.private_key_pem.write_to_path(tmp_path / "key.pem")
@@ -80,7 +80,7 @@ def stores(tmp_path_factory: pytest.TempPathFactory, authority: trustme.CA, serv
 
 
 def tls_settings(stores: Path, **values: str) -> TlsSettings:
-    """TLS settings from keys of zoo.cfg, with `_` for a dot. FILE stands for the directory `stores`."""
+    """Build TLS settings from `ssl.*` keys, written with `_` for dots. "FILE" in a value is replaced by `stores`."""
     default = {"keyStore_location": "FILE/server.pem", "trustStore_location": "FILE/ca.pem"}
     named = {
         "ssl." + key.replace("_", "."): value.replace("FILE", str(stores))
@@ -119,7 +119,7 @@ def room_for_descriptors() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def abused(tmp_path_factory: pytest.TempPathFactory, room_for_descriptors: None) -> Iterator[Server]:
-    """A server without a limit of connections, which soon closes those without a session."""
+    """A server without a connection limit, and with a short timeout for connections that have no session."""
     config = tmp_path_factory.mktemp("abused") / "zoo.cfg"
     config.write_text(f"maxClientCnxns=0\nnio.sessionlessCnxnTimeout={SESSIONLESS_MS}\n")
     with serve(options=["--config", str(config), "--4lw", "all"]) as running:
@@ -142,10 +142,10 @@ def assert_unharmed(client: RawClient) -> None:
 
 
 def plain(server: Server, stack: ExitStack) -> socket.socket:
-    """A connection that has sent nothing."""
+    """Open a TCP connection to the server without sending anything."""
     return stack.enter_context(socket.create_connection(("127.0.0.1", server.port), 20))
 
 
 def to_the_end(sock: socket.socket) -> bytes:
-    """Everything that the server sends until it closes the connection."""
+    """Read from the socket until the server closes the connection, and return all bytes."""
     return b"".join(iter(lambda: sock.recv(65536), b""))

@@ -1,11 +1,11 @@
-"""Clients of a simulated ensemble, whose members serve them with the real pipeline.
+"""Simulated clients for the simulated ensemble, served by the real request pipeline.
 
-A client sends random pipelines of requests, moves to another member in the middle of them, and connects again before
-its last attempt was answered. Members are killed, cut off and paused meanwhile. Each reply is checked:
+A client sends random batches of pipelined requests, moves to another member in the middle of a batch, and reconnects
+before its previous attempt was answered. Meanwhile members are killed, partitioned and paused. The simulation checks:
 
-* replies come in the order of the requests, and each belongs to its request;
-* a client reads what it has written on the same connection, and never an older state than it has seen;
-* a session lives as long as its client.
+* Replies arrive in request order, and each one matches its request.
+* A client reads its own writes on the same connection, and never sees an older state than it has already seen.
+* The session of a live client never expires.
 """
 
 from collections.abc import Callable
@@ -27,16 +27,16 @@ from tests.coordination.zab.simulated_member import SimulatedMember, Violation
 WALL_MS = 1_700_000_000_000
 SESSION_TIMEOUT_MS = 1500
 MISTAKES = ("answers_out_of_order", "revalidation_unasked")
-"""What a member logs when another one breaks the order of its answers."""
+"""The log events that a member writes when another member's replies arrive out of order."""
 
 
 class ServingMember(SimulatedMember):
-    """A member that serves clients."""
+    """A simulated member with a real `Pipeline`, so that it can serve clients."""
 
     pipeline: Pipeline
     served: MemberPipeline
     held: list[Callable[[], None]] | None = None
-    """While the process is paused: what has happened to it since."""
+    """While the member is paused, the events that will run when it resumes; otherwise None."""
     _now_ms = 0
 
     def start(self, now_ms: int) -> None:
@@ -70,7 +70,7 @@ class ServingMember(SimulatedMember):
 
 
 class Socket:
-    """One connection of a client. Bytes arrive in order, after a while."""
+    """A simulated client connection. It delivers bytes in order, after a random delay."""
 
     def __init__(self, client: "SimulatedClient", member: ServingMember) -> None:
         self.client = client
@@ -81,11 +81,11 @@ class Socket:
         self.arrives_ms = [0, 0]
         self.is_open = True
         self.version: int | None = None
-        """Of the client's znode, after its last write on this connection."""
+        """The version of the client's znode after its last write on this connection."""
 
 
 class SimulatedClient:
-    """Writes to a znode of its own, so that it knows what it must read."""
+    """A client that writes only to its own znode, so that it can predict what it must read."""
 
     def __init__(self, simulation: "ServingSimulation", number: int) -> None:
         self.simulation = simulation
@@ -94,10 +94,10 @@ class SimulatedClient:
         self.session: ConnectResponse | None = None
         self.socket: Socket | None = None
         self.tried: SimulatedMember | None = None
-        """The member that it connected to last."""
+        """The member that this client last tried to connect to."""
         self.last_zxid = 0
         self.version = -1
-        """The newest version of its znode that it has seen."""
+        """The highest version of its znode that this client has seen."""
         self.answered = 0
         self.names = 0
         self.heard_ms = 0
@@ -105,7 +105,7 @@ class SimulatedClient:
     # --- sending
 
     def act(self) -> None:
-        """Do something now, and again after a while."""
+        """Send requests or reconnect, and schedule the next action."""
         socket, chance = self.socket, self.random.random()
         now_ms = self.simulation.now_ms
         if socket is None or now_ms - self.heard_ms > SESSION_TIMEOUT_MS // 3 or chance < 0.1:
@@ -115,11 +115,11 @@ class SimulatedClient:
         self.simulation.after(self.random.choice((1, 3, 20, 100)), self.act)
 
     def connect(self) -> None:
-        """Move to another member. Often the old connection is closed later, or the next requests follow at once."""
+        """Move to another member. The old connection may close late, and requests may precede the ConnectResponse."""
         old, self.heard_ms = self.socket, self.simulation.now_ms
         if old is not None:
             self.simulation.after(self.random.choice((0, 0, 50)), lambda: self.simulation.hang_up(old))
-        # As real clients do, it does not try the same member again and again, which may be paused.
+        # Like a real client, do not retry the same member, which may be paused.
         member = self.random.choice([each for each in self.simulation.members.values() if each is not self.tried])
         self.tried = member
         assert isinstance(member, ServingMember)
@@ -155,7 +155,7 @@ class SimulatedClient:
     def receive(self, socket: Socket, data: bytes) -> None:
         for event in socket.protocol.receive_data(data):
             if socket is not self.socket:
-                continue  # the client has given this connection up
+                continue  # the client has abandoned this connection
             self.heard_ms = self.simulation.now_ms
             if isinstance(event, ConnectResponse):
                 if not event.session_id:
@@ -171,7 +171,7 @@ class SimulatedClient:
         if isinstance(request, requests.Delete):
             expected = -101
         elif isinstance(request, requests.Create) and request.path == self.path and answer.err == -110:
-            expected = -110  # an earlier attempt has succeeded, and its answer was lost
+            expected = -110  # an earlier attempt succeeded, but its reply was lost
         if answer.err != expected:
             raise Violation(f"{request!r} was answered with {answer.err}")
         if isinstance(request, requests.Create):
@@ -209,7 +209,7 @@ class ServingSimulation(Simulation):
             self.after(self.random.randint(500, 1500), client.act)
 
     def _load(self) -> None:
-        """The clients write."""
+        """Generate no synthetic load: the simulated clients do the writing."""
 
     # --- members
 
@@ -276,7 +276,7 @@ class ServingSimulation(Simulation):
         super()._crash(member)
 
     def _carry_out(self, member: SimulatedMember) -> None:
-        """A turn of the server loop."""
+        """Run the member's pending work, like one turn of the server loop."""
         assert isinstance(member, ServingMember)
         while member.peer is not None:
             member.decide_requests()
@@ -291,7 +291,7 @@ class ServingSimulation(Simulation):
                 return
 
     def _carry_out_one(self, member: SimulatedMember, output: PeerOutput) -> None:
-        """What a turn sends to one member leaves together, and is read in one turn there."""
+        """Combine a turn's packets for each connection, so that the receiver reads them in one turn."""
         together: dict[int, bytes] = {}
         for connection, data in output.send:
             together[connection] = together.get(connection, b"") + data
@@ -301,7 +301,7 @@ class ServingSimulation(Simulation):
     # --- clients
 
     def send(self, socket: Socket, data: bytes) -> None:
-        """From a client to its member."""
+        """Send bytes from a client to the member that it is connected to."""
         member = socket.member
 
         def arrive(_: QuorumPeer) -> None:
@@ -316,7 +316,7 @@ class ServingSimulation(Simulation):
             self._event(member, self._arrival_ms(socket, 0), arrive)
 
     def hang_up(self, socket: Socket) -> None:
-        """A client closes its connection."""
+        """Close a connection from the client's side."""
 
         def close(_: QuorumPeer) -> None:
             if socket.connection is not None and socket.member.connections.pop(socket.connection, None):
@@ -327,7 +327,7 @@ class ServingSimulation(Simulation):
         socket.is_open = socket.is_open and member_lives
 
     def _reply(self, member: ServingMember, connection: Connection) -> None:
-        """What the client port does with a connection's output."""
+        """Send a connection's output to its client, as `ClientPort` does."""
         socket = member.connections.get(connection)
         if socket is None:
             return
@@ -354,7 +354,7 @@ class ServingSimulation(Simulation):
         self.after(self._arrival_ms(socket, 1), end)
 
     def _arrival_ms(self, socket: Socket, direction: int) -> int:
-        """The delay of the next bytes, which do not overtake those before them."""
+        """Return a random delay for the next bytes, long enough that they do not overtake earlier ones."""
         arrives_ms = max(socket.arrives_ms[direction], self.now_ms + self._delay_ms())
         socket.arrives_ms[direction] = arrives_ms
         return arrives_ms - self.now_ms

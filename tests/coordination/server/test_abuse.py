@@ -1,6 +1,6 @@
-"""Misbehaving clients harm neither a well-behaved one nor the server's memory, and no client takes more than its share.
+"""Misbehaving clients cannot starve other clients or exhaust the server's memory.
 
-`ABUSE_SIZE=1 pytest tests/coordination/server/test_abuse.py` runs the tests in full size: 5,000 connections and 10,000
+`ABUSE_SIZE=1 pytest tests/coordination/server/test_abuse.py` runs the tests at full size: 5,000 connections and 10,000
 watches.
 """
 
@@ -42,7 +42,7 @@ def test_silent_connections_are_closed_after_a_while(abused: Server) -> None:
     with RawClient(abused.port, 60_000) as other, ExitStack() as stack:
         before = rss_bytes(abused)
         silent = []
-        for n in range(CONNECTIONS):  # each at once: the server ends it soon
+        for n in range(CONNECTIONS):  # send immediately, before the server's timeout closes the connection
             silent.append(plain(abused, stack))
             silent[-1].sendall((b"", b"\0", b"\0\0\0\x2c", b"\0\0\0\x2c" + bytes(20))[n % 4])
         assert_unharmed(other)
@@ -54,7 +54,7 @@ def test_silent_connections_are_closed_after_a_while(abused: Server) -> None:
 
 def test_short_connections_leak_no_memory(abused: Server) -> None:
     with ExitStack() as stack:
-        plain(abused, stack)  # the one at the head of those that have said nothing
+        plain(abused, stack)  # stays at the head of the queue of connections without a session
         other = stack.enter_context(RawClient(abused.port))
         for _ in range(CONNECTIONS):
             socket.create_connection(("127.0.0.1", abused.port), 20).close()
@@ -84,7 +84,7 @@ def test_many_clients_watch_one_znode(abused: Server) -> None:
 
 
 def test_a_client_with_many_waiting_requests_is_read_from_again_after_a_broadcast(abused: Server) -> None:
-    """The server stops reading from a client with too many waiting requests. The replies leave in a broadcast."""
+    """The server stops reading from a client with too many queued requests, and must resume after a broadcast."""
     with RawClient(abused.port, 60_000) as writer, ExitStack() as stack:
         create(writer, "/shouted")
         for _ in range(CONNECTIONS_MIN):
@@ -96,7 +96,7 @@ def test_a_client_with_many_waiting_requests_is_read_from_again_after_a_broadcas
 
 
 def test_a_deferred_write_takes_effect_without_further_input(abused: Server) -> None:
-    """What was put off goes on without a word from anybody."""
+    """Deferred requests are processed even if no client sends anything more."""
     with RawClient(abused.port, 60_000) as client:
         owned = [
             requests.Create(1, opcodes.CREATE, f"/owned{n}", b"", OPEN_ACL, opcodes.EPHEMERAL) for n in range(1000)
@@ -112,7 +112,7 @@ def test_a_deferred_write_takes_effect_without_further_input(abused: Server) -> 
 
 
 def await_answer(client: RawClient) -> None:
-    """Wait until a reply begins to arrive, without reading it. The server then holds as much output as it will."""
+    """Wait for the first byte of a reply without consuming it. By then the server's buffers are at their peak."""
     client.sock.recv(1, socket.MSG_PEEK)
 
 
@@ -127,7 +127,7 @@ def test_clients_that_do_not_read_replies(abused: Server) -> None:
         for reader in readers:
             await_answer(reader)
         assert_unharmed(other)
-        # 10 x 200 x 500,000 bytes were asked for.
+        # The clients requested 10 x 200 x 500,000 bytes.
         assert rss_bytes(abused) - before < 60 << 20
         assert_unharmed(other)
 
@@ -140,7 +140,7 @@ def test_a_watcher_that_does_not_read_delays_nobody_else(abused: Server) -> None
         before = rss_bytes(abused)
         for _ in range(30):
             assert other.error_codes(*[requests.SetData(1, path, b"", -1)] * 100) == [0] * 100
-        assert rss_bytes(abused) - before < 40 << 20  # of 60 MB
+        assert rss_bytes(abused) - before < 40 << 20  # the events total 60 MB
         assert_unharmed(other)
         assert other.error_codes(requests.Delete(1, path, -1)) == [0]
         assert watcher.session is not None
@@ -150,7 +150,7 @@ def test_a_watcher_that_does_not_read_delays_nobody_else(abused: Server) -> None
 
 
 def test_small_requests_with_large_replies_use_limited_memory(abused: Server) -> None:
-    """A multi read can ask for one znode thousands of times, and many connections can do so at once."""
+    """A multi read can fetch the same znode thousands of times, and many connections can do so at once."""
     with RawClient(abused.port, 60_000) as other, ExitStack() as stack:
         create(other, "/larger", b"x" * 700_000)
         before = rss_bytes(abused)
@@ -161,10 +161,10 @@ def test_small_requests_with_large_replies_use_limited_memory(abused: Server) ->
         for reader in readers:
             reader.sock.sendall(ask)
         for reader in readers:
-            with suppress(ConnectionError):  # one that holds too much is closed
+            with suppress(ConnectionError):  # the server disconnects a client with too much buffered output
                 await_answer(reader)
         assert_unharmed(other)
-        # 25 x 5 x 14 MB were asked for; 256 MiB may be held.
+        # The clients requested 25 x 5 x 14 MB, and the server may buffer 256 MiB.
         assert rss_bytes(abused) - before < 330 << 20
         assert_unharmed(other)
         assert other.error_codes(requests.Delete(1, "/larger", -1)) == [0]
@@ -186,7 +186,7 @@ def client(of: Pipeline, key: int) -> Client:
     return Client(Socket(), "127.0.0.1", key, connection)  # type: ignore[arg-type]
 
 
-# --- turns
+# --- the fair queue
 
 
 def test_expensive_clients_wait_and_are_served_one_per_turn() -> None:
@@ -196,7 +196,7 @@ def test_expensive_clients_wait_and_are_served_one_per_turn() -> None:
     assert not fair_queue.add_if_expensive(cheap, EXPENSIVE_NS - 1)
     assert fair_queue.add_if_expensive(costly, EXPENSIVE_NS)
     assert fair_queue.add_if_expensive(full, 0)
-    assert not fair_queue.add_if_expensive(costly, EXPENSIVE_NS), "it rests already"
+    assert not fair_queue.add_if_expensive(costly, EXPENSIVE_NS), "it is already queued"
     assert fair_queue
     assert [fair_queue.next(), fair_queue.next(), fair_queue.next()] == [costly, full, None]
     assert not fair_queue
@@ -218,7 +218,7 @@ def test_a_session_with_unread_requests_does_not_expire() -> None:
     ]
 
 
-# --- what was not taken
+# --- send buffers
 
 
 def test_all_buffers_have_a_common_limit_and_the_longest_waiting_goes_first(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -227,7 +227,7 @@ def test_all_buffers_have_a_common_limit_and_the_longest_waiting_goes_first(monk
     first, second, third = (client(machine, key) for key in (1, 2, 3))
     held.keep(first, b"x" * 40, 0)
     held.keep(second, b"x" * 40, 0)
-    held.keep(first, b"x" * 30, 0)  # it took a little, and is still the one that waits longest
+    held.keep(first, b"x" * 30, 0)  # it read a little, but has still waited longest
     held.keep(third, b"x" * 50, 0)
     gone = []
     for each in held.over_limit(third):
@@ -239,7 +239,7 @@ def test_all_buffers_have_a_common_limit_and_the_longest_waiting_goes_first(monk
     assert list(held.over_limit(first)) == []
 
 
-# --- lines
+# --- log rate limits
 
 
 def test_log_events_that_clients_cause_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -267,7 +267,8 @@ def test_log_events_that_clients_cause_are_limited(monkeypatch: pytest.MonkeyPat
 def test_the_identities_of_a_connection_are_limited() -> None:
     auth = ConnectionAuth(AuthSettings(), "127.0.0.1")
     verdicts = [auth.auth("digest", b"u%d:p" % number) for number in range(IDENTITIES_MAX)]
-    assert [each.code for each in verdicts] == [0] * (IDENTITIES_MAX - 1) + [-115]  # the first one is its address
+    # the connection's IP address is its first identity
+    assert [each.code for each in verdicts] == [0] * (IDENTITIES_MAX - 1) + [-115]
     assert verdicts[-1].close
     assert "which is the limit" in verdicts[-1].why
 
@@ -281,7 +282,7 @@ def tree_of(*paths: str) -> DataTree:
 
 @pytest.mark.parametrize("searched", [requests.GetAllChildrenNumber(2, "/none"), requests.GetEphemerals(2, "/none")])
 def test_searches_count_against_the_output_limit(searched: requests.Request) -> None:
-    """Two thousand of them fit into one receive. Each looks at every znode, and its reply is tiny."""
+    """One read can hold 2,000 such requests. Each of them scans every znode but has a tiny reply."""
     machine = pipeline()
     connection = machine.opened(1, "127.0.0.1")
     machine.receive(connection, frame(ConnectRequest(0, 0, 10_000, 0, bytes(16)).encode()))

@@ -1,4 +1,4 @@
-"""The admin server and /metrics: fields like ZooKeeper's, and protection against other web pages."""
+"""The admin server and /metrics: compatibility with ZooKeeper's fields, and protection against malicious web pages."""
 
 import http.client
 import json
@@ -53,7 +53,7 @@ class Running(NamedTuple):
             connection.close()
 
     def use(self) -> None:
-        """Create a session and read, so that there is something to count."""
+        """Open a session and read a znode, so that the statistics are not empty."""
         client = KazooClient(self.server.connect, timeout=10)
         client.start(10)
         client.get("/a")
@@ -65,7 +65,7 @@ class Running(NamedTuple):
 
 
 def started(tmp_path: Path, **settings: str) -> tuple[list[str], Path]:
-    """Options for `serve` with both ports, and the path of the log."""
+    """Write a zoo.cfg that enables both HTTP ports. Return the options for `serve` and the path of the server log."""
     given = {"admin.enableServer": "true", "admin.serverPort": "0", "metricsProvider.className": PROMETHEUS}
     given |= {"metricsProvider.httpPort": "0", **{key.replace("__", "."): value for key, value in settings.items()}}
     config, log = tmp_path / "zoo.cfg", tmp_path / "log"
@@ -98,7 +98,7 @@ def on(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 
 def fields(value: Any) -> Any:
-    """Names and types of the fields, without ids and paths."""
+    """Reduce a JSON value to its field names and types, replacing keys that are ids or paths with "*"."""
     if isinstance(value, dict):
         return {("*" if re.fullmatch(r"\d+|/\w*", key) else key): fields(each) for key, each in value.items()}
     if isinstance(value, list):

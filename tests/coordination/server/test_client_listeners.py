@@ -1,4 +1,4 @@
-"""The client ports of a server process: TLS and plain clients, new certificates, and clients that cannot connect."""
+"""The client ports of a real server process: TLS and plain clients, certificate reloading, and rejected clients."""
 
 import io
 import json
@@ -33,7 +33,7 @@ AUTHORITY = trustme.CA()
 
 
 def write_identity(path: Path, *names: str) -> None:
-    """Replace the certificate in one step, as programs that renew certificates do."""
+    """Atomically replace the server's certificate, as certificate renewal tools do."""
     new = path.with_suffix(".new")
     AUTHORITY.issue_cert(*names).private_key_and_cert_chain_pem.write_to_path(new)
     new.rename(path)
@@ -87,7 +87,7 @@ def connect(server: Server, context: ssl.SSLContext | None = None) -> socket.soc
 
 
 def end_of(sock: socket.socket) -> bool:
-    """Whether the server has closed the connection."""
+    """Return True if the server has closed the connection."""
     try:
         return sock.recv(1) == b""
     except (ConnectionError, ssl.SSLError):
@@ -99,7 +99,7 @@ def facts(server: Server, event: str) -> list[dict[str, Any]]:
     return [each for each in found if each["event"] == event]
 
 
-def test_one_port_takes_tls_and_plain_clients(server: Server) -> None:
+def test_port_unification_accepts_tls_and_plain_clients(server: Server) -> None:
     assert ask(connect(server), b"ruok") == b"imok"
     assert ask(connect(server, client_context()), b"ruok") == b"imok"
     assert facts(server, "serving_tls")[0]["port"] == server.port
@@ -181,22 +181,22 @@ def test_a_missing_data_directory_is_rejected_without_autocreate(tmp_path: Path)
         ("0.0.0.0", {"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"}, False, []),
     ],
 )
-def test_who_reaches_a_port_is_said_where_it_may_surprise(
+def test_a_loopback_only_or_unprotected_port_is_logged(
     host: str, settings: dict[str, str], tls: bool, events: list[str]
 ) -> None:
     config = build({"clientPort": "2181", "clientPortAddress": host, **settings} if settings else {}, {}, IN_MEMORY)
-    bound = cast("socket.socket", SimpleNamespace(getsockname=lambda: (host, 2181)))  # nothing listens there
+    bound = cast("socket.socket", SimpleNamespace(getsockname=lambda: (host, 2181)))  # a fake: no port is opened
     said = io.StringIO()
     report_reach([Listener(bound, cast("Any", object()) if tls else None)], config, ServerLog(stream=said))
     assert [json.loads(line)["event"] for line in said.getvalue().splitlines()] == events
 
 
-def test_clients_of_the_tls_port_are_who_their_certificates_say(tmp_path: Path) -> None:
+def test_the_secure_port_identifies_clients_by_their_certificates(tmp_path: Path) -> None:
     with running(tmp_path, secureClientPort="0") as server:
         port = facts(server, "serving_tls")[0]["port"]
         with socket.create_connection(("127.0.0.1", port), 10) as plain:
             plain.sendall(frame(ConnectRequest(0, 0, 4000, 0, bytes(16)).encode()))
-            while plain.recv(100):  # an alert perhaps, then the end
+            while plain.recv(100):  # possibly a TLS alert, then EOF
                 pass
         stranger = ssl.create_default_context()
         AUTHORITY.configure_trust(stranger)
@@ -208,7 +208,7 @@ def test_clients_of_the_tls_port_are_who_their_certificates_say(tmp_path: Path) 
             assert address == ("ip", "127.0.0.1")
             assert certificate[0] == "x509"
             assert certificate[1].startswith("CN=ann,")
-            os.write(client.sock.fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))  # no TLS record of this connection
+            os.write(client.sock.fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))  # a TLS record that cannot be decrypted
             assert end_of(client.sock)
         with pytest.raises((ssl.SSLError, ConnectionError)):
             connect(server, client_context())  # the plain port

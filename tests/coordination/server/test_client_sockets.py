@@ -1,4 +1,4 @@
-"""Client sockets: what waits to be sent, broadcasts to many of them, and the lingering close."""
+"""Client sockets: send buffers, parallel sends to many clients, and lingering close."""
 
 import errno
 import socket
@@ -35,7 +35,7 @@ def client() -> Iterator[Client]:
 
 
 def keep(buffers: SendBuffers, client: Client, event: bytes) -> None:
-    """Add an event for a client whose socket is full."""
+    """Buffer an event for a client whose socket is full."""
     client.connection.out.append(event)
     buffers.keep(client, client.unsent, 0)
 
@@ -48,7 +48,7 @@ def test_buffered_data_keeps_its_order_and_is_counted(client: Client) -> None:
     assert (client.unsent, bytes(client.unsent_next), client.connection.out) == (b"begun", b"firstsecond", [])
     assert client.unsent_bytes == 16
     buffers.sent(client)
-    assert client.unsent_bytes == 11  # what stands behind it is not sent yet
+    assert client.unsent_bytes == 11  # the queued events are still unsent
     buffers.forget(client)
     assert client.unsent_bytes == 0
 
@@ -100,7 +100,7 @@ def pairs() -> Iterator[list[tuple[Client, socket.socket]]]:
 
 @dataclass(eq=False)
 class Output:
-    """The parts of a connection that a broadcast uses."""
+    """A stand-in for `Connection`, with only the attributes that `Broadcast` uses."""
 
     key: int
     out: list[Any] = field(default_factory=list)
@@ -138,7 +138,7 @@ def test_bytes_that_a_socket_does_not_take_stay_in_the_output(
     assert 0 < len(rest) < len(much)
     assert sent == len(much) + 3 - len(rest) + 5
     send(broadcast, slow)
-    assert b"".join(slow.connection.out) == rest  # it is full: nothing moves, nothing is lost
+    assert b"".join(slow.connection.out) == rest  # the socket is full: nothing is sent, and nothing is lost
     got = b""
     while len(got) + len(rest) < len(much) + 3:
         got += peer.recv(1 << 20)
@@ -178,13 +178,13 @@ def test_closed_tls_and_slow_clients_are_skipped(
 
 
 def test_nothing_is_sent_after_an_error(pairs: list[tuple[Client, socket.socket]]) -> None:
-    """The caller goes on after an error, so a late thread must not send anything."""
+    """The caller continues after an error, so a thread that starts late must not send anything."""
     (bad, _), (fine, _) = pairs[:2]
     bad.connection.out += [None]
     fine.connection.out += [b"hello"]
     batch = _Batch({each.connection.key: each for each in (bad, fine)}, [bad.connection, fine.connection])
     batch.work()
-    batch.work()  # the late one
+    batch.work()  # a thread that starts late
     assert isinstance(batch.error, TypeError)
     assert fine.connection.out == [b"hello"]
 
@@ -262,7 +262,7 @@ def test_a_client_that_does_not_close_has_limited_time(
     assert freed == [True]
 
 
-def test_a_client_that_goes_on_sending_is_cut_off(
+def test_a_client_that_keeps_sending_is_disconnected(
     poller: Poller, pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_sockets, "DRAIN_BYTES_MAX", 3000)
@@ -290,7 +290,7 @@ def test_the_oldest_socket_is_closed_when_there_are_too_many(poller: Poller, mon
 
 
 class FullListener(socket.socket):
-    """A listener that lacks descriptors while `full` is set."""
+    """A listener whose `accept` fails with EMFILE while `full` is True."""
 
     full = True
 
@@ -313,7 +313,7 @@ def test_accepting_resumes_after_a_lack_of_descriptors(poller: Poller, comes_bac
         assert [fd for fd, _ in poller.ready()] == [listener.fileno()]
         assert list(acceptor.accept(listener.fileno(), 5000)) == []
         assert refused == ["Too many open files"]
-        assert poller.ready() == []  # a listener that is always readable would keep the server busy
+        assert poller.ready() == []  # polling a listener that stays readable would make the server spin
         assert acceptor.next_deadline() == 5000 + RETRY_MS
         listener.full = False
         if comes_back_by == "room":

@@ -1,4 +1,4 @@
-"""Three server processes as one ensemble: what its clients see while members die and come back."""
+"""An ensemble of real server processes: what its clients see while members crash and restart."""
 
 import shutil
 import socket
@@ -30,7 +30,7 @@ def three() -> Iterator[apache.Ensemble]:
 
 @contextmanager
 def client(member: apache.Member, resumed: ephemeral_owner.EphemeralOwner | None = None) -> Iterator[KazooClient]:
-    """A client of one member; `resumed`: the client whose session it takes over."""
+    """Connect a client to one member. If `resumed` is given, the client takes over that process's session."""
     session = None if resumed is None else (resumed.session_id, resumed.password.reveal())
     found = KazooClient(member.connect, timeout=20, client_id=session)
     found.start(TIMEOUT_S)
@@ -61,7 +61,7 @@ def test_a_session_moves_with_its_ephemerals(three: apache.Ensemble) -> None:
     first, second, third = three.members
     gone = threading.Event()
     with ephemeral_owner.start(first.connect, "/moved", session_timeout_ms=20_000) as held, client(third) as watcher:
-        held.kill()  # its session lives on
+        held.kill()  # its session stays alive
         watcher.sync("/")
         assert watcher.exists("/moved", lambda event: gone.set())
         with client(second, held) as moved:
@@ -84,7 +84,7 @@ def test_a_session_expires_on_every_member(three: apache.Ensemble) -> None:
 
 
 def test_no_acknowledged_write_is_lost_when_the_leader_dies(three: apache.Ensemble) -> None:
-    """The client of a survivor writes on. What it was told is there, on every member."""
+    """A follower's client keeps writing during the failover. Every acknowledged write must be on every member."""
     leader = three.leader()
     survivor = next(member for member in three.members if member is not leader)
     acknowledged = set()
@@ -96,7 +96,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_dies(three: apache.Ensemb
             try:
                 acknowledged.add(writer.retry(writer.create, f"/kept/{number}").rpartition("/")[2])
             except KazooException:
-                pass  # it may have happened or not
+                pass  # the outcome of this write is unknown
     assert len(acknowledged) > 60
     leader.restart()
     for member in three.members:
@@ -151,7 +151,7 @@ def await_line(member: apache.Member, event: str) -> None:
 
 
 def members_at(home: Path, hosts: list[str], ids: list[int], settings: dict[str, str]) -> list[apache.Member]:
-    """Return members that are not started. Each has its own ports in the line of its id, as in containers."""
+    """Create members without starting them. Each sees its own ports in the line for its id, as in containers."""
     ports = apache.free_ports(3 * len(hosts))
     addresses = [f"{host}:{ports[3 * n + 1]}:{ports[3 * n + 2]}" for n, host in enumerate(hosts)]
     members = []
@@ -165,7 +165,7 @@ def members_at(home: Path, hosts: list[str], ids: list[int], settings: dict[str,
 
 
 def test_a_member_with_an_emptied_disk_does_not_vote(tmp_path: Path) -> None:
-    """Members 1 and 2 have a large value, then 2 loses its disk. With 3, which lacks the value, it elects no leader."""
+    """Members 1 and 2 store a large value, then 2 loses its disk. It must not elect 3, which lacks the value."""
     host = "[::1]" if socket.has_dualstack_ipv6() and can_listen("::1") else "127.0.0.1"
     settings = {"db.autocreate": "false", "jute.maxbuffer": "10000000", "quorumListenOnAllIPs": "true"}
     first, second, third = members = members_at(tmp_path, [host] * 3, [1, 2, 3], settings)

@@ -1,4 +1,4 @@
-"""The lines server.N, group.N and weight.N are accepted and rejected as by Apache ZooKeeper."""
+"""The server.N, group.N and weight.N lines are accepted and rejected exactly as Apache ZooKeeper does."""
 
 import re
 import shutil
@@ -13,7 +13,7 @@ from coordination.server.server_config import Config, ConfigError, build, parse_
 from coordination.testing import apache
 
 GOOD = "server.1=localhost:2888:3888"
-# Lines of zoo.cfg, and what ZooKeeper 3.9.5 does with them; or why it does not.
+# Lines of zoo.cfg, with None if ZooKeeper 3.9.5 accepts them, or else a pattern for our error message.
 LINES: dict[str, str | None] = {
     GOOD: None,
     f"{GOOD}:participant": None,
@@ -89,7 +89,7 @@ LINES: dict[str, str | None] = {
     "standaloneEnabled=false": "needs server.N lines",
     f"clientPort=2181\ndynamicConfigFile=/dev/null\n{GOOD}": "there is a dynamicConfigFile",
 }
-# The same two addresses, but named as a property.
+# Lines with two addresses, which need the property multiAddress.enabled.
 SEVERAL = ["localhost:2888:3888|127.0.0.1:2889:3889", "a:1:2:participant|b:1:2", "a:1:2:participant|b:1:2:observer"]
 PROBE = """
 import java.util.Properties;
@@ -123,7 +123,7 @@ def ours(text: str, **more: Any) -> Config:
 
 
 def theirs(scratch: Path, texts: list[str], my_id: str = "", jvm: tuple[str, ...] = ()) -> list[str]:
-    """What ZooKeeper's QuorumPeerConfig says about each setting."""
+    """Parse each zoo.cfg text with ZooKeeper's QuorumPeerConfig, and return its verdicts."""
     reason = apache.why_unavailable() or (None if shutil.which("javac") else "no Java compiler for a probe")
     if reason:
         pytest.skip(reason)
@@ -172,7 +172,7 @@ def test_several_addresses_need_the_property(tmp_path: Path) -> None:
         build(parse_properties(texts[2]), {"zookeeper.multiAddress.enabled": "true"}, {"in_memory": True})
 
 
-# With myid 1: the client's address, or None where the two do not agree.
+# For a server with myid 1: the expected client address, or None if clientPort conflicts with the server's line.
 OWN_LINES: dict[str, tuple[str, int] | None] = {
     f"{GOOD};2190": ("127.0.0.1", 2190),
     f"{GOOD};127.0.0.1:2190": ("127.0.0.1", 2190),

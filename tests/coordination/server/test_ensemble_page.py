@@ -1,4 +1,4 @@
-"""The commands of docs/ensemble.md, run in their order as a reader would type them."""
+"""Runs the commands of docs/ensemble.md in order, as a reader would type them."""
 
 import os
 import re
@@ -14,11 +14,11 @@ import pytest
 
 PAGE = Path(__file__).parents[3] / "docs" / "ensemble.md"
 PORTS = ("218", "288", "388")
-"""What the ports of the page begin with; the last digit is the member's number."""
+"""The prefixes of the ports in docs/ensemble.md. The last digit of each port is the member's id."""
 
 
 def free_prefixes() -> dict[str, str]:
-    """Other ports than those of the page, which another program may use."""
+    """Map each port prefix of the page to one whose ports are free on this machine."""
     for first in range(1100, 3200, 3):
         prefixes = {prefix: str(first + i) for i, prefix in enumerate(PORTS)}
         with ExitStack() as stack:
@@ -32,7 +32,7 @@ def free_prefixes() -> dict[str, str]:
 
 
 def blocks(page: str) -> Iterator[str]:
-    """The commands without their indentation; a blank line ends a block."""
+    """Yield the page's indented code blocks, without their indentation."""
     for found in re.finditer(r"(?:^    .*\n)+", page, re.MULTILINE):
         yield re.sub(r"^    ", "", found[0], flags=re.MULTILINE)
 
@@ -46,7 +46,7 @@ def shell(tmp_path: Path) -> Iterator["Shell"]:
 
 
 class Shell:
-    """A terminal: programs in the background go on until the end of the test."""
+    """Runs shell commands like a terminal. Background jobs keep running until the test ends."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory

@@ -1,4 +1,4 @@
-"""Four letter words: their values after known requests, and their format beside ZooKeeper's."""
+"""Four letter words: their values after a known workload, and their format compared with ZooKeeper's."""
 
 import re
 import socket
@@ -41,7 +41,7 @@ def ask(port: int, word: bytes) -> str:
 
 
 def answers(port: int) -> dict[str, str]:
-    """The reply to each four letter word, after a client has done a few known things."""
+    """Run a small known workload, and return the server's reply to each four letter word."""
     client = KazooClient(f"127.0.0.1:{port}", timeout=10)
     client.start(10)
     try:
@@ -88,7 +88,7 @@ def test_values_match_what_happened(said: dict[str, str]) -> None:
     assert found["zk_sync_processor_request_queued"] == found["zk_prep_processor_request_queued"] == "11"
     assert int(found["zk_cnt_fsynctime"]) in range(1, 9)
     assert found["zk_sum_sync_processor_batch_size"] == "8"
-    assert found["zk_cnt_startup_txns_loaded"] == "0"  # as the real one of a fresh directory
+    assert found["zk_cnt_startup_txns_loaded"] == "0"  # as ZooKeeper reports for a new directory
     assert found["zk_cnt_snapshottime"] == "1"
     assert int(found["zk_bytes_received_count"]) > 300
     assert int(found["zk_response_bytes"]) > int(found["zk_bytes_received_count"])
@@ -156,7 +156,7 @@ def test_a_ping_does_not_change_the_last_cxid(server: Server, said: dict[str, st
 def test_stmk_waits_for_its_argument(server: Server) -> None:
     with socket.create_connection(("127.0.0.1", server.port), 10) as sock:
         sock.sendall(b"stmk")
-        assert ask(server.port, b"ruok") == "imok"  # nobody else waits
+        assert ask(server.port, b"ruok") == "imok"  # other clients are not blocked
         sock.sendall(bytes(7) + b"\x09")
         assert b"".join(iter(lambda: sock.recv(100), b"")) == b"9"
     assert ask(server.port, b"gtmk") == "9"
@@ -171,7 +171,7 @@ def empty() -> Iterator[Server]:
 
 def test_a_word_outside_the_whitelist_is_rejected_as_by_zookeeper(empty: Server) -> None:
     assert ask(empty.port, b"ruok") == "imok"
-    for word in (b"mntr", b"cons", b"crst", b"stmk"):  # stmk without waiting for its argument
+    for word in (b"mntr", b"cons", b"crst", b"stmk"):  # stmk is rejected without waiting for its argument
         assert ask(empty.port, word) == f"{word.decode()} is not executed because it is not in the whitelist.\n"
 
 
@@ -182,11 +182,11 @@ def test_the_replies_of_an_empty_server(empty: Server) -> None:
     assert "Session Sets (0)/(0):\nephemeral nodes dump:\nSessions with Ephemerals (0):" in ask(empty.port, b"dump")
 
 
-# --- beside the real one
+# --- comparison with Apache ZooKeeper
 
 
 def shape(text: str) -> list[str]:
-    """The sorted lines, with all numbers, ids, dates, paths and versions replaced."""
+    """Return the sorted lines of `text`, with placeholders for numbers, ids, dates, paths and versions."""
     text = re.sub(r"(?m)^(Zookeeper version: |zookeeper.version=).*$", r"\1VERSION", text)
     text = re.sub(r"(?m)(expire at ).*:$", r"\1DATE:", text)
     text = re.sub(r"(?m)^(dataDir|dataLogDir)=.*(/version-2)$", r"\1=\2", text)
@@ -194,7 +194,7 @@ def shape(text: str) -> list[str]:
     return sorted(re.sub(r"0x[0-9a-f]+|-?\b[0-9][0-9a-f.]*\b", "N", text).splitlines())
 
 
-# Sessions and connections come due in buckets of other sizes; a JVM has other surroundings.
+# Not compared line by line: the expiry buckets, the runtime environment and the set of metrics differ.
 LOOSE = {"dump", "envi", "mntr"}
 
 

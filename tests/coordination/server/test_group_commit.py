@@ -1,6 +1,6 @@
-"""Group commit: which writes share a sync, and when they are durable.
+"""Group commit: which writes share a sync, and when they become durable.
 
-The log under test blocks until the test lets it continue, so no test sleeps.
+The fake log blocks in `sync` until the test releases it, so no test needs to sleep.
 """
 
 import select
@@ -15,7 +15,7 @@ from coordination.storage import LogWriteError
 
 
 class GatedLog:
-    """A log whose syncs wait for the test."""
+    """A fake txn log whose syncs block until the test releases `gate`."""
 
     def __init__(self) -> None:
         self.last_zxid = 0
@@ -44,7 +44,7 @@ class GatedLog:
 
 
 class Clock:
-    """The writer's clock, which only the log under test moves."""
+    """A fake clock for the log writer, which advances only when `TimedLog` syncs."""
 
     def __init__(self) -> None:
         self.ns = 0
@@ -69,7 +69,7 @@ def log() -> GatedLog:
 
 
 def threaded(log: GatedLog) -> LogWriter:
-    """A writer that syncs in its thread, as on a slow disk."""
+    """Return a `LogWriter` that syncs in its writer thread, as it would on a slow disk."""
     writer = LogWriter(log)
     writer._threaded = True
     writer._thread_batches = 1000
@@ -116,7 +116,7 @@ def test_txns_that_arrive_during_a_sync_share_the_next(log: GatedLog) -> None:
 def test_a_txn_is_not_durable_before_its_sync(log: GatedLog) -> None:
     writer = threaded(log)
     writer.append([b"1"], 1)
-    writer.check_thread()  # woken for nothing
+    writer.check_thread()  # a spurious wake-up
     assert writer.durable_zxid == 0
     log.gate.release()
     wait(writer)
@@ -151,7 +151,7 @@ def test_a_task_has_exclusive_access_to_the_log(log: GatedLog) -> None:
 
     writer.run_in_thread(chore)
     assert begun.wait(20)
-    writer.append([b"a"], 1)  # gathers: the log is in use
+    writer.append([b"a"], 1)  # queued, because the task is using the log
     assert log.batches == []
     assert writer.durable_zxid == 0
     gate.set()
@@ -200,7 +200,7 @@ def test_close_writes_everything_that_was_appended(log: GatedLog) -> None:
 def judged(
     monkeypatch: pytest.MonkeyPatch, sync_us: list[int], overlap: float, size: int = 100
 ) -> tuple[LogWriter, TimedLog]:
-    """A writer after INLINE_BATCHES_MIN batches of `size` writes, whose syncs took these times in turn."""
+    """Return a writer and its log after INLINE_BATCHES_MIN batches of `size` txns, with sync times from `sync_us`."""
     clock = Clock()
     monkeypatch.setattr(group_commit, "time", clock)
     log = TimedLog(clock)
@@ -216,12 +216,12 @@ def judged(
 @pytest.mark.parametrize(
     ("sync_us", "overlap", "size", "in_place"),
     [
-        ([100], 5.0, 100, True),  # quick: nothing to win
-        ([1500], 0.0, 100, True),  # all clients wait for this sync
-        ([1500], 1.0, 10, True),  # few writes: two halves would take turns
-        ([1500], 1.0, 100, False),  # others come meanwhile
-        ([50] * 7 + [7000], 1.0, 100, True),  # hiccups of a quick disk
-        ([4000], 0.0, 1, False),  # a slow disk: nobody else must stand still for it
+        ([100], 5.0, 100, True),  # fast syncs: nothing to gain
+        ([1500], 0.0, 100, True),  # all clients are waiting for this sync anyway
+        ([1500], 1.0, 10, True),  # small batches: the clients would split into two groups
+        ([1500], 1.0, 100, False),  # other clients could be served during the sync
+        ([50] * 7 + [7000], 1.0, 100, True),  # an occasional slow sync on a fast disk
+        ([4000], 0.0, 1, False),  # a slow disk must not block the server loop
     ],
 )
 def test_the_thread_takes_over_slow_syncs_that_delay_other_clients(
@@ -236,7 +236,7 @@ def test_after_a_number_of_batches_the_sync_is_tried_inline_again(monkeypatch: p
     writer, log = judged(monkeypatch, [1200], 1.0)
     assert writer._threaded
     zxid = 100
-    # The first change came at once: twice the usual term.
+    # The first inline phase failed immediately, so the thread keeps the sync twice as long.
     for _ in range(2 * group_commit.THREAD_BATCHES_MIN):
         assert writer._threaded
         zxid += 1

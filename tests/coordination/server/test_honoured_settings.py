@@ -1,4 +1,4 @@
-"""A setting of ZooKeeper is honoured or reported, whatever editor has saved its file."""
+"""Every ZooKeeper setting either takes effect or is reported, whatever the encoding of its file."""
 
 from pathlib import Path
 from typing import Any

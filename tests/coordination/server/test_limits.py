@@ -1,4 +1,6 @@
-"""Limits of a running server, its answers to invalid frames and records, and no secrets in its output."""
+"""The limits of a running server, its handling of invalid frames and records, and the absence of secrets in
+its output.
+"""
 
 import socket
 import struct
@@ -34,10 +36,10 @@ def test_a_connection_beyond_the_limit_is_closed_and_logged(tmp_path: Path, key:
             assert two.session is not None
             assert three.session is None
             assert one.error_codes(requests.CloseSession(1)) == [0]
-            assert one.receive() is None  # the server has closed it: there is room again
+            assert one.receive() is None  # the server has closed it, which frees a slot
             with RawClient(running.port) as again:
                 assert again.session is not None
-                again.error_codes(requests.Ping(opcodes.XID_PING))  # what happened before it is in the log now
+                again.error_codes(requests.Ping(opcodes.XID_PING))  # after this reply, the rejection has been logged
         rejections = [line for line in server_log(running) if line["event"] == "connection_refused"]
         assert len(rejections) == 1
         assert key in rejections[0]["reason"]
@@ -67,7 +69,7 @@ def dual_stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 def test_connections_are_counted_by_address_in_any_spelling(
     dual_stack: Server, host: str, other: str, shown: str
 ) -> None:
-    """For an IPv6 socket 127.0.0.1 is ::ffff:127.0.0.1, and Java writes ::1 as 0:0:0:0:0:0:0:1."""
+    """An IPv6 socket reports 127.0.0.1 as ::ffff:127.0.0.1, and Java formats ::1 as 0:0:0:0:0:0:0:1."""
     with (
         RawClient(dual_stack.port, host=host) as one,
         RawClient(dual_stack.port, host=host) as two,
@@ -116,7 +118,7 @@ def test_a_write_beyond_a_hard_quota_is_rejected(strict: Server) -> None:
         assert create("/zookeeper/quota/q/zookeeper_limits", b"count=1,bytes=-1=;countHardLimit=2") == 0
         assert create("/zookeeper/quota/q/zookeeper_stats", b"count=0,bytes=0") == 0
         assert [create("/q/1"), create("/q/2")] == [0, QUOTA_EXCEEDED]
-        client.error_codes(requests.Ping(opcodes.XID_PING))  # what happened before it is in the log now
+        client.error_codes(requests.Ping(opcodes.XID_PING))  # after this reply, the rejection has been logged
         told = [line for line in server_log(strict) if line["event"] == "quota_exceeded"]
         assert told[0]["path"] == "/q"
         assert "zk_q_quota_exceeded_error_per_namespace\t1\n" in ask(strict.port, "mntr")
@@ -126,7 +128,7 @@ JAAS = 'Server { org.apache.zookeeper.server.auth.DigestLoginModule required use
 
 
 def test_no_secret_is_written_anywhere(tmp_path: Path) -> None:
-    """Passwords of settings, clients and sessions are in no output (CVE-2026-24308)."""
+    """Passwords from settings, clients and sessions never appear in any output (CVE-2026-24308)."""
     (tmp_path / "jaas.conf").write_text(JAAS)
     digest = generate_digest("super:planted-super")
     (tmp_path / "props").write_text(
@@ -161,13 +163,13 @@ def test_no_secret_is_written_anywhere(tmp_path: Path) -> None:
                 words.append(b"".join(iter(lambda sock=sock: sock.recv(65536), b"")))  # type: ignore[misc]
         written = running.output.read_bytes() + (tmp_path / "zookeeper.log").read_bytes() + b"".join(words)
         assert b"auth_failed" in written
-        assert b"no.such.password" in written  # told of, without its value
+        assert b"no.such.password" in written  # the key is logged, without its value
         hidden = [b"planted", digest.partition(":")[2].encode(), challenge]
         for secret in [*hidden, *(each.hex().encode() for each in passwords), *passwords]:
             assert secret not in written
 
 
-# --- other tongues, lying lengths
+# --- other protocols and invalid lengths
 
 
 @pytest.mark.parametrize(
@@ -196,7 +198,7 @@ def test_a_wrong_count_in_a_record_allocates_no_memory(abused: Server) -> None:
     with RawClient(abused.port) as client:
         before = rss_bytes(abused)
         for count in (0x7FFFFFFF, -2, 0x10000000):
-            body = struct.pack(">qi", 0, count)  # setWatches with so many paths
+            body = struct.pack(">qi", 0, count)  # a setWatches that claims `count` paths
             client.sock.sendall(frame(struct.pack(">ii", -8, opcodes.SET_WATCHES) + body))
             answer = client.frame()
             assert answer is not None
@@ -228,11 +230,11 @@ def test_log_lines_about_invalid_frames_are_limited(abused: Server) -> None:
                 answer = client.frame()
                 assert answer is not None
                 assert decode_header(answer, 0, len(answer))[0].err == -5
-        assert abused.output.stat().st_size - before < 200_000  # a line of each is 800,000
+        assert abused.output.stat().st_size - before < 200_000  # one line per request would take 800,000 bytes
         assert_unharmed(client)
 
 
-# --- the last answer
+# --- the last reply before a close
 
 
 def test_the_reply_to_close_session_arrives_before_a_clean_end(abused: Server) -> None:

@@ -1,4 +1,4 @@
-"""Metrics: histograms, slow syncs, Host headers, and what the alert rules and the dashboard ask for."""
+"""Metrics: histograms, slow syncs, Host headers, and the metrics that the alert rules and the dashboard use."""
 
 import json
 import math
@@ -57,7 +57,7 @@ def test_a_slow_sync_is_reported_and_counted() -> None:
     assert len(told) == writer.slow_syncs == writer.sync_ms.count == 1
     writer.reset_statistics()
     assert writer.sync_ms.count == writer.batch_sizes.count == 0
-    assert writer.slow_syncs == 1  # as fsyncThresholdExceedCount: since the start
+    assert writer.slow_syncs == 1  # not reset, like ZooKeeper's fsyncThresholdExceedCount
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What operators of Apache ZooKeeper expect of the zoo.cfg that they bring."""
+"""An existing Apache ZooKeeper zoo.cfg behaves as its operator expects, or causes a clear warning."""
 
 import socket
 import tempfile
@@ -32,7 +32,9 @@ def configure(zoo_cfg: dict[str, str], **options: Any) -> Config:
         (REMOTE, {"host": "127.0.0.1"}, "127.0.0.1"),
     ],
 )
-def test_an_ensemble_of_several_machines_serves_them(zoo_cfg: dict[str, str], options: Any, host: str) -> None:
+def test_a_multi_host_ensemble_listens_on_all_addresses_by_default(
+    zoo_cfg: dict[str, str], options: Any, host: str
+) -> None:
     config = configure(zoo_cfg | PROMETHEUS, **options)
     assert config.host == host
     if not options and "clientPortAddress" not in zoo_cfg:
@@ -41,12 +43,12 @@ def test_an_ensemble_of_several_machines_serves_them(zoo_cfg: dict[str, str], op
 
 
 @pytest.mark.parametrize("key", ["enableSasl", "serverRequireSasl", "learnerRequireSasl"])
-def test_members_that_must_authenticate_with_sasl_do_not_start_without(key: str) -> None:
+def test_sasl_between_members_is_rejected(key: str) -> None:
     with pytest.raises(ConfigError, match=f"quorum.auth.{key}=true.*sslQuorum=true"):
         configure(REMOTE | {f"quorum.auth.{key}": "true"})
 
 
-def test_an_old_election_is_rejected() -> None:
+def test_an_obsolete_election_algorithm_is_rejected() -> None:
     with pytest.raises(ConfigError, match="electionAlg=0 is below 3"):
         configure(REMOTE | {"electionAlg": "0"})
 
@@ -58,7 +60,7 @@ def test_only_keys_without_effect_are_listed_as_such() -> None:
     assert not config.pipeline.leader_serves
 
 
-def test_a_comment_behind_a_value_is_named() -> None:
+def test_a_trailing_comment_is_reported() -> None:
     said = "dataDir=/x # data: what follows the # belongs to the value. A comment needs a line of its own"
     assert configure({"dataDir": "/x # data"}).warnings == (said,)
     with pytest.raises(ConfigError, match="A comment needs a line of its own"):
@@ -74,7 +76,7 @@ def test_a_comment_behind_a_value_is_named() -> None:
         ({**REMOTE, "ssl.quorum.keyStore.location": "/members.pem"}, "without TLS"),
     ],
 )
-def test_a_line_that_does_not_do_what_it_seems_to_is_a_warning(zoo_cfg: dict[str, str], said: str) -> None:
+def test_a_misleading_line_causes_a_warning(zoo_cfg: dict[str, str], said: str) -> None:
     (warning,) = configure({"dataDir": "/data", **zoo_cfg}).warnings
     assert said in warning
 
@@ -113,7 +115,7 @@ def test_systemd_is_told_when_clients_are_served(tmp_path: Path, monkeypatch: py
         tempfile.TemporaryDirectory(dir="/tmp") as directory,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
     ):
-        manager.bind(f"{directory}/notify")  # the path of such a socket is short
+        manager.bind(f"{directory}/notify")  # under /tmp, because Unix socket paths must be short
         manager.settimeout(20)
         monkeypatch.setenv("NOTIFY_SOCKET", f"{directory}/notify")
         with serve(tmp_path / "data") as server:

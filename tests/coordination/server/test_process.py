@@ -1,4 +1,4 @@
-"""The server as a process, with kazoo and raw frames: sockets, disks, signals and kills."""
+"""End-to-end tests of the server process, with kazoo and raw frames: requests, sessions, durability and signals."""
 
 import os
 import signal
@@ -40,7 +40,7 @@ def connected(server: Server, timeout_s: float = 10.0, **options: object) -> Kaz
     return client
 
 
-# --- kazoo's own API
+# --- through kazoo's API
 
 
 def test_create_read_change_and_delete(zk: KazooClient) -> None:
@@ -109,7 +109,7 @@ def test_a_large_value_and_many_children(zk: KazooClient) -> None:
 
 
 def test_a_silent_client_expires_after_its_timeout(server: Server, zk: KazooClient) -> None:
-    """The closed connection alone does not end the session."""
+    """Closing the connection does not end the session; only the timeout does."""
     with RawClient(server.port, 300) as raw:
         raw.call(Create(1, 1, "/silent", b"", OPEN_ACL, 1))
     gone = threading.Event()

@@ -212,9 +212,7 @@ def is_unknown(key: str, value: str) -> bool:
 
 
 def test_no_setting_of_zookeeper_3_9_is_unknown() -> None:
-    """Every property that ZooKeeper reads, and every key of its administrator's guide, has an effect, is logged or is
-    rejected.
-    """
+    """Every property that ZooKeeper reads, and every key in its administrator's guide, is used, logged or rejected."""
     assert len(SETTINGS) > 250
     assert [key for key in SETTINGS for value in ("1", "true") if is_unknown(key, value)] == []
 
@@ -305,6 +303,6 @@ def test_a_value_that_cannot_be_used_is_named_with_its_key(cfg: dict[str, str], 
         build(cfg, {}, IN_MEMORY)
 
 
-def test_a_server_without_a_data_directory_must_be_asked_for() -> None:
+def test_a_data_directory_is_required_unless_in_memory() -> None:
     with pytest.raises(ConfigError, match="--data"):
         build({}, {}, {})

@@ -1,4 +1,4 @@
-"""The server's log: formats, levels, rotation, hostile names, full disks, and no secrets."""
+"""The server log: formats, levels, rotation, log injection, full disks and masking of secrets."""
 
 import io
 import json
@@ -54,7 +54,8 @@ def test_levels_of_console_and_file(tmp_path: Path, capsys: pytest.CaptureFixtur
     server_log.write("snapshot_failed")
     assert [line["event"] for line in lines(file)] == ["session_closing", "snapshot_failed"]
     said = capsys.readouterr().err.splitlines()
-    assert [json.loads(line)["event"] for line in said] == ["snapshot_failed"]  # with a file: errors only
+    # with a log file, the console gets only errors
+    assert [json.loads(line)["event"] for line in said] == ["snapshot_failed"]
 
 
 def test_ids_are_written_as_java_writes_them() -> None:
@@ -110,10 +111,10 @@ def test_a_file_that_cannot_be_opened_is_named(tmp_path: Path) -> None:
         open_server_log(LogSettings(file=tmp_path))
 
 
-def test_the_program_that_started_the_server_reads_its_log_or_misses_lines() -> None:
+def test_the_pipe_sink_drops_lines_instead_of_blocking() -> None:
     reader, writer = os.pipe()
     server_log = open_server_log(LogSettings(console_level="off"), fd=writer)
-    server_log.write("looking", reason="x" * select.PIPE_BUF)  # a pipe might cut it
+    server_log.write("looking", reason="x" * select.PIPE_BUF)  # too long for an atomic pipe write
     server_log.write("leading", epoch=2)
     line = json.loads(os.read(reader, 4096))
     assert (line["event"], line["epoch"], line["t_ns"] <= time.monotonic_ns()) == ("leading", 2, True)

@@ -1,4 +1,6 @@
-"""A server without a working disk, time or descriptors: it recovers, or ends with all acknowledged writes."""
+"""A server that runs out of disk, CPU time or file descriptors either recovers or exits with no acknowledged write
+lost.
+"""
 
 import errno
 import json
@@ -79,13 +81,13 @@ def test_a_disk_that_hangs_does_not_fill_the_memory(tmp_path: Path) -> None:
             for fd, (sock, _) in left.items():
                 sock.setblocking(False)
                 poll.register(fd, select.POLLOUT)
-            while ready := poll.poll(1000):  # until the server takes no more of any of them
+            while ready := poll.poll(1000):  # until the server stops reading from all clients
                 for fd, _ in ready:
                     sock, rest = left[fd]
                     left[fd] = sock, rest[sock.send(rest) :]
                     if not left[fd][1]:
                         poll.unregister(fd)
-            assert rss_bytes(running) - before < 40 << 20  # of 60 MB; the rest waits in sockets and with the clients
+            assert rss_bytes(running) - before < 40 << 20  # of 60 MB; the rest is in sockets or not yet sent
             hang.unlink()
             gate.open("wb").close()
             for client in crowd:
@@ -102,7 +104,7 @@ def test_a_disk_that_hangs_does_not_fill_the_memory(tmp_path: Path) -> None:
         running.stop()
 
 
-# --- the time
+# --- CPU time
 
 CROWDED = """
 import sys
@@ -120,7 +122,7 @@ sys.exit(main(sys.argv[1:]))
 
 @contextmanager
 def crowded(tmp_path: Path, how: str) -> Iterator[Server]:
-    """A server that treats a hundred clients as if they were ten thousand."""
+    """Run a server with lowered limits, so that a hundred clients load it like ten thousand."""
     config = tmp_path / "zoo.cfg"
     config.write_text("maxClientCnxns=0\n")
     running = Server(None, tmp_path / "out", ["--config", str(config)])
@@ -138,9 +140,9 @@ def test_sessions_with_unread_requests_survive_a_suspended_server(tmp_path: Path
     with crowded(tmp_path, "at times done") as running, ExitStack() as stack:
         clients = [stack.enter_context(RawClient(running.port, timeout_ms)) for _ in range(100)]
         os.kill(running.pid, signal.SIGSTOP)
-        for client in reversed(clients):  # those who are due first are found last
+        for client in reversed(clients):  # the sessions that expire first are polled last
             client.sock.sendall(ping)
-        time.sleep(timeout_ms / 1000 + 0.1)  # not to wait for anything: this is the time it stands still
+        time.sleep(timeout_ms / 1000 + 0.1)  # not for synchronisation: this is how long the server is suspended
         os.kill(running.pid, signal.SIGCONT)
         assert [client.frame() is not None for client in clients] == [True] * len(clients)
         assert "session_expired" not in [line["event"] for line in server_log(running)]
@@ -158,7 +160,7 @@ def test_sessions_expire_in_time_on_a_busy_server(tmp_path: Path) -> None:
 
 
 def test_more_connections_than_descriptors(abused: Server) -> None:
-    """The limit drops below the number of open descriptors and rises again later."""
+    """The descriptor limit is lowered below the number of open descriptors, and later restored."""
     soft, hard = resource.prlimit(abused.pid, resource.RLIMIT_NOFILE)
     with RawClient(abused.port) as other, ExitStack() as stack:
         lines = len(server_log(abused))
@@ -166,7 +168,7 @@ def test_more_connections_than_descriptors(abused: Server) -> None:
         try:
             sock = plain(abused, stack)
             sock.sendall(frame(ConnectRequest(0, 0, 10_000, 0, bytes(16), read_only=False).encode()))
-            for _ in range(2):  # who comes before the second was seen before it is answered
+            for _ in range(2):  # by the second round trip, the server has tried to accept the connection
                 assert_unharmed(other)
             told = [line["reason"] for line in server_log(abused)[lines:] if line["event"] == "connection_refused"]
             assert os.strerror(errno.EMFILE) in told
@@ -176,7 +178,7 @@ def test_more_connections_than_descriptors(abused: Server) -> None:
 
 
 def test_some_descriptors_are_reserved_for_the_server(tmp_path: Path) -> None:
-    """With few descriptors the server refuses connections, and still writes its log and snapshots."""
+    """When descriptors run low, the server rejects connections but can still write its log and snapshots."""
     config = tmp_path / "zoo.cfg"
     config.write_text("maxClientCnxns=0\nsnapCount=20\n")
     limit = "import resource, runpy, sys; resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100)); "
@@ -203,7 +205,7 @@ def test_some_descriptors_are_reserved_for_the_server(tmp_path: Path) -> None:
 
 EXIT_STORAGE = 5
 VALUE = b"v" * 20_000
-# A child that runs `serve` with a fault: the log's sync, or the snapshots' write, fails from its n-th call on.
+# Runs `serve` with an injected fault: the txn log's sync or the snapshot's write fails after a given number of calls.
 CHILD = """
 import os, sys
 from coordination.storage import snapshot, txn_log
@@ -237,7 +239,10 @@ def events(log: Path) -> list[dict[str, Any]]:
 
 
 def write_until_it_ends(connect: str, most: int) -> tuple[list[int], int]:
-    """Write until the server ends; return the numbers of the acknowledged writes, and of the first other one."""
+    """Create up to `most` znodes.
+
+    Return the numbers of the acknowledged ones, and the number of the first that was not.
+    """
     client = KazooClient(connect, timeout=5, connection_retry=None, command_retry=None)
     client.start(10)
     acknowledged: list[int] = []
@@ -270,7 +275,7 @@ def found_after_a_restart(data: Path) -> list[int]:
 
 
 def limited(command: list[str], file_bytes_max: int) -> list[str]:
-    """The command with a limit on the size of files. Writing beyond it fails as on a full disk."""
+    """Wrap `command` so that it runs with a file size limit. A write beyond the limit fails as on a full disk."""
     code = (
         "import os, resource, sys; n = int(sys.argv[1]); "
         "resource.setrlimit(resource.RLIMIT_FSIZE, (n, n)); os.execv(sys.argv[2], sys.argv[2:])"
@@ -298,7 +303,7 @@ def test_a_full_disk_ends_the_server_and_acknowledged_writes_survive(tmp_path: P
     assert "nothing acknowledged is lost" in last["what"]
     assert "then restart the server" in last["what"]
     names = found_after_a_restart(tmp_path / "data")
-    assert names == acknowledged  # a write cut in half was acknowledged by nobody and is not there
+    assert names == acknowledged  # the partial write was never acknowledged, and is gone
 
 
 def test_after_a_failed_sync_no_write_is_acknowledged(tmp_path: Path) -> None:
@@ -318,11 +323,11 @@ def test_after_a_failed_sync_no_write_is_acknowledged(tmp_path: Path) -> None:
     assert last["event"] == "log_write_failed"
     assert os.strerror(errno.EIO) in last["what"]
     names = found_after_a_restart(tmp_path / "data")
-    # What was written and not synced may be there; what was acknowledged must.
+    # Acknowledged writes must survive. The write whose sync failed may or may not.
     assert set(acknowledged) <= set(names) <= {*acknowledged, rejected}
 
 
-def test_a_disk_too_full_for_a_snapshot_costs_the_snapshot_only(tmp_path: Path) -> None:
+def test_a_failed_snapshot_does_not_stop_the_server(tmp_path: Path) -> None:
     log, config = tmp_path / "log", tmp_path / "zoo.cfg"
     config.write_text("snapCount=10\n")
     server = Server(tmp_path / "data", tmp_path / "output", ["--log-file", str(log), "--config", str(config)])

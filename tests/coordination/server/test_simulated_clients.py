@@ -1,4 +1,7 @@
-"""Random pipelines of clients that move between the members of an ensemble; and that they find each rule broken."""
+"""Simulated clients move between ensemble members under faults.
+
+Injected bugs show that the simulation detects errors.
+"""
 
 from collections.abc import Callable
 
@@ -12,7 +15,7 @@ from tests.coordination.zab.simulated_member import Violation
 
 
 def run_seeds(seeds: range) -> int:
-    """Return how many requests were answered, all of them correctly."""
+    """Run one simulation per seed, and return the total number of requests that were answered."""
     answered = 0
     for seed in seeds:
         simulation = ServingSimulation(seed)
@@ -25,13 +28,15 @@ def test_every_reply_is_right() -> None:
     assert run_seeds(range(4)) > 150
 
 
-# --- rules broken on purpose
+# --- injected bugs
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
 
 def xids_of_clients_sent_on(patch: pytest.MonkeyPatch) -> None:
-    """A txn of the client's last member answers another request."""
+    """Inject a bug: forward the client's own xid, so that a txn sent via its previous member answers the
+    wrong request.
+    """
     send = Forwarding.send
 
     def plain(self: Forwarding, connection, session_id, xid, opcode, record, identities=None) -> None:  # type: ignore[no-untyped-def]
@@ -55,11 +60,11 @@ BUGS: dict[Patch, int] = {
     sync_answered_behind_later_writes: 0,
     requests_handled_before_the_session_is_confirmed: 0,
 }
-"""With a seed that finds it soon."""
+"""The injected bugs, each with the first seed to try."""
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.__name__)
-def test_a_broken_rule_is_found(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_injected_bug_is_detected(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
     bug(monkeypatch)
     with pytest.raises((Violation, InternalError, RemoteProtocolError, AssertionError)):
         run_seeds(range(BUGS[bug], BUGS[bug] + 30))

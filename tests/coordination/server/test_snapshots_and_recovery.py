@@ -1,4 +1,4 @@
-"""Recovery: sessions, ephemerals, txns that cannot be decoded, and garbage collection while a tree grows."""
+"""Recovery of sessions and ephemerals, undecodable txns, and garbage collector tuning for a large tree."""
 
 import json
 import subprocess
@@ -32,7 +32,7 @@ async def test_a_recovery_longer_than_the_timeout_expires_no_session(tmp_path: P
     pipeline = Pipeline(Settings(), 0)
     pipeline.set_clock(0, 0)
     store = TxnSnapLog.open(tmp_path)
-    mock_clock.jump(100)  # as long as a large log takes to read
+    mock_clock.jump(100)  # simulates the replay of a large log
     recover(pipeline, store, ServerLog(), StorageStats())
     store.close()
     pipeline.set_clock(100_000 + TIMEOUT_MS - 1000, 0)
@@ -44,7 +44,7 @@ async def test_a_recovery_longer_than_the_timeout_expires_no_session(tmp_path: P
 
 
 async def test_an_ephemeral_without_a_session_is_deleted(tmp_path: Path) -> None:
-    """ZooKeeper can leave such files; it ends the session after it has loaded them."""
+    """ZooKeeper can leave an ephemeral without a session in its files, and closes that session after loading them."""
     store, tree = TxnSnapLog.open(tmp_path), Pipeline(Settings(), 0).tree
     ghost = ("/ghost", b"", -1, (1, 1, 0, 0, 0, 0, 0, SESSION_ID, 1))
     store.begin_snapshot(3, {}, tree.acl_table(), [*tree.dump(), ghost]).write_all()

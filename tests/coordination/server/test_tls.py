@@ -1,4 +1,4 @@
-"""Settings of TLS, of the secure port and of authentication: valid combinations, and error messages for the others."""
+"""Settings for TLS, the secure port and authentication: the valid combinations, and the errors for invalid ones."""
 
 import ssl
 import sys
@@ -115,7 +115,7 @@ def test_a_secure_port_enables_x509() -> None:
 
 
 def test_every_key_tls_reads_is_known() -> None:
-    """The test passes a mapping that records which keys are read."""
+    """`tls.KEYS` matches the keys that `settings_from` reads, as recorded by a spy mapping."""
     asked = set()
 
     class Values(dict[str, str]):
@@ -139,7 +139,7 @@ def test_every_key_tls_reads_is_known() -> None:
     ],
 )
 def test_client_hostname_checks(host: str | None, client: str | None, verifies: bool) -> None:
-    """They are off by default, and ssl.hostnameVerification=false switches them off, too (source: X509Util)."""
+    """Client hostname checks are off by default. As in X509Util, ssl.hostnameVerification=false also disables them."""
     values = {"ssl.hostnameVerification": host, "ssl.clientHostnameVerification": client}
     settings = tls.settings_from({key: value for key, value in values.items() if value is not None})
     assert settings.verify_client_host is verifies

@@ -1,4 +1,4 @@
-"""TlsSocket and a client in one thread, connected by non-blocking sockets."""
+"""Tests of `TlsSocket` against a TLS client in the same thread, over a non-blocking socket pair."""
 
 import socket
 import ssl
@@ -32,7 +32,7 @@ class Ends:
         self.far.close()
 
     def client_turn(self) -> bool:
-        """Move bytes to and from the client; return whether there were any."""
+        """Move pending bytes between the TLS client and its socket. Return True if any were moved."""
         moved = False
         if self.outgoing.pending:
             self.far.sendall(self.outgoing.read())
@@ -80,7 +80,7 @@ class Ends:
 
 @pytest.fixture
 def join(request: pytest.FixtureRequest) -> Callable[..., Ends]:
-    """A function that creates `Ends`, which are closed after the test."""
+    """A factory for `Ends` objects, which are closed after the test."""
 
     def join(server: ssl.SSLContext, client: ssl.SSLContext, client_hosts: Sequence[str] = ()) -> Ends:
         ends = Ends(server, client, client_hosts=client_hosts)
@@ -95,7 +95,7 @@ def ends(stores: Path, known_client: ssl.SSLContext, join: Callable[..., Ends]) 
     return join(server_context(tls_settings(stores)), known_client)
 
 
-# --- bytes and ends
+# --- data and end of stream
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
@@ -116,7 +116,7 @@ def test_bytes_go_both_ways(
 
 
 def test_receive_returns_everything_that_can_be_decrypted(ends: Ends) -> None:
-    """A poller does not see decrypted bytes, so one event must be enough for all of them."""
+    """A poller cannot see bytes buffered inside TLS, so one `receive` must return all of them."""
     ends.shake_hands()
     for number in range(100):
         ends.client.write(b"%03d" % number)
@@ -159,7 +159,7 @@ def test_the_end_of_the_stream_with_and_without_close_notify(
     torn.server.send_close_notify()
 
 
-# --- who may come in
+# --- client certificates
 
 
 @pytest.mark.parametrize("client_auth", ["need", "want", "none"])
@@ -191,7 +191,7 @@ def test_which_client_certificates_are_accepted(
 def test_a_trust_store_may_hold_the_clients_own_certificate(
     stores: Path, client_context: ssl.SSLContext, join: Callable[..., Ends]
 ) -> None:
-    """As in Java, a certificate in the trust store is trusted whoever issued it. Others of that authority are not."""
+    """As in Java, a certificate in the trust store is trusted regardless of its issuer. Its siblings are not."""
     issuer = other_authority()
     pinned, other = (issuer.issue_cert("localhost", common_name=name) for name in ("pinned", "other"))
     pinned.cert_chain_pems[0].write_to_path(stores / "pinned.pem")
@@ -216,7 +216,7 @@ def test_client_hostname_verification_needs_the_address_in_the_certificate(
     named: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """DNS is never asked (CVE-2026-24281)."""
+    """Hostname verification never uses DNS (CVE-2026-24281)."""
 
     def no_lookups(*_: object) -> None:
         raise AssertionError("DNS was asked")

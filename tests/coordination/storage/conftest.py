@@ -1,4 +1,4 @@
-"""Payloads and logs for the tests of the storage."""
+"""Helpers and fixtures for the storage tests: txn payloads and prepared logs."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -10,7 +10,7 @@ from coordination.storage import TxnLog, txn_log
 
 
 def payload(zxid: int, data: bytes = b"") -> bytes:
-    """A TxnHeader with this zxid, and random bytes behind it. The storage does not read the rest."""
+    """Return a txn payload: a TxnHeader with this zxid, followed by `data`, which the storage layer does not parse."""
     return (
         (7).to_bytes(8, "big")
         + (zxid & 0xFF).to_bytes(4, "big")
@@ -22,7 +22,7 @@ def payload(zxid: int, data: bytes = b"") -> bytes:
 
 
 def reopened(directory: Path) -> list[int]:
-    """Return the zxids that a server reads from this directory."""
+    """Reopen the txn log in `directory`, and return the zxids of its records."""
     log = TxnLog.open(directory, prealloc_bytes=0)
     try:
         return [zxid for zxid, _ in log.read()]
@@ -50,7 +50,7 @@ MakeLog = Callable[..., Path]
 
 @pytest.fixture
 def make_log(tmp_path: Path) -> MakeLog:
-    """Write a log with these payloads, close it, and return the data directory."""
+    """A function that writes a txn log with the given payloads, closes it, and returns the data directory."""
 
     def make(*payloads: bytes, prealloc_bytes: int = 0) -> Path:
         log = TxnLog.open(tmp_path, prealloc_bytes=prealloc_bytes)

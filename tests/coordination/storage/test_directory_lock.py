@@ -1,4 +1,4 @@
-"""A second server on a directory is rejected, and the end of a process releases its lock."""
+"""The data directory lock rejects a second server, and is released when its process exits."""
 
 import errno
 import os
@@ -22,7 +22,7 @@ sys.stdin.read()
 """
 
 
-def test_the_second_is_told_who_holds_it_and_kill_frees_it(tmp_path: Path) -> None:
+def test_the_error_names_the_holder_and_killing_it_releases_the_lock(tmp_path: Path) -> None:
     holder = subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
@@ -37,7 +37,7 @@ def test_the_second_is_told_who_holds_it_and_kill_frees_it(tmp_path: Path) -> No
     DirectoryLock(tmp_path).release()
 
 
-def test_a_full_disk_keeps_nobody_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_lock_works_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> int:
         raise OSError(errno.ENOSPC, "No space left on device")
 

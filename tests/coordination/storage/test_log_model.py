@@ -1,4 +1,4 @@
-"""The log compared with a list, including crashes that lose unsynced bytes."""
+"""A model-based test of the txn log against a list, including crashes that lose unsynced bytes."""
 
 import shutil
 import tempfile
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("no_syncs")
 
 
 class LogMachine(RuleBasedStateMachine):
-    """`synced` must survive a crash. Of `pending`, complete records up to some byte survive."""
+    """Models the log as two lists: all of `synced` must survive a crash, and any prefix of `pending` may."""
 
     @initialize(prealloc=st.sampled_from([0, 512, 1 << 16]))
     def start(self, prealloc: int) -> None:
@@ -64,7 +64,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def crash(self, data: st.DataObject) -> None:
-        """The bytes since the last sync reach the disk up to some point, and the old ones remain behind it."""
+        """Simulate a crash in which only a prefix of the bytes written since the last sync reaches the disk."""
         written = self.files()
         for name, now in written.items():
             before = self.durable.get(name, b"")

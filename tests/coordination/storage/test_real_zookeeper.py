@@ -1,4 +1,4 @@
-"""Each server reads the files of the other one. Needs Java and Maven (`make peers`)."""
+"""This server and Apache ZooKeeper read each other's logs and snapshots. Needs Java and Maven (`make peers`)."""
 
 import re
 import shutil
@@ -69,7 +69,7 @@ TxnList = list[tuple[TxnHeader, TxnBody]]
 
 
 def our_txns() -> TxnList:
-    """Txns of every kind, as our server writes them, with zxids from 1."""
+    """Return txns of every type as this server writes them, with zxids starting at 1."""
     digest = (Acl(31, "digest", "bob:hash"),)
     session = 0x1000_0000_0000_0001
     bodies: list[tuple[int, TxnBody]] = [
@@ -115,7 +115,7 @@ def write_snapshot(directory: Path, tree: DataTree, sessions: dict[int, int]) ->
 
 
 def shape(tree: DataTree) -> dict[str, tuple[bytes, bytes]]:
-    """What a client can see of each znode: data and Stat, without the znodes of ZooKeeper itself."""
+    """Return the data and Stat of each znode, excluding the root and /zookeeper."""
     return {
         path: (node.data or b"", node.stat)
         for path, node in tree.nodes.items()
@@ -148,7 +148,7 @@ def seen_by_client(connect: str) -> dict[str, tuple[bytes, bytes]]:
     return seen
 
 
-def test_its_toolkit_reads_our_log(tmp_path: Path) -> None:
+def test_zookeepers_toolkit_reads_our_log(tmp_path: Path) -> None:
     log = TxnLog.open(tmp_path)
     log.append([txn.encode(header, body) for header, body in our_txns()])
     log.sync()  # not closed: preallocated zeros follow, as after kill -9
@@ -161,7 +161,7 @@ def test_its_toolkit_reads_our_log(tmp_path: Path) -> None:
         assert part in text, text
 
 
-def test_its_formatter_reads_our_snapshot(tmp_path: Path) -> None:
+def test_zookeepers_formatter_reads_our_snapshot(tmp_path: Path) -> None:
     tree = grown(our_txns())
     path = write_snapshot(tmp_path, tree, {0x1000_0000_0000_0001: 10_000})
     text = java("org.apache.zookeeper.server.SnapshotFormatter", "-d", str(path))
@@ -171,8 +171,8 @@ def test_its_formatter_reads_our_snapshot(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fuzzy_from", [0, 5, 14])
-def test_it_starts_on_our_directory(tmp_path: Path, fuzzy_from: int) -> None:
-    """A fuzzy snapshot with the whole tree, and a log that continues to the end."""
+def test_zookeeper_starts_on_our_directory(tmp_path: Path, fuzzy_from: int) -> None:
+    """The directory has a snapshot, which may be fuzzy and contain the final tree, and the complete log."""
     txns = [(header, body) for header, body in our_txns() if getattr(body, "path", "") != "/a/ü" and header.zxid != 6]
     txns = [(header._replace(zxid=zxid), body) for zxid, (header, body) in enumerate(txns, 1)]
     tree = grown(txns)
@@ -188,7 +188,7 @@ def test_it_starts_on_our_directory(tmp_path: Path, fuzzy_from: int) -> None:
 
 @pytest.fixture(scope="module")
 def its_directory(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, tuple[bytes, bytes]]]:
-    """The directory of a killed ZooKeeper with some snapshots, and the last state that its client has seen."""
+    """The data directory of a killed ZooKeeper with several snapshots, and the last state that its client saw."""
     directory = tmp_path_factory.mktemp("apache")
     settings = {"dataDir": str(directory), "snapCount": "40"}
     with apache.standalone(settings=settings) as zoo:
@@ -230,7 +230,7 @@ def without_protected(seen: dict[str, tuple[bytes, bytes]]) -> dict[str, tuple[b
     return {path: what for path, what in seen.items() if path != "/n001/child"}
 
 
-def test_we_read_every_file_it_wrote(
+def test_we_read_every_file_that_zookeeper_wrote(
     its_directory: tuple[Path, dict[str, tuple[bytes, bytes]]], tmp_path: Path
 ) -> None:
     directory, seen = its_directory
@@ -262,10 +262,9 @@ def test_we_read_every_file_it_wrote(
         assert without_protected(mine) == without_protected(seen), path.name
 
 
-def test_it_goes_on_where_we_went_on_where_it_stopped(
+def test_zookeeper_reopens_its_directory_after_we_appended_to_it(
     its_directory: tuple[Path, dict[str, tuple[bytes, bytes]]], tmp_path: Path
 ) -> None:
-    """ZooKeeper's directory, continued by our server, then used by ZooKeeper again."""
     directory, seen = its_directory
     shutil.copytree(directory / "version-2", tmp_path / "version-2")
     store = TxnSnapLog.open(tmp_path)

@@ -1,4 +1,4 @@
-"""Snapshot files: their exact bytes, writing in slices, damage, compression, and a tree that changes meanwhile."""
+"""Snapshot files: exact bytes, incremental writing, corruption, compression and fuzzy snapshots."""
 
 import errno
 import gzip
@@ -55,7 +55,7 @@ def test_written_and_read_back(tmp_path: Path) -> None:
 
 
 def test_bytes_on_disk_are_zookeepers(tmp_path: Path) -> None:
-    """FileSnap.serialize: header, sessions, ACL cache, nodes until "/", then the Adler-32 and "/"."""
+    """The layout of FileSnap.serialize: header, sessions, ACL cache, znodes up to "/", then the Adler-32 and "/"."""
     path = SnapshotWriter(tmp_path, 0, {7: 9}, {}, [("/", b"x", OPEN_ACL_ID, STAT)]).write_all()
     body = b"ZKSN" + (2).to_bytes(4, "big") + b"\xff" * 8
     body += (1).to_bytes(4, "big") + (7).to_bytes(8, "big") + (9).to_bytes(4, "big")
@@ -78,7 +78,7 @@ def test_an_acl_newer_than_the_table_is_closed_until_its_txn_is_replayed(tmp_pat
         assert known[2] == 4
 
 
-def test_slices_are_bounded_and_the_iterator_is_drawn_only_when_asked(tmp_path: Path) -> None:
+def test_slices_are_bounded_and_znodes_are_read_lazily(tmp_path: Path) -> None:
     drawn: list[str] = []
 
     def nodes() -> Any:
@@ -177,7 +177,7 @@ def test_snappy(tmp_path: Path) -> None:
     slice_nodes=st.integers(1, 7),
 )
 @settings(max_examples=25, deadline=None)
-def test_any_nodes_come_back(
+def test_arbitrary_znodes_round_trip(
     tmp_path_factory: pytest.TempPathFactory,
     nodes: list[SnapshotNode],
     sessions: dict[int, int],
@@ -216,18 +216,18 @@ def test_dirty_pages_do_not_pile_up(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
     writer = SnapshotWriter(tmp_path, 5, {}, {}, NODES)
     writer.write(writer.next_slice() or b"")
-    os.close(writer._fd)  # the process is gone
+    os.close(writer._fd)  # simulates the crash
     assert [path.name for path in remove_temporaries(tmp_path)] == [".snapshot.5.tmp"]
     assert list(tmp_path.iterdir()) == []
 
 
-# --- the digest behind the seal, compression
+# --- the digest after the first seal, and compression
 
 DIGEST = (0x60, (1 << 64) - 2, 2)
 
 
 @pytest.mark.parametrize("compression", ["", "gz"])
-def test_the_digest_is_that_of_the_moment_the_last_znode_was_drawn(tmp_path: Path, compression: str) -> None:
+def test_the_digest_is_taken_after_the_last_znode_was_read(tmp_path: Path, compression: str) -> None:
     drawn: list[str] = []
 
     def nodes() -> Iterator[SnapshotNode]:
@@ -249,7 +249,9 @@ def test_the_digest_is_that_of_the_moment_the_last_znode_was_drawn(tmp_path: Pat
 
 
 def test_the_bytes_behind_the_first_seal_are_zookeepers(tmp_path: Path) -> None:
-    """DataTree.serializeZxidDigest and serializeLastProcessedZxid, each sealed over everything before it."""
+    """Matches DataTree.serializeZxidDigest and serializeLastProcessedZxid, each followed by a checksum of all
+    before.
+    """
     plain = SnapshotWriter(tmp_path, 5, SESSIONS, ACLS, NODES).write_all().read_bytes()
     body = SnapshotWriter(tmp_path, 6, SESSIONS, ACLS, NODES, lambda: DIGEST).write_all().read_bytes()
     assert body.startswith(plain)
@@ -289,7 +291,7 @@ BOBS_ACL = (Acl(31, "digest", "bob:x"),)
 
 
 class Server:
-    """A tree, and the txns that have made it."""
+    """A data tree, together with the list of txns that built it."""
 
     def __init__(self) -> None:
         self.tree = DataTree()
@@ -302,7 +304,7 @@ class Server:
         self.tree.apply(header, body, [])
 
     def random_step(self, pick: int) -> None:
-        """One valid txn, chosen by a number."""
+        """Apply one valid txn selected by the number `pick`, or nothing if that txn is not possible."""
         paths = [path for path in self.tree.nodes if not path.startswith("/zookeeper")]
         pick, which = divmod(pick, 8)
         path = paths[pick % len(paths)]
@@ -324,7 +326,7 @@ class Server:
 
 
 def everything(tree: DataTree) -> tuple[list[Any], dict[int, set[str]]]:
-    """The whole state of a tree. The numbers of ACLs differ between trees, so the ACLs themselves are compared."""
+    """Return the tree's full state for comparison, with ACLs in place of their numbers, which differ between trees."""
     tree.check_invariants()
     acls = tree.acl_table()
     nodes = sorted((path, data, acls.get(number, OPEN_ACL), stat) for path, data, number, stat in tree.dump())
@@ -341,7 +343,7 @@ def finish(writer: SnapshotWriter) -> Path:
     return writer.finish()
 
 
-def test_a_quiet_tree_comes_back(tmp_path: Path) -> None:
+def test_an_unchanging_tree_round_trips(tmp_path: Path) -> None:
     server = Server()
     for pick in range(0, 4000, 7):
         server.random_step(pick)
@@ -363,7 +365,7 @@ def test_a_quiet_tree_comes_back(tmp_path: Path) -> None:
 def test_a_fuzzy_snapshot_and_the_log_give_the_tree(
     tmp_path_factory: Any, before: list[int], meanwhile: list[list[int]]
 ) -> None:
-    """Txns continue between the slices. Replaying all of them on the snapshot gives the same tree."""
+    """Txns are applied between the snapshot's slices. Replaying them on the snapshot must yield the same tree."""
     server = Server()
     for pick in before:
         server.random_step(pick)

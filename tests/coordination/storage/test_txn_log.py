@@ -1,4 +1,4 @@
-"""The log: its exact bytes, one write and one sync for each batch, restarts, and a disk with errors."""
+"""The txn log: exact bytes, one write and one sync per batch, restarts, and disk errors."""
 
 import errno
 import os
@@ -12,7 +12,7 @@ from tests.coordination.storage.conftest import MakeLog, payload, reopened
 
 
 def test_bytes_on_disk_are_zookeepers(make_log: MakeLog) -> None:
-    """FileTxnLog: FileHeader; then per txn Adler-32, length, bytes, 'B'; then zeros."""
+    """The layout of FileTxnLog: a FileHeader, then for each txn its Adler-32, length, payload and 'B'."""
     first, second = payload(5, b"one"), payload(6)
     directory = make_log(first, second)
     data = (directory / "version-2" / "log.5").read_bytes()
@@ -29,7 +29,7 @@ def test_preallocated_zeros_end_the_log(tmp_path: Path) -> None:
     path = tmp_path / "version-2" / "log.1"
     assert path.stat().st_size == 1 << 16
     assert not any(path.read_bytes()[16 + 12 + 33 :])
-    other = TxnLog.open(tmp_path)  # as after kill -9: nobody closed the first one
+    other = TxnLog.open(tmp_path)  # as after kill -9: the first log was never closed
     assert [zxid for zxid, _ in other.read()] == [1]
     assert other.repairs == []
 
@@ -70,11 +70,11 @@ def test_one_write_and_one_sync_for_a_batch(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(txn_log, "datasync", datasync)
     log.append([payload(zxid) for zxid in range(2, 500)])
     log.sync()
-    log.sync()  # nothing new: no call
+    log.sync()  # nothing new, so no system call
     assert (len(writes), len(syncs)) == (1, 1)
 
 
-def test_goes_on_in_the_same_file_after_a_restart(make_log: MakeLog) -> None:
+def test_appending_continues_in_the_same_file_after_a_restart(make_log: MakeLog) -> None:
     directory = make_log(payload(1), payload(2))
     log = TxnLog.open(directory)
     assert log.last_zxid == 2
@@ -98,7 +98,7 @@ def test_read_after_a_zxid_across_files(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("keep", range(12))
 def test_truncate(tmp_path: Path, keep: int) -> None:
-    """Later files are removed, the file with the last remaining txn is cut, and writing continues there."""
+    """Truncation deletes the later files, shortens the file with the last remaining txn, and continues there."""
     log = TxnLog.open(tmp_path, prealloc_bytes=4096)
     for zxid in range(1, 11):
         log.append([payload(zxid)])
@@ -125,21 +125,21 @@ def test_zxids_must_rise(tmp_path: Path, log_type: str) -> None:
     assert log.last_zxid == 6
 
 
-def test_names_that_are_not_logs_are_left_alone(make_log: MakeLog) -> None:
+def test_files_that_are_not_logs_are_ignored(make_log: MakeLog) -> None:
     directory = make_log(payload(1))
     for name in ("log.1.bak", "snapshot.0", "currentEpoch", "log.", "log.xyz"):
         (directory / "version-2" / name).write_bytes(b"?")
     assert reopened(directory) == [1]
 
 
-# --- the next file
+# --- preparing and rolling files
 
 
 def test_a_prepared_file_becomes_the_next_one(tmp_path: Path) -> None:
     log = TxnLog.open(tmp_path, prealloc_bytes=1 << 16)
     log.append([payload(1)])
     log.prepare()
-    log.prepare()  # one is enough
+    log.prepare()  # a second call does nothing
     hidden = tmp_path / "version-2" / txn_log._PREPARED_NAME
     assert hidden.stat().st_size == 1 << 16
     assert [zxid for zxid, _ in log.files()] == [1]
@@ -157,7 +157,7 @@ def test_a_prepared_file_becomes_the_next_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("prepared", [True, False])
-def test_a_file_that_is_there_is_never_replaced(tmp_path: Path, prepared: bool) -> None:
+def test_an_existing_file_is_never_overwritten(tmp_path: Path, prepared: bool) -> None:
     log = TxnLog.open(tmp_path, prealloc_bytes=0)
     log.append([payload(1)])
     if prepared:
@@ -180,7 +180,7 @@ def test_a_prepared_file_left_by_a_dead_process_is_removed(tmp_path: Path) -> No
     again.close()
 
 
-def test_a_file_larger_than_its_limit_is_the_last_one_no_more(tmp_path: Path) -> None:
+def test_a_file_above_the_size_limit_is_rolled(tmp_path: Path) -> None:
     """txnLogSizeLimitInKb is checked after a sync, so that no batch is split."""
     log = TxnLog.open(tmp_path, prealloc_bytes=0, file_bytes_max=500)
     for zxid in range(1, 11):
@@ -193,8 +193,8 @@ def test_a_file_larger_than_its_limit_is_the_last_one_no_more(tmp_path: Path) ->
     log.close()
 
 
-def test_a_file_that_nobody_syncs_is_finished_at_its_limit_too(tmp_path: Path) -> None:
-    """With forceSync=no."""
+def test_the_size_limit_also_applies_without_syncs(tmp_path: Path) -> None:
+    """With forceSync=no, `sync` is never called, so `append` must roll the file."""
     log = TxnLog.open(tmp_path, prealloc_bytes=0, file_bytes_max=500)
     for zxid in range(1, 41):
         log.append([payload(zxid)])
@@ -212,7 +212,7 @@ def test_a_file_that_nobody_syncs_is_finished_at_its_limit_too(tmp_path: Path) -
 def test_a_failed_write_or_sync_ends_writing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: str, code: int
 ) -> None:
-    """A second sync could succeed without writing the lost pages."""
+    """The log must not retry after a failure, because a second sync could succeed without writing the lost pages."""
     log = TxnLog.open(tmp_path)
     log.append([payload(1)])
     log.sync()
@@ -235,7 +235,7 @@ def test_a_failed_write_or_sync_ends_writing(
     assert reopened(tmp_path)[0] == 1
 
 
-def test_a_removed_file_is_written_to_no_more(tmp_path: Path) -> None:
+def test_writing_stops_after_the_file_was_deleted(tmp_path: Path) -> None:
     log = TxnLog.open(tmp_path)
     log.append([payload(1)])
     log.sync()
@@ -248,10 +248,10 @@ def test_a_removed_file_is_written_to_no_more(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_file_is_not_prepared_while_the_last_one_gets_its_name(
+def test_prepare_does_not_race_with_the_rename_of_the_prepared_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The snapshot's thread may call `prepare` at any moment, and both files have the same temporary name."""
+    """The snapshot thread may call `prepare` at any time, and successive files share one temporary name."""
     log = TxnLog.open(tmp_path)
     log.prepare()
     real = txn_log.rename
@@ -278,7 +278,7 @@ def test_a_short_write_is_finished(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert reopened(tmp_path) == [1, 2]
 
 
-def test_no_room_for_the_reserve_is_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_preallocation_is_not_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -289,9 +289,7 @@ def test_no_room_for_the_reserve_is_no_error(tmp_path: Path, monkeypatch: pytest
     assert reopened(tmp_path) == [1]
 
 
-def test_a_disk_without_room_for_the_next_file_is_heard_of_when_it_is_needed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failed_prepare_leaves_no_file_and_is_not_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = TxnLog.open(tmp_path, prealloc_bytes=1 << 16)
     log.append([payload(1)])
 
@@ -314,7 +312,7 @@ def test_an_unusable_directory_is_a_storage_error(tmp_path: Path) -> None:
         TxnLog.open(tmp_path / "file")
 
 
-# --- what is durable first
+# --- order of syncs
 
 
 def test_the_name_is_durable_before_the_first_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -340,7 +338,7 @@ def test_the_name_is_durable_before_the_first_record(tmp_path: Path, monkeypatch
 def test_what_a_dead_process_left_in_the_page_cache_is_synced_at_open(
     make_log: MakeLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Clients can see replayed records, so these must be durable first."""
+    """Clients can see the effects of replayed records, so those records must be durable first."""
     directory = make_log(payload(1))
     synced: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.path.basename(os.readlink(f"/proc/self/fd/{fd}"))))

@@ -1,4 +1,7 @@
-"""Damaged log files: a torn tail is cut off and reported, and any other damage is rejected without a change."""
+"""Damaged log files: a torn tail is truncated and reported.
+
+Any other damage is an error, and the file is left unchanged.
+"""
 
 from pathlib import Path
 from zlib import adler32
@@ -11,11 +14,11 @@ from tests.coordination.storage.conftest import MakeLog, overwrite, payload, reo
 
 pytestmark = pytest.mark.usefixtures("no_syncs")
 
-# --- torn
+# --- torn tails
 
 
 def test_a_torn_tail_is_cut_at_every_byte(make_log: MakeLog) -> None:
-    """Whichever part of the file a crash has left, its complete records are read, and writing continues behind them."""
+    """Wherever a crash cuts the file, all complete records are recovered, and appending continues after them."""
     records = [payload(zxid, bytes(range(zxid * 3))) for zxid in range(1, 4)]
     directory = make_log(*records)
     path = directory / "version-2" / "log.1"
@@ -24,14 +27,14 @@ def test_a_torn_tail_is_cut_at_every_byte(make_log: MakeLog) -> None:
     for record in records:
         ends.append(ends[-1] + 13 + len(record))
     for cut in range(len(whole) + 1):
-        for zeros in (0, 3, 5000):  # without preallocation, and with
+        for zeros in (0, 3, 5000):  # without and with preallocation
             path.unlink(missing_ok=True)
             path.write_bytes(whole[:cut] + bytes(zeros))
             log = TxnLog.open(directory, prealloc_bytes=0)
             survived = [found for _, found in log.read()]
             expected = sum(end <= cut for end in ends[1:])
             if zeros and cut < len(whole) and not any(whole[cut : ends[min(expected + 1, len(records))]]):
-                expected += 1  # the cut took only zeros, and zeros took their place
+                expected += 1  # the cut removed only zeros, which the padding restores
             assert survived == records[:expected], cut
             log.append([payload(9)])
             log.close()
@@ -89,7 +92,7 @@ def test_an_empty_newest_file_is_removed(make_log: MakeLog, content: bytes) -> N
 
 @pytest.mark.parametrize(("lost", "refused"), [(False, False), (True, True)])
 def test_a_torn_file_that_is_not_the_newest(tmp_path: Path, lost: bool, refused: bool) -> None:
-    """ZooKeeper leaves a torn file and begins a new one, which is fine if the new one continues at the same place."""
+    """ZooKeeper leaves a torn file in place and starts a new one. That is valid if no zxid is missing in between."""
     log = TxnLog.open(tmp_path, prealloc_bytes=0)
     log.append([payload(1), payload(2)])
     log.roll()
@@ -105,11 +108,11 @@ def test_a_torn_file_that_is_not_the_newest(tmp_path: Path, lost: bool, refused:
         assert [zxid for zxid, _ in log.read()] == [1, 2, 3]
 
 
-# --- damaged
+# --- corruption
 
 
 def test_every_bit_flip_is_noticed(make_log: MakeLog) -> None:
-    """This includes the last record, because a crash leaves zeros and not a complete record."""
+    """A bit flip is detected even in the last record, because a crash leaves zeros and never a complete record."""
     records = [payload(zxid, b"data") for zxid in range(1, 4)]
     directory = make_log(*records)
     path = directory / "version-2" / "log.1"
@@ -129,7 +132,7 @@ def test_every_bit_flip_is_noticed(make_log: MakeLog) -> None:
             assert path.read_bytes() == before, "a damaged file must not be changed"
 
 
-def test_damage_in_front_of_what_a_snapshot_holds_costs_nothing(tmp_path: Path) -> None:
+def test_damage_is_ignored_if_a_snapshot_covers_it(tmp_path: Path) -> None:
     log = TxnLog.open(tmp_path, prealloc_bytes=0)
     log.append([payload(zxid) for zxid in (1, 2, 3)])
     log.roll()
@@ -146,7 +149,7 @@ def test_damage_in_front_of_what_a_snapshot_holds_costs_nothing(tmp_path: Path) 
     log.close()
 
 
-def test_damage_names_file_offset_zxids_and_the_way_out(make_log: MakeLog) -> None:
+def test_the_error_names_file_offset_zxids_and_the_repair_command(make_log: MakeLog) -> None:
     directory = make_log(*(payload(zxid) for zxid in range(1, 4)))
     path = directory / "version-2" / "log.1"
     data = bytearray(path.read_bytes())
@@ -166,7 +169,7 @@ def test_damage_names_file_offset_zxids_and_the_way_out(make_log: MakeLog) -> No
 
 
 def test_a_hole_of_zeros_in_front_of_good_records_is_damage(make_log: MakeLog) -> None:
-    """ZooKeeper takes a zero length for the end, and silently drops the rest."""
+    """ZooKeeper treats a zero length as the end of the log, and silently drops the later records."""
     directory = make_log(*(payload(zxid) for zxid in range(1, 4)))
     path = directory / "version-2" / "log.1"
     data = bytearray(path.read_bytes())
@@ -177,14 +180,14 @@ def test_a_hole_of_zeros_in_front_of_good_records_is_damage(make_log: MakeLog) -
     assert (caught.value.zxid_before, caught.value.zxid_after) == (1, 3)
 
 
-def test_a_file_that_is_no_log_is_rejected(make_log: MakeLog) -> None:
+def test_a_file_without_a_log_header_is_rejected(make_log: MakeLog) -> None:
     directory = make_log(payload(1))
     (directory / "version-2" / "log.2").write_bytes(b"hello, this is not a log at all")
     with pytest.raises(LogDamagedError, match="is not a transaction log"):
         TxnLog.open(directory)
 
 
-# --- zxids that do not rise
+# --- zxids that do not increase
 
 
 def record(payload: bytes) -> bytes:
@@ -201,7 +204,7 @@ def write(path: Path, *payloads: bytes) -> None:
 
 
 def test_an_error_txn_may_repeat_the_zxid_before_it(tmp_path: Path) -> None:
-    """ZooKeeper logs requests that it could not decode in this way, even directly after a start."""
+    """ZooKeeper logs an undecodable request as an error txn with the previous zxid, even at the start of a file."""
     write(tmp_path / "version-2" / "log.1", payload(1), payload(2), error(2), error(2), payload(3), error(3))
     write(tmp_path / "version-2" / "log.3", error(3), payload(4), error(4))
     assert reopened(tmp_path) == [1, 2, 2, 2, 3, 3, 3, 4, 4]
@@ -225,7 +228,7 @@ def test_no_other_record_may_repeat_or_go_back(tmp_path: Path, other: bytes) -> 
         list(TxnLog.open(tmp_path).read())
 
 
-# --- missing
+# --- missing txns
 
 
 def test_a_missing_file_is_not_skipped(tmp_path: Path) -> None:
@@ -239,12 +242,12 @@ def test_a_missing_file_is_not_skipped(tmp_path: Path) -> None:
     log = TxnLog.open(tmp_path)
     with pytest.raises(LogDamagedError, match="would lose 3 acknowledged"):
         list(log.read())
-    # A snapshot at 6 needs nothing of what is missing.
+    # A snapshot at zxid 6 covers the missing txns.
     assert [zxid for zxid, _ in log.read(6)] == [7, 8, 9]
 
 
-def test_what_is_missing_inside_a_file_is_told_of_and_rejected_by_nobody(tmp_path: Path) -> None:
-    """A follower that was brought up to date by a snapshot continues in the same file."""
+def test_a_gap_inside_a_file_is_reported_but_accepted(tmp_path: Path) -> None:
+    """A ZooKeeper follower that was synchronised with a snapshot continues in the same log file, leaving a gap."""
     epoch = 1 << 32
     write(tmp_path / "version-2" / "log.1", *map(payload, (1, 2, 5, 6, 9, epoch | 1, epoch | 2)))
     log = TxnLog.open(tmp_path)

@@ -1,4 +1,4 @@
-"""Log and snapshots together: restore, retention, and files of a later release."""
+"""`TxnSnapLog`: recovery from snapshot and log, purging, and files written by a later release."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,7 +22,7 @@ ROOT: list[SnapshotNode] = [("/", b"", OPEN_ACL_ID, (0,) * 9)]
 
 
 class Store:
-    """A store that can be filled and opened again."""
+    """A `TxnSnapLog` with chainable helpers to fill, damage and reopen it."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -45,7 +45,7 @@ class Store:
         return self
 
     def restored(self) -> tuple[int | None, list[int]]:
-        """Return the zxid of the snapshot, and the zxids that are replayed."""
+        """Run a restore, and return the snapshot's zxid (or None) and the zxids that are replayed."""
         with self.store.restore() as found:
             return found.snapshot.zxid if found.snapshot else None, [zxid for zxid, _ in found.txns()]
 
@@ -107,21 +107,21 @@ def test_a_fallback_that_would_leave_a_hole_is_rejected(store: Store) -> None:
 
 
 def test_no_snapshot_and_a_log_that_begins_late_is_rejected(store: Store) -> None:
-    """ZooKeeper: "No snapshot found, but there are log entries. Something is broken!" """
+    """ZooKeeper rejects this too, with "No snapshot found, but there are log entries"."""
     store.txns(5)
     with pytest.raises(LogDamagedError, match="there is no good snapshot"):
         store.reopen().restored()
 
 
 def test_writes_that_only_a_damaged_snapshot_holds_are_not_forgotten(store: Store) -> None:
-    """Starting from the older snapshot would use the zxids 4 to 9 twice."""
+    """Falling back to the older snapshot would reuse the zxids 4 to 9."""
     store.snapshot(0).txns(1, 2, 3).snapshot(9).damage("snapshot.9").reopen()
     with pytest.raises(StorageError, match=r"writes up to 0x9 are only in it.*move snapshot\.9 away"):
         store.restored()
 
 
 def test_a_snapshot_newer_than_the_log(store: Store) -> None:
-    """ZOOKEEPER-582: continuing at the end of the log would use zxids that the snapshot already contains."""
+    """Continuing at the end of the log would reuse zxids that the snapshot already contains (ZOOKEEPER-582)."""
     store.snapshot(0).txns(1, 2, 3).snapshot(9)
     assert store.reopen().restored() == (9, [])
     assert store.store.log.last_zxid == 9
@@ -153,7 +153,7 @@ def test_retention_does_not_count_a_torn_snapshot(store: Store) -> None:
     assert [name for name in store.names() if name.startswith("snapshot")] == [f"snapshot.{z}" for z in (1, 2, 3, 4)]
 
 
-def test_retention_keeps_what_a_start_found_whole(store: Store) -> None:
+def test_retention_keeps_the_snapshot_that_the_server_started_from(store: Store) -> None:
     for zxid in (1, 2, 3, 4):
         store.txns(zxid).snapshot(zxid)
     for zxid in (2, 3, 4):
@@ -161,7 +161,7 @@ def test_retention_keeps_what_a_start_found_whole(store: Store) -> None:
     assert store.reopen().restored() == (1, [2, 3, 4])
     assert purge(store.store) == []
     assert store.reopen().restored() == (1, [2, 3, 4])
-    store.snapshot(4)  # in the place of a damaged one
+    store.snapshot(4)  # replaces the damaged snapshot
     for zxid in (5, 6):
         store.txns(zxid).snapshot(zxid)
     purge(store.store)
@@ -169,7 +169,7 @@ def test_retention_keeps_what_a_start_found_whole(store: Store) -> None:
 
 
 def test_a_snapshot_from_a_leader_takes_the_place_of_everything(store: Store) -> None:
-    """Also of a newer one, which came from a leader that died before a quorum had its history."""
+    """It even replaces a newer snapshot, which came from a leader that died before a quorum had its history."""
     store.txns(1, 2).snapshot(9).txns(10)
     head, closed_acl = encode_head({}, {})
     content = head[len(HEADER_BYTES) :] + encode_nodes(iter(ROOT), {-1}, closed_acl) + END_OF_NODES
@@ -194,7 +194,7 @@ def test_a_log_directory_of_its_own(tmp_path: Path) -> None:
     assert (data / "version-2" / "snapshot.1").exists()
     with pytest.raises(StorageError, match=r"holds log.1, a log, which belongs in dataLogDir"):
         TxnSnapLog.open(logs, data)
-    TxnSnapLog.open(data, logs).close()  # the rejection kept no lock
+    TxnSnapLog.open(data, logs).close()  # the failed open released its locks
 
 
 @pytest.mark.parametrize("name", ["snapshot.fffffffffffffff6", "snapshot.8000000000000000.gz", "log.fffffffffffffff6"])
@@ -216,7 +216,7 @@ def digests(directory: Path) -> dict[str, bytes]:
 
 @pytest.fixture(params=["log.6", "snapshot.5"])
 def newer(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A data directory whose newest log or snapshot has the version 3. Older files are in today's format."""
+    """The path of a data directory's newest log or snapshot, changed to format version 3. The other files are valid."""
     Store(tmp_path).txns(1, 2, 3).snapshot(3).txns(4, 5).snapshot(5).txns(6).store.close()
     path = tmp_path / "version-2" / request.param
     data = bytearray(path.read_bytes())
@@ -226,14 +226,16 @@ def newer(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return path
 
 
-def test_a_server_rejects_them_and_changes_nothing(newer: Path) -> None:
+def test_a_server_rejects_a_newer_format_and_changes_nothing(newer: Path) -> None:
     before = digests(newer.parent.parent)
     with pytest.raises(NewerFormatError, match=rf"{newer} has the format version 3, .* reads up to version 2\."):
         TxnSnapLog.open(newer.parent.parent, prealloc_bytes=4096).restore()
     assert digests(newer.parent.parent) == before
 
 
-def test_no_tool_calls_them_damaged_or_cuts_them(newer: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tools_neither_call_a_newer_format_damaged_nor_truncate_it(
+    newer: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     before = digests(newer.parent.parent)
     last = list(doctor.examine(newer.parent.parent))[-1]
     assert (last.level, last.hint) == (doctor.FAIL, "")

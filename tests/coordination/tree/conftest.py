@@ -1,4 +1,4 @@
-"""Prep and the tree without clients and log."""
+"""A test driver for `Prep` and the data tree, without clients or a txn log."""
 
 from coordination.processors.context import Context, Settings
 from coordination.processors.prep import Prep, WriteRequest
@@ -7,7 +7,7 @@ from coordination.wire import opcodes
 
 
 class Server:
-    """`decide` makes a txn, which is in flight until `apply`."""
+    """Drives `Prep` and the tree. `decide` proposes a txn, which stays in flight until `apply` commits it."""
 
     def __init__(self, settings: Settings | None = None) -> None:
         self.context = Context(settings or Settings(), 1000)
@@ -27,7 +27,7 @@ class Server:
         return body
 
     def apply(self, count: int = 1000) -> None:
-        """Commit some of the txns in flight."""
+        """Commit up to `count` of the txns in flight."""
         while self.proposals.outstanding and count:
             count -= 1
             proposal = self.proposals.outstanding.popleft()

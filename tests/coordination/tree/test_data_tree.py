@@ -1,6 +1,6 @@
-"""Prep and the data tree against a simple model, a dict of paths.
+"""A model-based test of `Prep` and the data tree against a dict of paths, and tests of fuzzy snapshot replay.
 
-Hypothesis chooses the operations. Some txns are applied later than others, and the decisions must be the same.
+Hypothesis chooses the operations and delays some commits. Validation must give the same results either way.
 """
 
 from collections import deque
@@ -38,7 +38,7 @@ VERSIONS = st.sampled_from([-1, 0, 1, 2])
 
 @dataclass
 class Twin:
-    """A znode of the model."""
+    """The model's counterpart of a znode."""
 
     data: bytes
     owner: int
@@ -68,11 +68,11 @@ class TreeAgainstADict(RuleBasedStateMachine):
 
     @property
     def zxid(self) -> int:
-        """The zxid of the next txn."""
+        """The zxid that the next txn will get."""
         return self.server.proposals.last_zxid + 1
 
     def attempt(self, session: int, operation: WriteOperation) -> None:
-        """Send one request; prep must succeed or fail as the model does."""
+        """Submit one request, and check that `Prep` succeeds or fails as the model predicts."""
         expected = self.model_code(session, operation, self.model)
         zxid, code = self.zxid, 0
         try:
@@ -117,7 +117,7 @@ class TreeAgainstADict(RuleBasedStateMachine):
     @precondition(lambda self: self.multi)
     @rule(session=SESSIONS)
     def commit_multi(self, session: int) -> None:
-        """Send a multi. The model works on a copy, which it keeps only if all parts succeed."""
+        """Submit a multi. The model applies it to a copy, which it keeps only if all operations succeed."""
         operations, self.multi = self.multi, []
         trial = {path: Twin(**{**vars(node), "children": set(node.children)}) for path, node in self.model.items()}
         codes = []
@@ -146,7 +146,7 @@ class TreeAgainstADict(RuleBasedStateMachine):
 
     @rule(count=st.integers(1, 5))
     def apply(self, count: int) -> None:
-        """Commit some of the txns in flight, which were logged with their digests."""
+        """Commit up to `count` of the txns in flight, which were logged with their digests."""
         self.payloads += self.server.proposals.take()
         self.server.context.wall_ms += 1
         for payload in self.payloads[:count]:
@@ -235,7 +235,7 @@ TestTreeAgainstADict = TreeAgainstADict.TestCase
 
 
 def test_applying_a_txn_twice_changes_nothing() -> None:
-    """A fuzzy snapshot can contain the effect of txns that are replayed."""
+    """Replay must be idempotent, because a fuzzy snapshot may already contain the effect of a replayed txn."""
     steps: list[WriteOperation] = [
         Create(0, 1, "/a", b"1", OPEN_ACL, 0),
         Create(0, 1, "/a/b", b"2", OPEN_ACL, opcodes.EPHEMERAL),
@@ -264,7 +264,7 @@ def test_owners() -> None:
 
 
 def test_versions_skip_minus_one() -> None:
-    """-1 stands for any version, so it is never a version itself (ZOOKEEPER-4743)."""
+    """Versions skip -1 when they wrap around, because -1 means "any version" (ZOOKEEPER-4743)."""
     assert next_version(0x7FFFFFFF, -1, "/a") == -0x80000000
     assert next_version(-2, -1, "/a") == 0
 
@@ -275,7 +275,7 @@ class NotWalked(deque[ChangeRecord]):
 
 
 def test_no_decision_iterates_over_all_outstanding_changes() -> None:
-    """Ten thousand sessions can end in one batch, or as many multis can be rejected."""
+    """Such a scan would be quadratic when one batch closes 10,000 sessions or rejects as many multis."""
     server = Server()
     server.proposals.changes._queue = NotWalked()
     for path, session in (("/kept", 22), ("/mine", 11), ("/mine too", 11)):
@@ -286,7 +286,7 @@ def test_no_decision_iterates_over_all_outstanding_changes() -> None:
 
 
 def test_the_end_of_a_session_needs_one_change_record_for_all_ephemerals() -> None:
-    """A session can have 100,000 ephemerals, and all clients wait while it ends."""
+    """A session can own 100,000 ephemerals, and all clients wait while it is closed."""
     server = Server()
     changes = server.proposals.changes
 
@@ -301,17 +301,17 @@ def test_the_end_of_a_session_needs_one_change_record_for_all_ephemerals() -> No
     create("/b/other", 22)
     server.apply()
     assert len(server.close_session(11).paths or ()) == 200
-    assert len(changes) == 3  # all of them, and each parent
-    server.decide(Delete(1, "/a", -1))  # it is empty by now
+    assert len(changes) == 3  # one record for all ephemerals, and one per parent
+    server.decide(Delete(1, "/a", -1))  # it has no children now
     create("/b/0", 22)
     assert server.close_session(22).paths == ["/b/other", "/b/0"]
     server.apply(1)
     assert "/b/1" not in changes._by_path
-    assert "/b/0" in changes._by_path  # which is about the one that came after
+    assert "/b/0" in changes._by_path  # the record of the later txn remains
 
 
 def test_the_end_of_a_session_over_a_fuzzy_snapshot() -> None:
-    """The tree can lack znodes that the txn names, have later znodes of those names, and have other ephemerals."""
+    """A fuzzy tree may lack znodes that the txn lists, have newer znodes at those paths, or have other ephemerals."""
     tree = DataTree()
     planted = (("/a", 0), ("/a/gone", 11), ("/a/later", 22), ("/a/full", 0), ("/a/full/x", 22), ("/a/left", 11))
     for zxid, (path, owner) in enumerate(planted, 1):

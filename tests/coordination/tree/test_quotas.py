@@ -35,7 +35,7 @@ from .conftest import Server
         (b"count=9223372036854775807,bytes=-9223372036854775808", {"count": (1 << 63) - 1, "bytes": -(1 << 63)}),
     ],
 )
-def test_numbers(data: bytes, numbers: dict[str, int]) -> None:
+def test_quota_data_is_parsed(data: bytes, numbers: dict[str, int]) -> None:
     assert parse(data) == numbers
 
 
@@ -62,7 +62,7 @@ def test_invalid_numbers_are_rejected(data: bytes | None) -> None:
         ),
     ],
 )
-def test_text(numbers: dict[str, int], data: bytes) -> None:
+def test_quota_data_is_encoded(numbers: dict[str, int], data: bytes) -> None:
     assert encode(numbers) == data
 
 
@@ -82,8 +82,8 @@ def test_parse_reverts_encode(numbers: dict[str, int]) -> None:
         (b"count=5,bytes=-1", 1, 0, []),
         (b"count=3,bytes=-1", 1, 0, [Exceeded("/a", "count", 3, 4, False)]),
         (b"count=-1,bytes=-1=;countHardLimit=3", 1, 0, [Exceeded("/a", "count", 3, 4, True)]),
-        (b"count=2,bytes=-1=;countHardLimit=9", 1, 0, []),  # the hard limit hides the soft one
-        (b"count=1,bytes=1", 0, 0, []),  # what does not change is not looked at
+        (b"count=2,bytes=-1=;countHardLimit=9", 1, 0, []),  # the hard limit overrides the soft one
+        (b"count=1,bytes=1", 0, 0, []),  # a quantity that does not change is not checked
         (b"count=1,bytes=20", 0, -5, []),
         (b"count=9,bytes=14", 1, 5, [Exceeded("/a", "bytes", 14, 15, False)]),
         (
@@ -108,7 +108,7 @@ def test_the_nearest_limit_applies(path: str, limited: str | None) -> None:
 
 
 class LimitedServer(Server):
-    """Every txn is applied at once."""
+    """A test server with quotas, which commits every txn immediately."""
 
     def __init__(self) -> None:
         super().__init__(Settings(enforce_quota=True))
@@ -234,7 +234,7 @@ STEPS = st.lists(st.tuples(st.sampled_from("cds"), st.sampled_from(PATHS), st.bi
 @settings(max_examples=50)
 @given(STEPS, st.integers(0, 30), st.sampled_from(["/a", "/a/b"]))
 def test_usage_is_always_that_of_the_subtree(steps: list[tuple[str, str, bytes]], when: int, limited: str) -> None:
-    """This also holds after a snapshot was written and loaded."""
+    """The stored usage also matches the subtree after a snapshot has been written and loaded."""
     server = LimitedServer()
     for number, (what, path, data) in enumerate([*steps, ("c", "/e/last", b"")]):
         if number == when:
@@ -270,7 +270,7 @@ def test_usage_is_always_that_of_the_subtree(steps: list[tuple[str, str, bytes]]
 
 @pytest.mark.parametrize(("limits", "sums"), [(None, b""), (b"nonsense", b""), (b"count=9", None), (b"count=9", b"x")])
 def test_an_unreadable_quota_rejects_the_write(limits: bytes | None, sums: bytes | None) -> None:
-    """As in Apache ZooKeeper, null is not an empty text."""
+    """As in Apache ZooKeeper, null quota data is an error, not the same as an empty string."""
     with pytest.raises(MarshallingError):
         exceeded("/a", limits, sums, 1, 0)
 
@@ -287,7 +287,7 @@ def test_limits_must_be_readable_even_without_a_usage_znode() -> None:
 
 
 def test_the_reply_to_a_create_has_the_stat_of_the_given_data() -> None:
-    """The server replaces the data of a usage znode at once."""
+    """The server immediately overwrites a new usage znode's data, but the reply must describe the data as sent."""
     machine = Machine()
     client = machine.client()
     given = b"count=0,bytes=0"

@@ -1,4 +1,4 @@
-"""The digest of the tree during recovery.
+"""The tree digest: its calculation, and its verification during recovery.
 
 tests/coordination/tree/test_data_tree.py checks the digest after each txn, and tests/differential compares it with
 ZooKeeper's.
@@ -52,12 +52,12 @@ def grown(count: int) -> DataTree:
 
 
 def digests() -> list[int]:
-    """The digests of the tree after no txn, after the first, after the second, and so on."""
+    """Return the tree's digest before the first txn, and after each txn."""
     return [digest_of(grown(count).nodes.items()) for count in range(len(TXNS) + 1)]
 
 
 def loaded(count: int, promised: ZxidDigest | None) -> tuple[DataTree, TreeDigest]:
-    """A tree that was loaded from a snapshot after `count` txns."""
+    """Return a tree and its digest, as if loaded from a snapshot taken after `count` txns."""
     source, tree = grown(count), DataTree()
     tree.load(source.acl_table(), source.dump(), count)
     digest = TreeDigest(tree)
@@ -66,7 +66,7 @@ def loaded(count: int, promised: ZxidDigest | None) -> tuple[DataTree, TreeDiges
 
 
 def replay(tree: DataTree, digest: TreeDigest, first: int, logged: dict[int, int | None]) -> None:
-    """Replay the txns from number `first` on. `logged` replaces some of the digests in the log."""
+    """Replay the txns from number `first` on. `logged` overrides the logged digests of some txns."""
     right = digests()
     for header, body in TXNS[first - 1 :]:
         zxid = header.zxid
@@ -80,7 +80,7 @@ def replay(tree: DataTree, digest: TreeDigest, first: int, logged: dict[int, int
 
 
 def test_the_digest_of_a_znode_is_zookeepers() -> None:
-    """The expected value is the crc32 of bytes that were put together by hand."""
+    """The expected value is the crc32 of the fields, packed independently of the code under test."""
     assert znode_digest("/a", b"data", STAT) == 0xD5975E5B
     assert znode_digest("/a", None, STAT) == znode_digest("/a", b"", STAT)
 
@@ -163,7 +163,7 @@ def test_the_digest_of_a_snapshot_is_compared() -> None:
 
 
 def test_a_fuzzy_snapshot_is_compared_at_the_zxid_of_its_digest() -> None:
-    """The snapshot is named for txn 2, and has the txns up to 5."""
+    """The snapshot is named after zxid 2, but contains the txns up to 5."""
     source, tree = grown(5), DataTree()
     tree.load(source.acl_table(), source.dump(), 2)
     digest = TreeDigest(tree)
@@ -184,7 +184,7 @@ def test_a_log_that_ends_before_the_digest_of_the_snapshot() -> None:
 @pytest.mark.parametrize("promised", [None, ZxidDigest(0, 5), ZxidDigest(1, 5)], ids=["none", "empty", "of before"])
 def test_a_snapshot_without_a_usable_digest(promised: ZxidDigest | None) -> None:
     tree, digest = loaded(2, promised)
-    replay(tree, digest, 3, dict.fromkeys(range(1, 8)))  # the first digests come late: digests were switched on
+    replay(tree, digest, 3, dict.fromkeys(range(1, 8)))  # digests were enabled late, so the first txns have none
     assert digest.finish_recovery() == []
 
 

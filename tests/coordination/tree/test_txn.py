@@ -53,7 +53,7 @@ def test_round_trip_with_and_without_a_digest(type_: int, body: TxnBody) -> None
 
 
 def test_a_digest_can_follow_a_close_session_without_a_body() -> None:
-    """ZooKeeper writes this with zookeeper.closeSessionTxn.enabled=false."""
+    """ZooKeeper writes such txns if zookeeper.closeSessionTxn.enabled=false."""
     payload = txn.HEADER.pack(1, 2, 3, 4, opcodes.CLOSE_SESSION) + (2).to_bytes(4, "big") + bytes(7) + b"\5"
     assert txn.decode_entry(payload)[1:] == (CloseSessionTxn(None), (2, 5))
 
@@ -66,7 +66,7 @@ def test_a_truncated_payload_is_rejected_or_an_older_format(type_: int, body: Tx
             found = txn.decode_entry(payload[:cut])[1]
         except RemoteProtocolError:
             continue
-        # Two older forms end early: create without parentCVersion, closeSession without its paths.
+        # Two older formats are shorter: create without parentCVersion, and closeSession without its paths.
         assert found == CloseSessionTxn(None) or (isinstance(found, CreateTxn) and found.parent_cversion == -1)
 
 

@@ -1,4 +1,4 @@
-"""The ACL table holds only ACLs that znodes use, so that clients cannot fill the memory with new ones."""
+"""The ACL table keeps only the ACLs that are in use, so clients cannot exhaust memory by setting new ones."""
 
 from coordination.tree.data_tree import DataTree
 from coordination.tree.txn import CloseSessionTxn, CreateTxn, DeleteTxn, SetAclTxn, TxnBody, TxnHeader
@@ -36,7 +36,7 @@ def test_numbers_are_unique() -> None:
 
 def test_an_acl_is_removed_with_its_last_znode() -> None:
     tree = Tree()
-    at_rest = tree.acl_table()  # that of /zookeeper/config
+    at_rest = tree.acl_table()  # only the ACL of /zookeeper/config
     for n in range(50):
         tree.do(CreateTxn(f"/n{n}", b"", acl(n), ephemeral=n % 2 == 1, parent_cversion=-1))
     assert len(tree.acl_table()) == len(at_rest) + 50
@@ -53,9 +53,9 @@ def test_uses_are_right_after_replaying_over_a_fuzzy_snapshot() -> None:
     tree = Tree()
     tree.do(CreateTxn("/a", b"", acl(1), ephemeral=False, parent_cversion=1))
     tree.do(CreateTxn("/a/b", b"", acl(2), ephemeral=False, parent_cversion=1))
-    tree.do(CreateTxn("/a", b"", acl(3), ephemeral=False, parent_cversion=1))  # the snapshot held it already
+    tree.do(CreateTxn("/a", b"", acl(3), ephemeral=False, parent_cversion=1))  # already in the fuzzy snapshot
     assert acl(1) not in tree.acl_table().values()
-    tree.do(DeleteTxn("/a"), opcodes.DELETE)  # and what is below it
+    tree.do(DeleteTxn("/a"), opcodes.DELETE)  # also deletes its descendants
     assert len(tree.acl_table()) == 1
 
 

@@ -1,14 +1,14 @@
-"""A whole ensemble of `coordination.zab` under a simulated clock, network and disk.
+"""A deterministic simulation of a `coordination.zab` ensemble, with a fake clock, network and disk.
 
-A seed decides everything, so it replays a run exactly: delays, cuts of the network, crashes between any two writes, how
-much of an unsynced write survives. While it runs, four things are checked:
+The seed determines everything, so a run can be replayed exactly: delays, partitions, crashes between any two writes,
+and how much of an unsynced write survives. The simulation checks four invariants:
 
-* an epoch has one leader;
-* two logs that share a txn agree on everything before it;
-* what was committed is in the history of every later leader, and each member's tree follows its log;
-* no member receives a packet that its state has no answer for.
+* Each epoch has at most one leader.
+* Two logs that contain the same txn agree on all txns before it.
+* A committed txn is in the history of every later leader, and each member's tree matches its log.
+* No member receives a packet that is invalid in its state.
 
-    Simulation(seed=7).run(until_ms=20_000)
+Usage: `Simulation(seed=7).run(faults_ms=20_000)`
 """
 
 import heapq
@@ -27,11 +27,11 @@ RECOVERY_MS = 20_000
 
 @dataclass
 class Link:
-    """One connection of the quorum port; a key on each side is (member, life)."""
+    """A simulated quorum connection. Each of its `ends` is a (member id, incarnation) pair."""
 
     ends: tuple[tuple[int, int], tuple[int, int]]
     arrives_ms: list[int] = field(default_factory=lambda: [0, 0])
-    """By direction: when the newest bytes arrive; later ones may not overtake them."""
+    """For each direction, the arrival time of the latest bytes. Later bytes must not overtake them."""
     is_open: bool = True
 
 
@@ -48,9 +48,11 @@ class Simulation:
         reconfig_share: float = 0.0,
         timing: Timing | None = None,
     ) -> None:
-        """`crash_share`: how often a process ends just before or after a write that is no append. `fault_ms`: from one
-        fault to the next, at most. `disk_ms`: a slow append. `reconfig_share`: how many of the writes change the
-        members.
+        """Create an ensemble of `members` voters and `observers` observers.
+
+        `crash_share` is the probability of a crash just before or after a write other than a log append. `fault_ms` is
+        the maximum interval between faults, and `disk_ms` is the duration of a slow append. `reconfig_share` is the
+        fraction of writes that are reconfigs.
         """
         self.random = random.Random(seed)
         self.seed = seed
@@ -89,7 +91,10 @@ class Simulation:
         return self.random.choice((1, 1, 2, 3, 5, 30))
 
     def run(self, faults_ms: int = 5000) -> "Simulation":
-        """Faults for so long; then the ensemble must recover. Violation: a promise was broken."""
+        """Inject faults for `faults_ms`, then wait for the ensemble to recover.
+
+        Raises `Violation` if an invariant fails.
+        """
         for member in self.members.values():
             self.after(self.random.randint(0, 300), lambda member=member: self._start(member))  # type: ignore[misc]
         self.after(500, self._fault)
@@ -120,7 +125,7 @@ class Simulation:
             self._start(member)
 
     def _is_recovered(self) -> bool:
-        """One member leads, all others follow it, and a txn of its epoch has reached every tree."""
+        """Return True if there is one leader, all others follow it, and every member has applied a txn of its epoch."""
         leaders = [member for member in self.members.values() if member.leads]
         if len(leaders) != 1 or not all(member.leads or member.serves for member in self.members.values()):
             return False
@@ -129,7 +134,7 @@ class Simulation:
         )  # type: ignore[union-attr]
 
     def _load(self) -> None:
-        """Clients write."""
+        """Generate client writes, and schedule the next round."""
         for member in self.members.values():
             if member.leads and self._reconfig_share and self.random.random() < self._reconfig_share:
                 member.reconfigure()
@@ -187,7 +192,7 @@ class Simulation:
             self._event(other, self._delay_ms(), lambda peer: peer.member_disconnected(member.id))
 
     def _event(self, member: SimulatedMember, delay_ms: int, act: Callable[[QuorumPeer], None]) -> None:
-        """Something happens to a member, if it still lives the same life by then."""
+        """Schedule `act` on a member's peer. It is dropped if the member crashes before then."""
         life = member.life
 
         def happen() -> None:
@@ -204,7 +209,7 @@ class Simulation:
             self.after(25, lambda: self._tick(member, life))
 
     def _carry_out(self, member: SimulatedMember) -> None:
-        """What an `EnsembleMember` does with the output of its peer."""
+        """Execute the pending output of a member's peer, as `EnsembleMember` does."""
         while member.peer is not None:
             member.decide_requests()
             output = member.peer.output.take()
@@ -245,7 +250,7 @@ class Simulation:
         peer.output.persisted(index)
 
     def _send_snapshot(self, member: SimulatedMember, connection: int) -> None:
-        """A little later, so that txns are in it that come again behind it."""
+        """Send a snapshot after a delay, so that it is fuzzy and contains txns that are also sent after it."""
 
         def send(peer: QuorumPeer) -> None:
             self._send(member, connection, encode_snapshot(member.tree.txns))
@@ -259,7 +264,7 @@ class Simulation:
         return frozenset((one, other)) in self._cut
 
     def _notify(self, sender: int, receiver: int, notification: Notification) -> None:
-        """One message is queued for each member; a newer one takes its place."""
+        """Queue a notification. It replaces any undelivered one from the same sender to the same receiver."""
         is_queued = (sender, receiver) in self._notifications
         self._notifications[sender, receiver] = notification
         if not is_queued:
@@ -268,7 +273,7 @@ class Simulation:
     def _deliver_notification(self, sender: int, receiver: int) -> None:
         member = self.members[receiver]
         if member.peer is None or self._is_cut(sender, receiver) or self.random.random() < 0.1:
-            self.after(50, lambda: self._deliver_notification(sender, receiver))  # the connection is opened again
+            self.after(50, lambda: self._deliver_notification(sender, receiver))  # retry, as if after reconnecting
             return
         member.peer.notified(sender, self._notifications.pop((sender, receiver)))
         self._carry_out(member)
@@ -286,7 +291,7 @@ class Simulation:
         self._event(member, 1, lambda peer: peer.leader_connected(number))
 
     def _send(self, member: SimulatedMember, number: int, data: bytes) -> None:
-        """Bytes arrive in order, cut anywhere; while the network is cut they wait."""
+        """Deliver `data` over a link in order, split at a random position and after random delays."""
         link = self._links.get(number)
         if link is None or not data:
             return

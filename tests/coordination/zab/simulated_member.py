@@ -1,6 +1,6 @@
-"""One member of a simulated ensemble: its disk, its tree, and what it must never do.
+"""One member of the simulated ensemble: its disk, its tree, and the checks of Zab's invariants.
 
-`simulated_ensemble` has the clock, the network and the faults.
+The clock, the network and the faults are in `simulated_ensemble`.
 """
 
 import random
@@ -35,29 +35,29 @@ from coordination.zab.peer_output import (
 from coordination.zab.quorum_peer import QuorumPeer
 
 COMMITTED_TXNS_KEPT = 8
-"""Few, so that a learner often needs a snapshot."""
+"""The size of the committed log. It is small, so that learners often need a snapshot."""
 _PAYLOAD = Struct(">12xqq")
 _INT = Struct(">i")
 _ZXID = Struct(">q")
 
 
 class Violation(AssertionError):
-    """The protocol broke one of its promises."""
+    """The simulation detected a violation of a protocol invariant."""
 
 
 class Crash(Exception):
-    """The process ends between two writes."""
+    """Raised to simulate a crash of the member between two disk writes."""
 
 
 @dataclass
 class Disk:
-    """What survives a crash."""
+    """A simulated member's durable state, which survives a crash."""
 
     accepted_epoch: int = 0
     current_epoch: int = 0
     snapshot_zxid: int = 0
     snapshot: list[Txn] = field(default_factory=list)
-    """Every txn whose effect is in it; some may be behind `snapshot_zxid`."""
+    """The txns that the snapshot contains. It is fuzzy, so some may be later than `snapshot_zxid`."""
     log: list[Txn] = field(default_factory=list)
     configuration: Configuration = field(default_factory=lambda: Configuration({}))
 
@@ -67,14 +67,14 @@ class Disk:
 
 
 class Tree:
-    """The txns that were applied, in order."""
+    """A stand-in for the data tree: the list of applied txns, in order."""
 
     def __init__(self, txns: Iterable[Txn] = (), last_zxid: int = 0) -> None:
         self.txns = list(txns)
         self.last_zxid = last_zxid
 
     def apply(self, txns: Iterable[Txn], *, tolerant: bool = False) -> None:
-        """`tolerant`: a fuzzy snapshot may hold some of them."""
+        """Apply txns and check their order. With `tolerant`, skip txns that a fuzzy snapshot already contains."""
         for txn in txns:
             if txn.zxid <= self.last_zxid:
                 raise Violation(f"0x{txn.zxid:x} is applied behind 0x{self.last_zxid:x}")
@@ -87,18 +87,18 @@ class Tree:
 
 
 class Promises:
-    """What the protocol promises, checked against everything that the members do."""
+    """Checks Zab's safety invariants against the actions of all members."""
 
     def __init__(self) -> None:
         self._leader_of: dict[int, tuple[int, int]] = {}
-        """By epoch: the member that led in it, and which of its lives that was."""
+        """The leader of each epoch, as (member id, incarnation)."""
         self._before: dict[int, tuple[int, bytes]] = {}
-        """By txn: the one before it in every log, and its payload."""
+        """For each zxid, the preceding zxid and the payload. Both must be the same in every log."""
         self.newest_committed = Txn(0, b"")
         self.commits = 0
 
     def append(self, disk: Disk, txns: Iterable[Txn]) -> None:
-        """A member writes these txns behind the end of its log."""
+        """Append txns to a member's log, checking that they agree with all other logs."""
         for txn in txns:
             real = (
                 disk.log[-1].zxid
@@ -113,7 +113,7 @@ class Promises:
             disk.log.append(txn)
 
     def committed(self, txns: list[Txn]) -> None:
-        """A client may have seen them."""
+        """Record that these txns are committed, so that clients may have seen them."""
         if txns and txns[-1].zxid > self.newest_committed.zxid:
             self.newest_committed = txns[-1]
             self.commits += 1
@@ -124,20 +124,20 @@ class Promises:
             raise Violation(f"epoch {epoch} has the leaders {known} and {(member.id, member.life)}")
         if self.newest_committed.zxid and self.newest_committed not in member.tree.txns:
             raise Violation(f"member {member.id} leads without 0x{self.newest_committed.zxid:x}, which was committed")
-        self.committed(member.tree.txns[-1:])  # its clients see all of it
+        self.committed(member.tree.txns[-1:])  # the leader's clients can see its whole history
         if (newest := member.tree.txns[-1:]) and member.disk.last_zxid < newest[0].zxid:
             raise Violation(f"the tree of member {member.id} holds 0x{newest[0].zxid:x}, and its log does not")
 
 
 class SimulatedMember:
-    """One member: its disk, and while it runs its peer and its tree."""
+    """A simulated member: a disk that survives crashes, and a peer and a tree that exist while it runs."""
 
     def __init__(
         self, my_id: int, configuration: Configuration, timing: Timing, promises: Promises, chance: random.Random
     ) -> None:
         self.id = my_id
         self.crash_share = 0.0
-        """How often the process ends just before or after a write that is no append."""
+        """The probability of a crash just before or after a write other than a log append."""
         self._members = configuration.members
         self._timing = timing
         self._promises = promises
@@ -148,14 +148,14 @@ class SimulatedMember:
         self.life = 0
         self.leads = False
         self.serves = False
-        """As a follower or an observer."""
+        """True while this member serves clients as a follower or an observer."""
         self.disk_free_ms = 0
         self.writes_under_way: list[tuple[int, Write]] = []
 
     def start(self, now_ms: int) -> None:
         disk = self.disk
         self.life += 1
-        # A crash between the txns of a synchronisation and the epoch that they belong to.
+        # Handle a crash between writing a synchronisation's txns and writing their epoch.
         disk.current_epoch = max(disk.current_epoch, disk.last_zxid >> 32)
         self._load()
         log = CommittedLog(disk.snapshot_zxid, txns_max=COMMITTED_TXNS_KEPT)
@@ -176,12 +176,12 @@ class SimulatedMember:
         self.peer.start()
 
     def _load(self) -> None:
-        """Build the tree from the disk."""
+        """Rebuild the tree from the snapshot and the log."""
         self.tree = Tree(self.disk.snapshot, self.disk.snapshot_zxid)
         self.tree.apply(self.disk.log, tolerant=True)
 
     def crash(self) -> None:
-        """The process ends; of the writes under way a part survives, in their order."""
+        """Crash the member. A random prefix of the appends in progress reaches the disk."""
         for _, write in self.writes_under_way:
             assert type(write) is AppendTxns
             kept = self._random.randint(0, len(write.txns))
@@ -199,7 +199,7 @@ class SimulatedMember:
             self._promises.append(self.disk, write.txns)
 
     def write(self, index: int, write: Write) -> None:
-        """Appends take their time; everything else is rare, waits for them, and is done in place."""
+        """Execute a write. Appends are asynchronous; other writes finish the pending appends and complete at once."""
         if type(write) is AppendTxns:
             self.writes_under_way.append((index, write))
             return
@@ -244,7 +244,7 @@ class SimulatedMember:
             raise Violation(f"member {self.id} hung up: {delivery.reason}")
 
     def decide_requests(self) -> None:
-        """What learners ask becomes a txn each."""
+        """Propose one txn for each request that a learner has forwarded."""
         assert self.peer is not None
         for request in self.peer.output.take_requests():
             if type(request) is RequestReceived and self.leads:
@@ -257,7 +257,7 @@ class SimulatedMember:
         self.peer.leader.propose([_PAYLOAD.pack(first + i, self._random.getrandbits(60)) for i in range(count)])
 
     def reconfigure(self) -> None:
-        """Another member leaves, comes back, or gets or loses its vote."""
+        """Propose a random reconfig: a member leaves, rejoins, or switches between participant and observer."""
         assert self.peer is not None
         leader = self.peer.leader
         assert leader is not None
@@ -275,7 +275,7 @@ class SimulatedMember:
 
 
 def encode_snapshot(txns: list[Txn]) -> bytes:
-    """As a leader sends one: no session, no ACL, one znode whose data are the txns."""
+    """Encode txns as a snapshot in the leader's wire format, with no sessions or ACLs and the txns in one znode."""
     data = b"".join([_INT.pack(len(payload)) + _ZXID.pack(zxid) + payload for zxid, payload in txns])
     return bytes(8) + bytes(4) + _INT.pack(len(data)) + data + bytes(68) + b"\0\0\0\1/" + SIGNATURE
 

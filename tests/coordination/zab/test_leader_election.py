@@ -1,4 +1,4 @@
-"""One member's election, told what the others say: the rows of FastLeaderElection's table."""
+"""One member's leader election, driven by notifications from the others. Covers the cases of FastLeaderElection."""
 
 import pytest
 
@@ -22,7 +22,7 @@ LOOKING, FOLLOWING, LEADING = ServerState.LOOKING, ServerState.FOLLOWING, Server
 
 
 class Voter:
-    """Member 1, and what it tells the others."""
+    """Runs the election of member 1, and records the notifications that it sends."""
 
     def __init__(self, configuration: Configuration = THREE, vote: Vote = OWN, connected: str = "23") -> None:
         self.out = Outgoing()
@@ -37,11 +37,11 @@ class Voter:
         return self.election.decided
 
     def told(self) -> list[tuple[int, int, int]]:
-        """(member, leader, round) of each message."""
+        """Return (recipient, leader, round) for each notification sent since the previous call."""
         return [(to, each.leader, each.round) for to, each in self.out.take().notify]
 
 
-def test_a_better_vote_is_taken_and_told() -> None:
+def test_a_better_vote_is_adopted_and_broadcast() -> None:
     voter = Voter()
     assert voter.hears(2, 2) is None
     assert voter.told() == [(2, 2, 1), (3, 2, 1)]
@@ -54,7 +54,7 @@ def test_votes_are_compared_by_epoch_then_zxid_then_id() -> None:
     assert Vote(1, 5, 3) > Vote(1, 5, 2)
 
 
-def test_a_better_vote_is_waited_for_unless_nobody_could_send_one() -> None:
+def test_the_finalize_wait_is_skipped_if_all_connected_voters_agree() -> None:
     voter = Voter()
     assert voter.hears(2, 2) is None  # member 3 is connected, and has not voted
     voter.election.tick(FINALIZE_WAIT_MS - 1)
@@ -73,21 +73,21 @@ def test_a_newer_round_is_joined_and_an_older_one_is_answered() -> None:
     assert voter.election.vote == Vote(1, 5, 1)
 
 
-def test_silence_is_answered_by_saying_it_again() -> None:
+def test_notifications_are_resent_with_backoff() -> None:
     voter = Voter()
     voter.election.tick(RESEND_MS)
     assert voter.told() == [(2, 1, 1), (3, 1, 1)]
     assert voter.election.next_deadline() == 3 * RESEND_MS
 
 
-def test_a_working_ensemble_is_joined_once_its_leader_says_so() -> None:
+def test_an_established_ensemble_is_joined_once_its_leader_confirms() -> None:
     voter = Voter()
     assert voter.hears(2, 3, round_=7, epoch=4, zxid=1, state=FOLLOWING) is None
     assert voter.hears(3, 3, round_=7, epoch=4, zxid=2, state=LEADING) == Vote(4, 2, 3)
     assert voter.election.round == 7
 
 
-def test_followers_of_a_dead_leader_convince_nobody() -> None:
+def test_followers_of_a_dead_leader_are_not_joined() -> None:
     five = parse_configuration("\n".join(f"server.{id_}=h:{id_}:1{id_}" for id_ in range(1, 6)))
     voter = Voter(five)
     assert [voter.hears(sender, 5, round_=7, state=FOLLOWING) for sender in (2, 3, 4)] == [None] * 3
@@ -97,7 +97,7 @@ def test_a_paused_leader_that_others_have_left_is_not_joined() -> None:
     voter = Voter()
     assert voter.hears(3, 2, round_=7, state=FOLLOWING) is None
     assert voter.hears(3, 3, state=LOOKING) is None
-    assert voter.hears(2, 2, round_=7, state=LEADING) is None  # it goes on, and does not know yet
+    assert voter.hears(2, 2, round_=7, state=LEADING) is None  # it has resumed, and still believes that it leads
 
 
 def test_a_restarted_leader_does_not_believe_that_it_leads() -> None:
@@ -107,7 +107,7 @@ def test_a_restarted_leader_does_not_believe_that_it_leads() -> None:
 
 
 @pytest.mark.parametrize("zxid", [-1])
-def test_an_empty_disk_that_was_not_meant_to_be_has_no_vote(zxid: int) -> None:
+def test_the_vote_of_a_member_with_a_wiped_disk_is_ignored(zxid: int) -> None:
     voter = Voter(connected="2")
     assert voter.hears(2, 2, zxid=zxid) is None
     assert voter.told() == []
@@ -127,7 +127,7 @@ def test_an_observer_joins_without_a_vote() -> None:
 
 
 def test_a_member_votes_only_for_what_is_on_its_disk() -> None:
-    """ZOOKEEPER-4541, 4712: the log of the last role is written to its end before the next one begins."""
+    """The previous role's log writes must finish before the next election starts (ZOOKEEPER-4541, ZOOKEEPER-4712)."""
     peer = QuorumPeer(1, THREE, Timing(), accepted_epoch=1, current_epoch=1, log=CommittedLog(1 << 32 | 5))
     peer.start()
     assert len(peer.output.take().notify) == 2

@@ -1,4 +1,6 @@
-"""The bytes of real members (Apache ZooKeeper 3.9.5), and packets however they are cut."""
+"""The quorum and election wire formats, checked against bytes from Apache ZooKeeper 3.9.5, and configuration
+parsing.
+"""
 
 import pytest
 from hypothesis import given, settings
@@ -100,7 +102,7 @@ def snapshot(znodes: int) -> bytes:
 
 @settings(max_examples=50)
 @given(st.data())
-def test_packets_are_the_same_however_they_are_cut(data: st.DataObject) -> None:
+def test_packets_are_decoded_however_the_stream_is_split(data: st.DataObject) -> None:
     wanted = [packet for packet, _ in PACKETS.values()]
     stream = b"".join([encode(*packet) for packet in wanted])
     body = snapshot(data.draw(st.integers(0, 3)))
@@ -134,12 +136,12 @@ def test_a_batch_is_a_packet_for_each_txn() -> None:
     ],
     ids=["too long", "a negative length", "no signature", "a negative count"],
 )
-def test_bytes_that_are_no_packet_are_rejected(data: bytes) -> None:
+def test_malformed_packets_are_rejected(data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
         PacketReader().receive_data(data)
 
 
-def test_an_election_connection_begins_as_a_real_members() -> None:
+def test_the_opening_message_has_the_bytes_of_a_real_member() -> None:
     data = bytes.fromhex("ffffffffffff0000 0000000000000003 0000000f 3132372e302e302e313a3239323539")
     assert Opening(3, "127.0.0.1:29259").encode() == data
     assert decode_opening(data + b"more") == (Opening(3, "127.0.0.1:29259"), len(data))
@@ -161,7 +163,7 @@ def test_a_notification_has_the_bytes_of_a_real_member() -> None:
         decode_notification(body[:36])
 
 
-def test_the_text_of_a_configuration_is_read_as_it_is_written() -> None:
+def test_a_configuration_round_trips_through_its_text() -> None:
     text = (
         "server.1=h1:2888:3888:participant;0.0.0.0:2181\nserver.2=[::1]:2888:3888:participant\n"
         "server.5=h5:2888:3888:observer\ngroup.1=1:2\nweight.1=1\nweight.2=0\nversion=100000000"
@@ -192,7 +194,7 @@ def members(count: int, rest: str = "") -> str:
         (members(3, "group.1=1:2\ngroup.2=3\nweight.3=0"), [{1, 2}], [{1, 3}]),
     ],
 )
-def test_what_a_quorum_is(text: str, quorums: list[set[int]], too_few: list[set[int]]) -> None:
+def test_majority_and_hierarchical_quorums(text: str, quorums: list[set[int]], too_few: list[set[int]]) -> None:
     configuration = parse_configuration(text)
     assert [configuration.has_quorum(ids) for ids in quorums] == [True] * len(quorums)
     assert [configuration.has_quorum(ids) for ids in too_few] == [False] * len(too_few)

@@ -1,4 +1,4 @@
-"""Whole ensembles under simulated faults; and that they find each rule broken that ZooKeeper has once broken."""
+"""Simulates whole ensembles under faults, and checks that the simulation detects bugs that ZooKeeper once had."""
 
 import os
 from collections.abc import Callable
@@ -23,7 +23,7 @@ from tests.coordination.zab.simulated_ensemble import Simulation
 from tests.coordination.zab.simulated_member import SimulatedMember, Violation
 
 SEEDS_PER_BUG = 400
-# Another seed is another ensemble: HISTORIES=0:5000 runs five thousand of them.
+# Each seed is a different history. HISTORIES=0:5000 runs five thousand of them.
 FIRST, _, LAST = os.environ.get("HISTORIES", "0:5").partition(":")
 
 
@@ -48,13 +48,13 @@ def run_seeds(seeds: range, **settings: Any) -> None:
     ],
     ids=str,
 )
-def test_every_promise_is_kept(seeds: range, settings: dict[str, Any]) -> None:
+def test_all_invariants_hold(seeds: range, settings: dict[str, Any]) -> None:
     run_seeds(seeds, **settings)
 
 
 @pytest.mark.parametrize("seed", range(int(FIRST), int(LAST or int(FIRST) + 1)))
 def test_random_ensembles(seed: int) -> None:
-    """Small and large ones, mild and harsh faults, with and without changes of members."""
+    """The seed selects the ensemble's size, mild or harsh faults, and whether there are reconfigs."""
     harsh = seed % 2
     Simulation(
         seed,
@@ -78,18 +78,18 @@ def test_a_seed_replays_a_run() -> None:
     assert run() == run()
 
 
-# --- rules broken on purpose; the numbers are those of ZooKeeper's issues
+# --- injected bugs, each with the ZooKeeper issues that reported it
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
 
 def tree_kept_over_an_election(patch: pytest.MonkeyPatch) -> None:
-    """2845: at the end of a role the tree does not get what is in the log."""
+    """Inject ZOOKEEPER-2845: when a role ends, the logged but undelivered txns are not applied to the tree."""
     patch.setattr(Learner, "tail", property(lambda self: []))
 
 
 def half_a_synchronisation_applied(patch: pytest.MonkeyPatch) -> None:
-    """3642, 5094: txns reach the tree before the history is complete."""
+    """Inject ZOOKEEPER-3642 and 5094: txns are applied before the leader's history is complete."""
     receive = Learner._receive_history
 
     def eager(self: Learner, packet: Packet) -> None:
@@ -101,7 +101,7 @@ def half_a_synchronisation_applied(patch: pytest.MonkeyPatch) -> None:
 
 
 def newleader_acked_before_the_history_is_on_disk(patch: pytest.MonkeyPatch) -> None:
-    """3911, 3023, 4646, 4785."""
+    """Inject ZOOKEEPER-3911, 3023, 4646 and 4785: NEWLEADER is acked before the history is on disk."""
     take = Learner._apply_history
 
     def hasty(self: Learner, sync: Packet) -> None:
@@ -113,12 +113,12 @@ def newleader_acked_before_the_history_is_on_disk(patch: pytest.MonkeyPatch) -> 
 
 
 def old_role_goes_on_after_its_end(patch: pytest.MonkeyPatch) -> None:
-    """4541, 4712."""
+    """Inject ZOOKEEPER-4541 and 4712: the callbacks of a finished role still run when its writes complete."""
     patch.setattr(Outgoing, "forget_waiting", lambda self: None)
 
 
 def history_missing_from_the_committed_log(patch: pytest.MonkeyPatch) -> None:
-    """4925."""
+    """Inject ZOOKEEPER-4925: txns received during synchronisation are missing from the committed log."""
     take = Learner._apply_history
 
     def lossy(self: Learner, sync: Packet) -> None:
@@ -129,12 +129,12 @@ def history_missing_from_the_committed_log(patch: pytest.MonkeyPatch) -> None:
 
 
 def older_txns_kept_behind_a_snapshot(patch: pytest.MonkeyPatch) -> None:
-    """2846: the next DIFF has a hole."""
+    """Inject ZOOKEEPER-2846: the committed log keeps txns from before a snapshot, so the next DIFF has a gap."""
     patch.setattr(CommittedLog, "restart", lambda self, last_zxid: setattr(self, "last_zxid", last_zxid))
 
 
 def static_members_taken_from_the_leader(patch: pytest.MonkeyPatch) -> None:
-    """3829: a member counts a quorum by another zoo.cfg than its own."""
+    """Inject ZOOKEEPER-3829: a learner adopts the leader's static configuration instead of keeping its own."""
 
     def obedient(self: Learner, data: bytes | None) -> None:
         self._membership.proposed = parse_configuration((data or b"").decode())
@@ -143,7 +143,7 @@ def static_members_taken_from_the_leader(patch: pytest.MonkeyPatch) -> None:
 
 
 def epoch_written_before_the_history(patch: pytest.MonkeyPatch) -> None:
-    """4643."""
+    """Inject ZOOKEEPER-4643: currentEpoch is written before the txns of the leader's history."""
     write = Outgoing.write
 
     def reordered(self: Outgoing, new: Write) -> None:
@@ -156,7 +156,7 @@ def epoch_written_before_the_history(patch: pytest.MonkeyPatch) -> None:
 
 
 def proposal_acked_before_newleader(patch: pytest.MonkeyPatch) -> None:
-    """4685."""
+    """Inject ZOOKEEPER-4685: pending proposals are acked before NEWLEADER."""
     acked = Learner._ack_history
 
     def reordered(self: Learner, open_zxids: list[int]) -> None:
@@ -168,7 +168,7 @@ def proposal_acked_before_newleader(patch: pytest.MonkeyPatch) -> None:
 
 
 def open_proposals_forgotten_at_newleader(patch: pytest.MonkeyPatch) -> None:
-    """4394: a COMMIT between NEWLEADER and UPTODATE is for a proposal from before."""
+    """Inject ZOOKEEPER-4394: pending proposals are dropped at NEWLEADER, although their COMMIT may still arrive."""
     take = Learner._apply_history
 
     def forgetful(self: Learner, sync: Packet) -> None:
@@ -179,7 +179,7 @@ def open_proposals_forgotten_at_newleader(patch: pytest.MonkeyPatch) -> None:
 
 
 def old_log_kept_behind_a_truncation(patch: pytest.MonkeyPatch) -> None:
-    """1154, 582."""
+    """Inject ZOOKEEPER-1154 and 582: a TRUNC does not remove the txns from the log on disk."""
     write = SimulatedMember.write
 
     def lazy(self: SimulatedMember, index: int, new: Write) -> None:
@@ -200,7 +200,7 @@ BUGS: dict[Patch, tuple[dict[str, Any], int]] = {
     open_proposals_forgotten_at_newleader: (MILD, 0),
     old_log_kept_behind_a_truncation: (MILD, 55),
 }
-"""With the faults under which each is found soon, and the first seed to try."""
+"""The injected bugs, each with simulation settings and a first seed that detect it quickly."""
 
 RARE_BUGS: dict[Patch, Callable[[], None]] = {
     newleader_acked_before_the_history_is_on_disk: sync.test_a_learner_acks_only_what_is_on_disk_and_in_order,
@@ -208,11 +208,11 @@ RARE_BUGS: dict[Patch, Callable[[], None]] = {
     older_txns_kept_behind_a_snapshot: sync.test_a_snapshot_leaves_a_hole_that_no_diff_crosses,
     static_members_taken_from_the_leader: sync.test_a_leader_does_not_change_static_members,
 }
-"""Those that a simulation meets once in thousands of runs, with the test that finds them at once."""
+"""Bugs that the simulation hits only once in thousands of runs, each with a unit test that detects it directly."""
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.__name__)
-def test_a_broken_rule_is_found(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_injected_bug_is_detected(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
     bug(monkeypatch)
     settings, first_seed = BUGS[bug]
     with pytest.raises((Violation, AssertionError)):
@@ -220,7 +220,7 @@ def test_a_broken_rule_is_found(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("bug", RARE_BUGS, ids=lambda bug: bug.__name__)
-def test_a_rarely_broken_rule_is_found(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_rare_injected_bug_is_detected_by_a_unit_test(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
     bug(monkeypatch)
     with pytest.raises(AssertionError):
         RARE_BUGS[bug]()

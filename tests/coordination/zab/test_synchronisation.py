@@ -1,4 +1,4 @@
-"""What a learner is sent, and the order in which it writes, acks and applies."""
+"""Learner synchronisation: the choice of DIFF, TRUNC or SNAP, and the order of a learner's writes, acks and commits."""
 
 import pytest
 
@@ -41,18 +41,18 @@ def log(*zxids: int, last_zxid: int = 0) -> CommittedLog:
         (E3, packets.SNAP, E2 + 2, []),
     ],
 )
-def test_what_a_learner_is_sent(learner_zxid: int, type_: int, zxid: int, txns: list[int]) -> None:
+def test_the_choice_of_diff_trunc_or_snap(learner_zxid: int, type_: int, zxid: int, txns: list[int]) -> None:
     plan = plan_sync(learner_zxid, log(E1 + 4, E1 + 5, E2 + 1, E2 + 2), E2 + 2)
     assert (plan.type, plan.zxid, [each for each, _ in plan.txns]) == (type_, zxid, txns)
 
 
 def test_a_snapshot_leaves_a_hole_that_no_diff_crosses() -> None:
-    """ZOOKEEPER-2846."""
+    """A DIFF must not span the txns that an installed snapshot skipped (ZOOKEEPER-2846)."""
     found = log(E1 + 4, E1 + 5)
     found.restart(E1 + 90)
     found.extend([Txn(E1 + 91, b"")])
     assert plan_sync(E1 + 4, found, E1 + 91).type == packets.SNAP
-    assert plan_sync(E1 + 90, found, E1 + 91).type == packets.SNAP  # correct too, only slower
+    assert plan_sync(E1 + 90, found, E1 + 91).type == packets.SNAP  # a DIFF would do, but SNAP is also correct
 
 
 def test_the_committed_log_keeps_the_newest_txns() -> None:
@@ -64,14 +64,14 @@ def test_the_committed_log_keeps_the_newest_txns() -> None:
 
 
 def received(out: Outgoing) -> tuple[list[str], list[type]]:
-    """What was sent and written since the last look."""
+    """Return the types of the packets sent and of the writes issued since the previous call."""
     ready = out.take()
     sent = PacketReader().receive_data(b"".join([data for _, data in ready.send]))
     return [packets.NAMES[each.type] for each in sent], [type(each) for each in ready.write]
 
 
 def test_a_learner_acks_only_what_is_on_disk_and_in_order() -> None:
-    """ZOOKEEPER-3911, 3023, 4646, 4785, 4643, 4685, 4394."""
+    """Regression test for ZOOKEEPER-3911, 3023, 4646, 4785, 4643, 4685 and 4394."""
     out = Outgoing(accepted_epoch=1, current_epoch=1, last_zxid=E1 + 1)
     committed = log(last_zxid=E1 + 1)
     learner = Learner(1, 2, 0, Membership(ALONE), committed, out, Timing(), 0)
@@ -95,11 +95,12 @@ def test_a_learner_acks_only_what_is_on_disk_and_in_order() -> None:
     assert received(out) == (["ACK"], [])
     learner.receive([Packet(packets.UPTODATE, -1), Packet(packets.COMMIT, E2 + 2)], 0)
     assert out.take().deliver == [Following(2, 2), Committed([(E2 + 2, b"z")])]
-    assert [zxid for zxid, _ in committed.after(0)] == [E1 + 2, E2 + 1, E2 + 2]  # 4925: the next DIFF has them all
+    # ZOOKEEPER-4925: no gap in the next DIFF
+    assert [zxid for zxid, _ in committed.after(0)] == [E1 + 2, E2 + 1, E2 + 2]
 
 
 def test_a_leader_does_not_change_static_members() -> None:
-    """ZOOKEEPER-3829."""
+    """A learner ignores an unversioned configuration in NEWLEADER, and keeps its own (ZOOKEEPER-3829)."""
     out = Outgoing(accepted_epoch=1, current_epoch=1, last_zxid=E1 + 1)
     membership = Membership(parse_configuration("server.1=h:1:11\nserver.2=h:2:12\nserver.3=h:3:13"))
     learner = Learner(1, 2, 0, membership, log(last_zxid=E1 + 1), out, Timing(), 0)
@@ -111,7 +112,7 @@ def test_a_leader_does_not_change_static_members() -> None:
 
 
 def test_a_log_that_begins_with_a_snapshot_is_not_cut_before_it() -> None:
-    """The snapshot came from a leader that died before a quorum had its history. The next leader sends another one."""
+    """The snapshot came from a leader that died before a quorum had its history, so the next leader must replace it."""
     out = Outgoing(accepted_epoch=1, current_epoch=1, last_zxid=E1 + 9, snapshot_zxid=E1 + 9)
 
     def connect(**more: int) -> Learner:

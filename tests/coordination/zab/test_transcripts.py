@@ -1,8 +1,8 @@
-"""Elections and failovers as text: what the members of a calm ensemble say, write and decide.
+"""Golden transcripts of elections and failovers: every message, write and decision of a deterministic ensemble.
 
-A line in `transcripts/` that begins with `>` is a command, and what follows it is everything that happens then. After a
-change of the protocol, `TRANSCRIPTS=write pytest tests/coordination/zab/test_transcripts.py` writes them again; read
-the difference.
+In the files under `transcripts/`, a line that starts with `>` is a command, and the lines below it show what happens
+next. After changing the protocol, run `TRANSCRIPTS=write pytest tests/coordination/zab/test_transcripts.py` to
+regenerate them, and review the diff.
 """
 
 import os
@@ -43,7 +43,7 @@ WRITES: dict[type[Write], str] = {
 
 
 class Calm:
-    """Chance without surprises: the shortest delays, nothing is lost, and what was begun is finished."""
+    """A stand-in for `random.Random` that always picks the benign outcome: shortest delay, no loss, complete writes."""
 
     def random(self) -> float:
         return 0.99
@@ -59,7 +59,7 @@ class Calm:
 
 
 class Ensemble(Simulation):
-    """Members that start and die on command, and everything that passes between them."""
+    """A simulated ensemble that is driven by transcript commands, and records everything that its members do."""
 
     def __init__(self) -> None:
         super().__init__(seed=0, crash_share=0.0)
@@ -97,7 +97,7 @@ class Ensemble(Simulation):
         self._crash(self.members[id_])
 
     def _dies_writing(self, id_: int) -> None:
-        """The txn reaches the leader's own disk, and no follower."""
+        """Crash the leader after a txn has reached its own disk, but no follower."""
         self._writes(1)
         self._dies(id_)
 
