@@ -7,20 +7,43 @@ the choice of targets; no decision about partitions depends on it. A znode that 
 import time
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import NamedTuple
 
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.controller_context import ControllerContext, side_by_side
+from brokerdemo.cluster.replies import PartitionStatus, RejectedSetting, ScheduledMove, TopicStatus
 from brokerdemo.controller import log_recovery
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.events import Event, partition_name
+from brokerdemo.observe.event_types import ConfigRejected, Controller, Event
+from brokerdemo.observe.events import NS_PER_MS, partition_name
+from brokerdemo.observe.fault_report import Degraded
 
 Key = tuple[str, int]
 NO_STATE = znodes.PartitionState(znodes.NO_LEADER, 0, (), 0)
-_STATUS_FIELDS = ("broker", "znode", "key", "value", "reason")
-"""What `status` says of a rejected setting."""
 _SETTINGS, _REQUESTS = "/config/", "/admin/"
+
+
+class Leadership(NamedTuple):
+    """The broker that is the controller or the leader of a partition, and the epoch in which it has that role."""
+
+    broker: int
+    epoch: int
+
+    def to_json(self) -> Controller:
+        return {"id": self.broker, "epoch": self.epoch}
+
+
+class Registration(NamedTuple):
+    """The value of `/workers/<id>`, and the czxid of that znode, which is the broker epoch."""
+
+    worker: znodes.Worker
+    epoch: int
+
+
+class _MoveDue(NamedTuple):
+    t_ns: int
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,10 +64,18 @@ class Partition:
         """Whether a replica of the partition is on its way to another broker."""
         return bool(self.adding or self.removing)
 
-    def to_json(self, number: int) -> dict[str, Any]:
+    def to_json(self, number: int) -> PartitionStatus:
         """Return the partition as `brokerdemo.status/1` lists it."""
-        lists = {name: list(getattr(self, name)) for name in ("replicas", "isr", "adding", "removing", "waiting_for")}
-        return {"partition": number, "leader": self.leader, "leader_epoch": self.leader_epoch, **lists}
+        return {
+            "partition": number,
+            "leader": self.leader,
+            "leader_epoch": self.leader_epoch,
+            "replicas": list(self.replicas),
+            "isr": list(self.isr),
+            "adding": list(self.adding),
+            "removing": list(self.removing),
+            "waiting_for": list(self.waiting_for),
+        }
 
 
 @dataclass(slots=True)
@@ -52,10 +83,8 @@ class ClusterState:
     """Controller, brokers and partitions at `read_ns` (monotonic)."""
 
     read_ns: int = 0
-    controller: tuple[int, int] | None = None
-    """Broker id and controller epoch."""
-    workers: dict[int, tuple[znodes.Worker, int]] = field(default_factory=dict)
-    """By broker id: its registration, and the czxid of that znode, which is the broker epoch."""
+    controller: Leadership | None = None
+    workers: dict[int, Registration] = field(default_factory=dict)
     partitions: dict[Key, Partition] = field(default_factory=dict)
     topics: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
@@ -64,7 +93,7 @@ class ClusterState:
 
     def users(self) -> "ClusterState":
         """The same without internal topics."""
-        partitions = {key: p for key, p in self.partitions.items() if key[0] not in OWN_TOPICS}
+        partitions = {(topic, number): p for (topic, number), p in self.partitions.items() if topic not in OWN_TOPICS}
         topics = [topic for topic in self.topics if topic not in OWN_TOPICS]
         return replace(self, partitions=partitions, topics=topics)
 
@@ -97,19 +126,21 @@ class ClusterState:
         """The partitions of which `broker` is a replica that is not in sync."""
         return [partition_name(*k) for k, p in self.partitions.items() if broker in p.replicas and broker not in p.isr]
 
-    def topics_json(self, *, internal: bool = False) -> list[dict[str, Any]]:
+    def topics_json(self, *, internal: bool = False) -> list[TopicStatus]:
         """The field `topics` of `brokerdemo.status/1`, or `internal_topics`."""
-        topics: dict[str, list[dict[str, Any]]] = {name: [] for name in self.topics if (name in OWN_TOPICS) == internal}
+        topics: dict[str, list[PartitionStatus]] = {
+            name: [] for name in self.topics if (name in OWN_TOPICS) == internal
+        }
         for (name, number), partition in sorted(self.partitions.items()):
             if name in topics:
                 topics[name].append(partition.to_json(number))
         return [{"name": name, "partitions": partitions} for name, partitions in topics.items()]
 
-    def partitions_json(self, topic: str) -> list[dict[str, Any]]:
+    def partitions_json(self, topic: str) -> list[PartitionStatus]:
         """One topic's partitions, in order."""
         return [p.to_json(number) for (name, number), p in sorted(self.partitions.items()) if name == topic]
 
-    def degraded(self) -> dict[str, int]:
+    def degraded(self) -> Degraded:
         """The number of the users' partitions, and how many of them lack a replica or a leader."""
         parts = self.users().partitions.values()
         return {
@@ -130,7 +161,7 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
     async def master() -> None:
         try:
             found = znodes.Master.decode((await zk.get(znodes.MASTER))[0])
-            state.controller = found.broker, found.controller_epoch
+            state.controller = Leadership(found.broker, found.controller_epoch)
         except coordination.NoNodeError:
             pass
         except znodes.ZnodeValueError as error:
@@ -139,7 +170,9 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
     reader = ControllerContext(zk, reject, known=lambda _topic: ())
     reader.after_read = after_read
     await side_by_side([master, reader.read_workers, reader.read_all_topics])
-    state.workers = {broker_id: (broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()}
+    state.workers = {
+        broker_id: Registration(broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()
+    }
     state.topics = sorted(reader.view.topics)
     live, intact_since = reader.view.live, reader.view.intact_since
     for name, topic in reader.view.topics.items():
@@ -164,19 +197,19 @@ class StateFromEvents:
     """
 
     def __init__(self) -> None:
-        self.controller: tuple[int, int] | None = None
-        self._roles: dict[Key, tuple[int, int]] = {}
+        self.controller: Leadership | None = None
+        self._roles: dict[Key, Leadership] = {}
         self._following: dict[Key, set[int]] = {}
-        self._moves_due: dict[int, tuple[int, str]] = {}
+        self._moves_due: dict[int, _MoveDue] = {}
 
-    def replica_moves_due(self, registered: Container[int] = ()) -> list[dict[str, Any]]:
+    def replica_moves_due(self, registered: Container[int] = ()) -> list[ScheduledMove]:
         """Brokers whose replicas are to move, in how many ms, and why: `broker_lost` or `broker_joined`.
 
         A lost broker that is `registered` has returned. A controller that had not seen it yet may have said otherwise.
         """
         now_ns = time.monotonic_ns()
         return [
-            {"broker": broker, "in_ms": max(0, t_ns - now_ns) // 1_000_000, "reason": reason}
+            {"broker": broker, "in_ms": max(0, t_ns - now_ns) // NS_PER_MS, "reason": reason}
             for broker, (t_ns, reason) in sorted(self._moves_due.items())
             if reason != "broker_lost" or broker not in registered
         ]
@@ -191,32 +224,32 @@ class StateFromEvents:
             case "controller_elected":
                 # It counts again, and reports what it has scheduled.
                 self._moves_due.clear()
-                if self.controller is None or event["controller_epoch"] >= self.controller[1]:
-                    self.controller = (event["broker"], event["controller_epoch"])
+                if self.controller is None or event["controller_epoch"] >= self.controller.epoch:
+                    self.controller = Leadership(event["broker"], event["controller_epoch"])
             case "leader_started" | "follower_started" as name:
                 key = (event["topic"], event["partition"])
                 broker, epoch = event["broker"], event["leader_epoch"]
                 following = self._following.setdefault(key, set())
                 if name == "follower_started":
                     following.add(broker)
-                elif key not in self._roles or epoch >= self._roles[key][1]:
-                    self._roles[key] = (broker, epoch)
+                elif key not in self._roles or epoch >= self._roles[key].epoch:
+                    self._roles[key] = Leadership(broker, epoch)
                     following.discard(broker)
             case "replica_moves_scheduled":
-                self._moves_due[event["broker"]] = (event["t_ns"] + event["in_ms"] * 1_000_000, event["reason"])
+                self._moves_due[event["broker"]] = _MoveDue(event["t_ns"] + event["in_ms"] * NS_PER_MS, event["reason"])
             case "broker_registered":
                 self._moves_begun([event["broker"]])
             case "assignment_planned" if event["moves"]:
                 self._moves_begun(event.get("brokers", ()))
             case "replica_moves_finished" if not event["partitions"]:
-                self._moves_begun(broker for broker, due in self._moves_due.items() if due[1] == "broker_joined")
+                self._moves_begun(broker for broker, due in self._moves_due.items() if due.reason == "broker_joined")
             case "partition_offline":
                 self._roles.pop((event["topic"], event["partition"]), None)
             case "broker_lost":
                 for followers in self._following.values():
                     followers.discard(event["broker"])
             case "topic_deleted":
-                for key in [key for key in self._roles if key[0] == event["topic"]]:
+                for key in [(topic, number) for topic, number in self._roles if topic == event["topic"]]:
                     self._roles.pop(key)
                     self._following.pop(key, None)
 
@@ -239,7 +272,8 @@ class RejectedSettings:
     """
 
     def __init__(self) -> None:
-        self._by: dict[tuple[int, str], dict[str, Event]] = {}
+        self._by: dict[tuple[int, str], dict[str, ConfigRejected]] = {}
+        """By broker and znode, then by the name of the setting."""
 
     def listen(self, event: Event) -> None:
         match event["event"]:
@@ -255,14 +289,16 @@ class RejectedSettings:
                 if any(version is None or one.get("mzxid") != version for one in self._by.get(where, {}).values()):
                     del self._by[where]
             case "process_started" if "broker" in event:
-                for where in [where for where in self._by if where[0] == event["broker"]]:
-                    del self._by[where]
+                self._by = {
+                    (broker, znode): keys for (broker, znode), keys in self._by.items() if broker != event["broker"]
+                }
             case "controller_elected":
                 # The new controller has read and rewritten the epoch.
-                for where in [where for where in self._by if where[1] == znodes.MASTER_EPOCH]:
-                    del self._by[where]
+                self._by = {
+                    (broker, znode): keys for (broker, znode), keys in self._by.items() if znode != znodes.MASTER_EPOCH
+                }
 
-    def now(self, unreadable: Container[str] | None) -> list[dict[str, Any]]:
+    def now(self, unreadable: Container[str] | None) -> list[RejectedSetting]:
         """The rejected settings now. `unreadable` has the znodes that cannot be read, None if that is unknown."""
         found = [
             event
@@ -270,4 +306,7 @@ class RejectedSettings:
             for event in keys.values()
             if unreadable is None or znode.startswith(_SETTINGS) or znode == znodes.MASTER_EPOCH or znode in unreadable
         ]
-        return [{key: event.get(key) for key in _STATUS_FIELDS} for event in found]
+        return [
+            {"broker": e["broker"], "znode": e["znode"], "key": e["key"], "value": e["value"], "reason": e["reason"]}
+            for e in found
+        ]

@@ -31,6 +31,7 @@ from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.processes.prober import ProberProcess
+from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.request_faults import RequestFaults
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.targets import ELECTION_S, Candidates, Target, VacantRoleError
@@ -155,15 +156,15 @@ class ClusterContext:
 
     def candidates(self, state: ClusterState, coordinators: Mapping[str, int] = MappingProxyType({})) -> Candidates:
         """What target expressions may name now."""
-        brokers = self.brokers.by_id
+        brokers, coordination_leader = self.brokers.by_id, self.faults.coordination_leader()
         return Candidates(
             brokers=tuple(sorted(brokers)),
             live=frozenset(b.broker_id for b in brokers.values() if b.alive and not b.paused and not b.doomed),
-            controller=state.controller[0] if state.controller else None,
+            controller=state.controller.broker if state.controller else None,
             leaders={key: p.leader for key, p in state.partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in state.partitions.items()},
             coordination=tuple(server.name for server in self.coordination_servers),
-            coordination_leader=(self.faults.coordination_leader() or {}).get("process"),
+            coordination_leader=coordination_leader["process"] if coordination_leader else None,
             coordinators=coordinators,
         )
 
@@ -184,7 +185,7 @@ class ClusterContext:
         keep_data: bool = False,
         reason: str,
         on_stopped: Callable[[str], None] = lambda _name: None,
-    ) -> dict[str, Any]:
+    ) -> DownReply:
         """Stop every process, the brokers first, and remove the data unless the user keeps it; the result of `down`.
 
         `force` sends SIGKILL at once, also when a graceful stop is under way. `on_stopped` gets the name of each
@@ -192,7 +193,7 @@ class ClusterContext:
         """
         began_ns = time.monotonic_ns()
         if not self.brokers.stopping:
-            self.log.emit("cluster_stopping", reason=reason)
+            self.log.emit({"event": "cluster_stopping", "reason": reason})
         self.brokers.stopping = True
         grace_s = 0 if force else GRACE_S
         await self.faults.heal()  # a broker that is cut off cannot close its session
@@ -223,7 +224,7 @@ class ClusterContext:
         content = {
             "name": self.options.name,
             "pid": os.getpid(),
-            "start_time": processes[0]["start_time"],
+            "start_time": start_time(os.getpid()),
             "version": brokerdemo.__version__,
             "socket": os.fspath(self.paths.socket_path),
             "connect": self.brokers.connect,

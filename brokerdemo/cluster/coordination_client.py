@@ -4,10 +4,9 @@ The supervisor has one session, which owns no znode, so its timeout is long. A l
 both changes are events (`coordination_suspended`, `coordination_resumed`).
 """
 
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import TypeVar
 
 import trio
 
@@ -17,7 +16,8 @@ from brokerdemo.cluster import cluster_state
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import Event, partition_name
+from brokerdemo.observe.event_types import ControllerElected, ControllerEvent, LeaderStarted
+from brokerdemo.observe.events import partition_name
 from coordination.exception_groups import first_leaf
 
 # Within what a stock ensemble grants.
@@ -31,6 +31,7 @@ REREAD_PAUSE_S = 0.0002
 SMALL_CLUSTER_PARTITIONS = 100
 SOURCE = "znodes"
 """Of the events that are made of changed znodes."""
+_T = TypeVar("_T")
 
 
 class CoordinationClient:
@@ -69,11 +70,11 @@ class CoordinationClient:
         async for state in zk.states():
             if state is coordination.ConnectionState.CONNECTED:
                 if not connected:
-                    self._log.emit("coordination_resumed", session=f"{zk.session_id:#x}")
+                    self._log.emit({"event": "coordination_resumed", "session": f"{zk.session_id:#x}"})
                 connected = True
                 continue
             if connected:
-                self._log.emit("coordination_suspended")
+                self._log.emit({"event": "coordination_suspended"})
             connected = False
             if state is coordination.ConnectionState.LOST:
                 await self._new_session(zk)
@@ -168,7 +169,7 @@ class RemoteBrokers:
         self.lost: set[int] = set()
         """Those that are not registered any more."""
         self._brokers = brokers
-        self._controller: tuple[int, int] | None = None
+        self._controller: int | None = None
 
     def forget(self, broker: int) -> None:
         """Do not miss this broker any more: its host was taken out of the cluster."""
@@ -180,18 +181,12 @@ class RemoteBrokers:
 
     @property
     def _controller_elsewhere(self) -> bool:
-        return self._controller is not None and not self._is_here(self._controller[0])
+        return self._controller is not None and not self._is_here(self._controller)
 
-    def _emit(self, name: str, **fields: Any) -> None:
-        event: Event = {
-            "event": name,
-            "t_ns": time.monotonic_ns(),
-            "source": SOURCE,
-            "certainty": "committed",
-            **fields,
-        }
+    def _emit(self, event: ControllerElected | LeaderStarted | ControllerEvent) -> None:
+        event["certainty"] = "committed"
         self._brokers.add_cause_of_loss(event)
-        self._brokers.log.append(event)
+        self._brokers.log.emit(event, SOURCE)
 
     async def run(self, client: CoordinationClient) -> None:
         """Watch until cancelled, in one session after the other."""
@@ -216,9 +211,15 @@ class RemoteBrokers:
                 master = _decoded(znodes.Master.decode, found)
                 if master is None:
                     continue
-                self._controller = (master.broker, master.controller_epoch)
+                self._controller = master.broker
                 if not self._is_here(master.broker):
-                    self._emit("controller_elected", broker=master.broker, controller_epoch=master.controller_epoch)
+                    self._emit(
+                        {
+                            "event": "controller_elected",
+                            "broker": master.broker,
+                            "controller_epoch": master.controller_epoch,
+                        }
+                    )
 
     async def _workers(self, zk: coordination.Client) -> None:
         before: set[int] = set()
@@ -230,7 +231,7 @@ class RemoteBrokers:
                 self.lost = self.seen.keys() - now
                 if self._controller_elsewhere:
                     for broker in sorted(before - now):
-                        self._emit("broker_lost", broker=broker, by="unknown")
+                        self._emit({"event": "broker_lost", "broker": broker, "by": "unknown"})
                 before = now
 
     async def _remember(self, zk: coordination.Client, broker: int) -> None:
@@ -272,7 +273,6 @@ class RemoteBrokers:
 
     async def _partition(self, zk: coordination.Client, topic: str, number: int) -> None:
         reported: tuple[int, int] | None = None
-        fields = {"topic": topic, "partition": number}
         async with zk.watch_data(znodes.state_path(topic, number)) as changes:
             async for found in changes:
                 state = _decoded(znodes.PartitionState.decode, found)
@@ -281,19 +281,36 @@ class RemoteBrokers:
                 first, reported = reported is None, (state.leader, state.leader_epoch)
                 if self._controller_elsewhere and not first:
                     written = [partition_name(topic, number)]
-                    self._emit("assignment_written", controller_epoch=state.controller_epoch, partitions=written)
+                    self._emit(
+                        {
+                            "event": "assignment_written",
+                            "controller_epoch": state.controller_epoch,
+                            "partitions": written,
+                        }
+                    )
                 if state.leader == znodes.NO_LEADER:
                     if self._controller_elsewhere:
-                        self._emit("partition_offline", **fields, isr=list(state.isr))
+                        self._emit(
+                            {"event": "partition_offline", "topic": topic, "partition": number, "isr": list(state.isr)}
+                        )
                 elif not self._is_here(state.leader):
-                    self._emit("leader_started", broker=state.leader, **fields, leader_epoch=state.leader_epoch)
+                    self._emit(
+                        {
+                            "event": "leader_started",
+                            "broker": state.leader,
+                            "topic": topic,
+                            "partition": number,
+                            "leader_epoch": state.leader_epoch,
+                        }
+                    )
 
 
-def _decoded(decode: Callable[..., Any], found: tuple[bytes, coordination.Stat] | None) -> Any:
+def _decoded(decode: Callable[[bytes], _T], found: tuple[bytes, coordination.Stat] | None) -> _T | None:
     """The decoded value; None when the znode does not exist or cannot be read (`status` reports the latter)."""
     if found is None:
         return None
+    value, _stat = found
     try:
-        return decode(found[0])
+        return decode(value)
     except znodes.ZnodeValueError:
         return None

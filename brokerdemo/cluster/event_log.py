@@ -13,14 +13,16 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Protocol, Self, TypeVar
+from typing import Protocol, Self, TypeVar, cast
 
 import trio
 
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.fault_registry import FaultRegistry
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import Event, matches
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import JSON, matches
+from brokerdemo.observe.fault_report import FaultReport
 
 CAPACITY = 10_000
 _T = TypeVar("_T")
@@ -36,6 +38,11 @@ class FellBehindError(ClusterError):
             "a slow reader is dropped, it must not slow the cluster",
             "follow again; all events are in events.ndjson in the state directory",
         )
+
+
+def stamped(event: Event, t_ns: int, source: str) -> Event:
+    """Return a copy of the event with `t_ns` and `source`, unless it has them already."""
+    return cast("Event", {"event": event["event"], "t_ns": t_ns, "source": source, **event})
 
 
 class Record:
@@ -97,7 +104,7 @@ class EventLog:
     def append(self, event: Event) -> Event:
         """Number an event, pass it to the listeners and wake the followers; the numbered event."""
         self.last_seq += 1
-        kept = {"seq": self.last_seq, **event}
+        kept = cast("Event", {"seq": self.last_seq, **event})
         record = Record(kept)
         self._ring.append(record)
         if self._fd is not None:
@@ -109,11 +116,9 @@ class EventLog:
             listener(kept)
         return kept
 
-    def emit(self, name: str, /, *, t_ns: int | None = None, **fields: Any) -> Event:
-        """Append an event of the supervisor itself; `t_ns` is now by default."""
-        return self.append(
-            {"event": name, "t_ns": time.monotonic_ns() if t_ns is None else t_ns, "source": "supervisor", **fields}
-        )
+    def emit(self, event: Event, source: str = "supervisor") -> Event:
+        """Append an event, stamped with its source and, unless it has a `t_ns` already, with the current time."""
+        return self.append(stamped(event, time.monotonic_ns(), source))
 
     def kept(self, since: int) -> list[Event]:
         """The events after `since` that are in memory."""
@@ -205,7 +210,7 @@ def _since(cluster: Recorded, request: Request, default: int) -> int:
     )
 
 
-async def events(cluster: Recorded, request: Request) -> Any:
+async def events(cluster: Recorded, request: Request) -> JSON:
     follow = request.flag("follow")
     log = cluster.log
     # Without `since`, `follow` starts with the next event, and a plain request returns only the present `seq`.
@@ -223,12 +228,12 @@ async def events(cluster: Recorded, request: Request) -> Any:
     return {"last_seq": upto, "first_seq": log.first_seq}
 
 
-async def timeline(cluster: Recorded, request: Request) -> Any:
+async def timeline(cluster: Recorded, request: Request) -> FaultReport:
     name = request.text("fault", "last")
     return cluster.fault_registry.timeline(name, cluster.log.kept, time.monotonic_ns())
 
 
-async def await_event(cluster: Recorded, request: Request) -> Any:
+async def await_event(cluster: Recorded, request: Request) -> JSON:
     pattern = request.mapping("event", required=True)
     within_ms = request.ms("within_ms")
     with trio.move_on_after(within_ms / 1000):
@@ -244,11 +249,12 @@ async def await_event(cluster: Recorded, request: Request) -> Any:
     )
 
 
-async def emit(cluster: Recorded, request: Request) -> Any:
+async def emit(cluster: Recorded, request: Request) -> JSON:
     event = request.mapping("event", required=True)
     if not isinstance(event.get("event"), str) or not event["event"]:
         raise ClusterError(Code.USAGE, "an event needs a name", 'its field "event"', "")
     t_ns = event.get("t_ns")
     own = {"source": "runner", "t_ns": t_ns if isinstance(t_ns, int) else time.monotonic_ns()}
-    kept = cluster.log.append({**own, **{k: v for k, v in event.items() if k not in ("seq", "t_ns")}})
+    fields = {name: value for name, value in event.items() if name not in ("seq", "t_ns")}
+    kept = cluster.log.append(cast("Event", own | fields))
     return {"seq": kept["seq"]}

@@ -26,13 +26,15 @@ from brokerdemo.cluster.processes.fault_table import network_rows
 from brokerdemo.cluster.processes.prober import ProberProcess
 from brokerdemo.cluster.targets import COORDINATION, Target
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import CoordinationLeader, Event, FaultCause, FaultInjected
 from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import FaultTimeline
 
 SIGNALS = {"KILL": signal.SIGKILL, "TERM": signal.SIGTERM, "INT": signal.SIGINT, "STOP": signal.SIGSTOP}
 FOR_MS_MAX = 3_600_000
 DELAY_MS_MAX = 60_000
+_NO_DETAILS: FaultCause = {}
 
 
 class FaultInjector:
@@ -78,7 +80,7 @@ class FaultInjector:
         *,
         t0_ns: int | None = None,
         for_ms: int | None = None,
-        fields: Mapping[Target, Mapping[str, Any]] = MappingProxyType({}),
+        fields: Mapping[Target, FaultCause] = MappingProxyType({}),
     ) -> list[FaultTimeline]:
         """Send a signal to all targets at once and begin a timeline for each.
 
@@ -92,11 +94,10 @@ class FaultInjector:
             for target in targets:
                 self._check(target, kind)
         state = state.with_leaders_of(self._from_events.state())
-        lasts = {} if for_ms is None else {"for_ms": for_ms}
-        events = [
-            {**self._describe(target, targets, kind, signum, state), **fields.get(target, {}), **lasts}
-            for target in targets
-        ]
+        events = [self._describe(target, targets, kind, signum, state) for target in targets]
+        events = [{**event, **fields.get(event["target"], _NO_DETAILS)} for event in events]
+        if for_ms is not None:
+            events = [{**event, "for_ms": for_ms} for event in events]
         times = []
         for target in targets:
             times.append(time.monotonic_ns() if t0_ns is None else t0_ns)
@@ -106,12 +107,12 @@ class FaultInjector:
                 self._child(target).send(signum)
         started = []
         for event, t_ns in zip(events, times, strict=True):
-            name = self._registry.new_id()
-            self._prober.watch(name, t_ns)
-            started.append(self._registry.add(self._log.emit("fault_injected", t_ns=t_ns, fault=name, **event)))
+            event["fault"], event["t_ns"] = self._registry.new_id(), t_ns
+            self._prober.watch(event["fault"], t_ns)
+            started.append(self._registry.add(self._log.emit(event)))
         return started
 
-    def coordination_leader(self) -> dict[str, Any] | None:
+    def coordination_leader(self) -> CoordinationLeader | None:
         """The member that leads the ensemble of coordination servers, and its epoch."""
         epochs = {server.epoch: server.name for server in self._coordination_servers if server.leads}
         # One that was paused while it led may not know of its successor.
@@ -147,8 +148,9 @@ class FaultInjector:
 
     def _describe(
         self, target: Target, targets: Sequence[Target], kind: str, signum: signal.Signals | None, state: ClusterState
-    ) -> dict[str, Any]:
-        fields: dict[str, Any] = {"kind": kind, "pid": self._child(target).pid}
+    ) -> FaultInjected:
+        """Return the event for a fault. The caller fills in its id and its time."""
+        fields = FaultInjected(event="fault_injected", fault="", kind=kind, target=target, pid=self._child(target).pid)
         if signum is not None:
             fields["signal"] = signum.name.removeprefix("SIG")
         granted_ms = None
@@ -162,7 +164,7 @@ class FaultInjector:
             "machine_load": round(os.getloadavg()[0], 2),
             "writes_per_s": self._prober.watching_per_s,
         }
-        return fields | describe(target, targets, state, has_prober=self._prober.alive)
+        return {**fields, **describe(target, targets, state, has_prober=self._prober.alive)}
 
     # --- processes that end without a command
 
@@ -171,7 +173,7 @@ class FaultInjector:
         if not self._is_explained(child):
             self._begin_exit(broker, ended_ns, {})
 
-    def _begin_exit(self, broker: LocalBroker, t0_ns: int, fields: Mapping[str, Any]) -> None:
+    def _begin_exit(self, broker: LocalBroker, t0_ns: int, fields: FaultCause) -> None:
         state, target = self._from_events.state(), broker.broker_id
         self.inject([target], "exit", None, state, t0_ns=t0_ns, fields={target: fields})
 
@@ -192,14 +194,16 @@ class FaultInjector:
                 self._prober.read_back(fault.t0_ns, fault=fault.fault)
         for fault in news.unnoticed:
             self._nursery.start_soon(self._report_unnoticed, fault)
-        for fields in news.recovered:
-            self._log.emit("fault_recovered", **fields)
+        for recovered in news.recovered:
+            self._log.emit(recovered)
         if event["event"] in ("broker_stopping", "disk_failed"):
             # Its disk failed, or somebody else told this broker to stop. It still hands over.
             broker = self._brokers.by_id.get(event["broker"])
             if broker is not None and broker.child is not None and not self._is_explained(broker.child):
-                disk = {"kind": "disk", "reason": event["reason"]} if event["event"] == "disk_failed" else None
-                self._begin_exit(broker, event["t_ns"], {"exit": disk} if disk else {"signal": "TERM"})
+                if event["event"] == "disk_failed":
+                    self._begin_exit(broker, event["t_ns"], {"exit": {"kind": "disk", "reason": event["reason"]}})
+                else:
+                    self._begin_exit(broker, event["t_ns"], {"signal": "TERM"})
         if news.moved:
             self._progress.unpark_all()
 
@@ -211,7 +215,7 @@ class FaultInjector:
         """
         await trio.sleep(self.session_timeout_ms / 2000)
         if not fault.settled and fault.detected_by is None:
-            self._log.emit("fault_unnoticed", fault=fault.fault)
+            self._log.emit({"event": "fault_unnoticed", "fault": fault.fault})
 
     async def wait(
         self, faults: Sequence[FaultTimeline], within_ms: float, on_progress: Callable[[], None] = lambda: None
@@ -230,7 +234,7 @@ class FaultInjector:
     # --- faults that last
 
     async def begin(
-        self, kind: str, fields: Mapping[Target, Mapping[str, Any]], state: ClusterState, for_ms: int | None = None
+        self, kind: str, fields: Mapping[Target, FaultCause], state: ClusterState, for_ms: int | None = None
     ) -> list[FaultTimeline]:
         """Begin a fault of each target, with these fields in its event. Returns when they are in force.
 
@@ -258,11 +262,11 @@ class FaultInjector:
     async def _end(self, names: Collection[str]) -> list[str]:
         events = [event for name, event in self._registry.present.items() if name in names]
         for event in events:
-            self._log.emit("fault_healed", **healed(event))
+            self._log.emit(healed(event))
         await self._announce(events)
         return [event["fault"] for event in events]
 
-    async def _announce(self, changed: list[Event]) -> None:
+    async def _announce(self, changed: list[FaultInjected]) -> None:
         for part in {kind_of(event).part for event in changed}:
             present = self._registry.present_of(part)
             if part == "disk":
@@ -287,11 +291,11 @@ class FaultInjector:
             return None
         child.send(signal.SIGCONT)
         if fault is not None:
-            self._log.emit("fault_healed", **healed(fault.injected))
+            self._log.emit(healed(fault.injected))
         return fault
 
 
-def overdue(faults: Sequence[FaultTimeline], reports: list[dict[str, Any]], within_ms: float) -> ClusterError:
+def overdue(faults: Sequence[FaultTimeline], reports: list[FaultReport], within_ms: float) -> ClusterError:
     """The error for a recovery that took too long; its `result` has the stages so far."""
     late = [fault for fault in faults if not fault.settled]
     names = ", ".join(str(fault.target) for fault in late)

@@ -3,16 +3,18 @@
 The supervisor, and the one of an external cluster, feed it every event and act on what `feed` returns.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo.cluster.replies import ActiveFault
 from brokerdemo.cluster.targets import COORDINATION, Target, brokers_among
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.events import Event
-from brokerdemo.observe.fault_kinds import DETAILS, kind_of
+from brokerdemo.observe.event_types import Event, FaultHealed, FaultInjected, FaultRecovered, TargetRoles
+from brokerdemo.observe.events import NS_PER_MS
+from brokerdemo.observe.fault_kinds import details_of, kind_of
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.recovery_stages import timeline_of
 from brokerdemo.observe.timeline import FaultTimeline
 
@@ -28,8 +30,8 @@ class News:
     """Whether a stage of a recovery was reached."""
     to_check: list[FaultTimeline] = field(default_factory=list)
     """Have the prober say what clients noticed of these so far."""
-    recovered: list[dict[str, Any]] = field(default_factory=list)
-    """The fields of the events `fault_recovered` that are due."""
+    recovered: list[FaultRecovered] = field(default_factory=list)
+    """The events that the caller must emit."""
     unnoticed: list[FaultTimeline] = field(default_factory=list)
     """These were healed before any effect was seen."""
 
@@ -39,7 +41,7 @@ class FaultRegistry:
 
     def __init__(self) -> None:
         self.all: dict[str, FaultTimeline] = {}
-        self.present: dict[str, Event] = {}
+        self.present: dict[str, FaultInjected] = {}
         """The events of the faults that last until they are healed."""
         self.unchecked: set[str] = set()
         """Faults that are over and whose records are being read back."""
@@ -52,6 +54,7 @@ class FaultRegistry:
 
     def add(self, injected: Event) -> FaultTimeline:
         """Begin the timeline of an event `fault_injected`."""
+        assert injected["event"] == "fault_injected"
         fault = timeline_of(injected)
         self.all[fault.fault] = self._open[fault.fault] = fault
         if kind_of(injected).part:
@@ -63,15 +66,15 @@ class FaultRegistry:
     def feed(self, event: Event, *, has_prober: bool) -> News:
         """Take in an event; one that belongs to a fault gets its id."""
         news = News()
-        match event:
-            case {"event": "records_checked", "fault": str(name)} if name in self.all:
+        match event["event"]:
+            case "records_checked" if (name := event.get("fault", "")) in self.all:
                 self.all[name].feed(event)
                 self.unchecked.discard(name)
                 news.moved = True
-            case {"event": "process_exited", "process": "prober"}:
+            case "process_exited" if event.get("process") == "prober":
                 self.unchecked.clear()
                 news.moved = True
-            case {"event": "fault_healed", "fault": name}:
+            case "fault_healed" if name := event.get("fault", ""):
                 self.present.pop(name, None)
                 if (over := self.all.get(name)) is not None:
                     if name not in self._open:
@@ -79,7 +82,7 @@ class FaultRegistry:
                     news.to_check.append(over)
                     if not over.settled:
                         news.unnoticed.append(over)
-            case {"event": "group_resumed" | "group_stood_still"} if self.all:
+            case "group_resumed" | "group_stood_still" if self.all:
                 newest = next(reversed(self.all))
                 if newest not in self._open:
                     self.all[newest].feed(event)
@@ -89,14 +92,18 @@ class FaultRegistry:
                 event.setdefault("fault", fault.fault)
                 news.moved = True
             recovers = fault.settled and fault.recovered and not was_recovered
-            if recovers or fault.settled > was_settled:
+            if recovers or (fault.settled and not was_settled):
                 news.moved = True
                 news.to_check.append(fault)
             if recovers:
                 serving_ns = fault.stages_ns()["serving"]
                 ms = None if serving_ns is None else fault.ms(serving_ns)
-                fields = {"fault": fault.fault, "ms": ms, "detected_by": fault.detected_by, "checking": has_prober}
-                news.recovered.append(fields)
+                news.recovered.append(
+                    FaultRecovered(
+                        event="fault_recovered", fault=fault.fault, ms=ms, detected_by=fault.detected_by,
+                        checking=has_prober,
+                    )
+                )  # fmt: skip
             if fault.over:
                 self._open.pop(fault.fault, None)
         if has_prober:
@@ -119,40 +126,39 @@ class FaultRegistry:
             )
         return found
 
-    def timeline(self, name: str, events_after: Callable[[int], Iterable[Event]], now_ns: int) -> dict[str, Any]:
+    def timeline(self, name: str, events_after: Callable[[int], Iterable[Event]], now_ns: int) -> FaultReport:
         """The answer to the request `timeline`. `events_after` gives those of the cluster after a sequence number."""
         fault = self.get(name)
         return {**fault.report(now_ns), "events": fault.events_of(events_after(fault.injected["seq"] - 1))}
 
-    def present_of(self, part: str) -> list[Event]:
+    def present_of(self, part: str) -> list[FaultInjected]:
         """The present faults that this part of the fault table holds."""
         return [event for event in self.present.values() if kind_of(event).part == part]
 
-    def present_json(self, now_ns: int) -> list[dict[str, Any]]:
+    def present_json(self, now_ns: int) -> list[ActiveFault]:
         """The present faults for `status`: their events without the state of the cluster, and the time left."""
         found = []
         for event in self.present.values():
-            fields: dict[str, Any] = {
-                name: event[name] for name in ("fault", "kind", "target", *DETAILS) if name in event
-            }
+            fields = ActiveFault(fault=event["fault"], kind=event["kind"], target=event["target"])
+            fields = {**fields, **details_of(event)}
             if "for_ms" in event:
-                fields["left_ms"] = max(0, event["for_ms"] - (now_ns - event["t_ns"]) // 1_000_000)
+                fields["left_ms"] = max(0, event["for_ms"] - (now_ns - event["t_ns"]) // NS_PER_MS)
             found.append(fields)
         return found
 
 
-def describe(target: Target, targets: Sequence[Target], state: ClusterState, *, has_prober: bool) -> dict[str, Any]:
+def describe(target: Target, targets: Sequence[Target], state: ClusterState, *, has_prober: bool) -> TargetRoles:
     """What a process is needed for, as its event `fault_injected` says it. The fault hits all `targets` at once."""
-    fields: dict[str, Any] = {"target": target}
+    fields: TargetRoles = {}
     if state.controller is not None:
-        fields["controller"] = {"id": state.controller[0], "epoch": state.controller[1]}
+        fields["controller"] = state.controller.to_json()
     if isinstance(target, str):
         return {**fields, "roles": [COORDINATION]}
     led, follows = state.led_by(target), state.followed_by(target)
     # The prober's partitions are there to measure with. They are not what the broker was needed for.
     probed = {name: led.pop(name) for name in list(led) if _is_probed(name)}
     follows = [name for name in follows if not _is_probed(name)]
-    is_controller = state.controller is not None and state.controller[0] == target
+    is_controller = state.controller is not None and state.controller.broker == target
     roles = {"controller": is_controller, "leader": bool(led), "follower": bool(follows)}
     fields |= {
         "broker": target,
@@ -172,6 +178,9 @@ def _is_probed(partition: str) -> bool:
     return partition.startswith(f"{PROBER_TOPIC}/")
 
 
-def healed(fault: Mapping[str, Any]) -> dict[str, Any]:
-    """The fields of the event `fault_healed` for a `fault_injected`."""
-    return {name: fault[name] for name in ("fault", "kind", "target", "broker") if name in fault}
+def healed(fault: FaultInjected) -> FaultHealed:
+    """Return the event that ends a fault."""
+    event = FaultHealed(event="fault_healed", fault=fault["fault"], kind=fault["kind"], target=fault["target"])
+    if "broker" in fault:
+        event["broker"] = fault["broker"]
+    return event

@@ -10,7 +10,6 @@ from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 import trio
 
@@ -21,9 +20,11 @@ from brokerdemo.cluster.fault_injection import FaultInjector
 from brokerdemo.cluster.fault_registry import healed
 from brokerdemo.cluster.processes.fault_table import CLIENTS, EVERY_PROCESS, FaultTable
 from brokerdemo.cluster.processes.host import start_time
+from brokerdemo.cluster.replies import ActiveFault
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import Action, Rule
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import Event, FaultCause, RequestFaultStruck
+from brokerdemo.observe.fault_report import FaultReport
 
 RULES_KEPT_MAX = 100
 """How many rules keep their journal after they are disarmed."""
@@ -40,7 +41,7 @@ class _Armed:
     """The process that `kill_client` kills. Without it, whoever armed the rule kills the client."""
     pid_start_time: int | None
     strikes: int = 0
-    faults: list[dict[str, Any]] = field(default_factory=list)
+    faults: list[FaultReport] = field(default_factory=list)
     """The reports of the strikes that the supervisor has completed."""
 
 
@@ -71,7 +72,7 @@ class RequestFaults:
     def __contains__(self, name: str) -> bool:
         return name in self._known
 
-    async def arm(self, rule: Rule, pid: int | None) -> dict[str, Any]:
+    async def arm(self, rule: Rule, pid: int | None) -> ActiveFault:
         """Arm a rule and return its description once every running broker has it."""
         self._number += 1
         name = f"r{self._number}"
@@ -83,7 +84,7 @@ class RequestFaults:
             raise ClusterError(Code.ENVIRONMENT, what, str(error), "brokerdemo doctor") from None
         armed = _Armed(name, rule, tally, pid, pid and start_time(pid))
         self._armed[name] = self._known[name] = armed
-        self._log.emit("request_fault_armed", rule=name, at=str(rule))
+        self._log.emit({"event": "request_fault_armed", "rule": name, "at": str(rule)})
         await self._announce()
         return {**_describe(armed), "tally": os.fspath(tally.path)}
 
@@ -96,7 +97,7 @@ class RequestFaults:
             await self._announce()
         return disarmed
 
-    async def completed_strikes(self, name: str, at_least: int) -> list[dict[str, Any]]:
+    async def completed_strikes(self, name: str, at_least: int) -> list[FaultReport]:
         """Wait until so many strikes of a rule are complete, including their kills, and return their reports."""
         armed = self._known.get(name)
         if armed is None:
@@ -105,14 +106,16 @@ class RequestFaults:
             await self._log.wait_change()
         return armed.faults
 
-    def present_json(self) -> list[dict[str, Any]]:
+    def present_json(self) -> list[ActiveFault]:
         """Return the armed rules in the form of the other faults of `status`."""
         return [_describe(armed) for armed in self._armed.values()]
 
     def _disarm(self, name: str) -> None:
         armed = self._armed.pop(name)
         armed.tally.disarm()
-        self._log.emit("request_fault_disarmed", rule=name, at=str(armed.rule), strikes=armed.strikes)
+        self._log.emit(
+            {"event": "request_fault_disarmed", "rule": name, "at": str(armed.rule), "strikes": armed.strikes}
+        )
         self._disarmed.append(name)
         if len(self._disarmed) > RULES_KEPT_MAX:
             self._known.pop(self._disarmed.popleft()).tally.path.unlink(missing_ok=True)
@@ -136,7 +139,7 @@ class RequestFaults:
                 self._nursery.start_soon(self._announce)
             self._nursery.start_soon(self._complete, armed, event)
 
-    async def _complete(self, armed: _Armed, struck: Event) -> None:
+    async def _complete(self, armed: _Armed, struck: RequestFaultStruck) -> None:
         point, broker = armed.rule.point, struck["broker"]
         if point.action is Action.KILL_LEADER_AHEAD:
             await trio.sleep(ACKNOWLEDGEMENT_READ_S)
@@ -144,17 +147,17 @@ class RequestFaults:
             await trio.sleep(point.kill_client_after_s)
             _kill(armed.pid, armed.pid_start_time)
         sentence = f"{point.request} of client {struck['client_id'] or '(no id)'}: {point.effect}"
-        fields = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
+        fields: dict[int | str, FaultCause] = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
         kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
         state = self._from_events.state()
         # With `t0_ns` the injector does not insist on a live broker; another command may have killed it meanwhile.
         (fault,) = self._injector.inject([broker], kind, signum, state, t0_ns=struck["t_ns"], fields=fields)
         if signum is None:
-            self._log.emit("fault_healed", t_ns=struck["t_ns"], **healed(fault.injected))
+            self._log.emit(healed(fault.injected) | {"t_ns": struck["t_ns"]})
         armed.faults.append({**fault.report(), "seq": fault.injected["seq"] - 1})
 
 
-def _describe(armed: _Armed) -> dict[str, Any]:
+def _describe(armed: _Armed) -> ActiveFault:
     sentence = f"{armed.rule} is armed: {armed.rule.point.effect}"
     return {"fault": armed.name, "kind": "request", "target": CLIENTS, "at": str(armed.rule.point), "strike": sentence}
 

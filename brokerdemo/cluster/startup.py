@@ -12,7 +12,6 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
 
 import trio
 
@@ -20,6 +19,7 @@ import brokerdemo
 import coordination
 from brokerdemo import znodes
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.cluster_state import Leadership
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
 from brokerdemo.cluster.operations import load, topics
@@ -27,6 +27,7 @@ from brokerdemo.cluster.operations.brokers import wait_registered
 from brokerdemo.cluster.processes import host, security_files
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
+from brokerdemo.cluster.replies import InitialTopic, UpReply
 from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
@@ -79,7 +80,7 @@ class Startup:
             Code.TIMED_OUT, what, why, f"a longer --wait, or read the logs in {context.paths.state_dir}"
         )
 
-    async def run(self) -> dict[str, Any]:
+    async def run(self) -> UpReply:
         """Start all processes and create the topics; the result of `up`. ClusterError when one of them fails."""
         options, context = self._options, self._context
         self._marks["supervisor"] = time.monotonic_ns()
@@ -92,16 +93,18 @@ class Startup:
             self._warnings.append(warning)
         context.log.write_to(context.paths.events)
         context.log.emit(
-            "cluster_starting",
-            cluster=options.name,
-            wall_time=datetime.datetime.now(datetime.UTC).isoformat(),
-            connect=options.connect or "embedded",
-            session_timeout_ms=options.session_timeout_ms,
-            seed=context.seed,
-            brokers=list(options.ids),
-            certificates=options.certificates,
-            version=brokerdemo.__version__,
-            unsafe=options.unsafe,
+            {
+                "event": "cluster_starting",
+                "cluster": options.name,
+                "wall_time": datetime.datetime.now(datetime.UTC).isoformat(),
+                "connect": options.connect or "embedded",
+                "session_timeout_ms": options.session_timeout_ms,
+                "seed": context.seed,
+                "brokers": list(options.ids),
+                "certificates": options.certificates,
+                "version": brokerdemo.__version__,
+                "unsafe": options.unsafe,
+            }
         )
         since = context.log.last_seq
         await self._start_coordination()
@@ -118,8 +121,8 @@ class Startup:
         if context.embedded and (absent := sorted(set(context.data.stored_brokers()) - set(options.ids))):
             self._warnings.append(f"{_brokers_text(absent)} not started, but in the data: {self._up_with(absent)}")
         ms = self._ms(time.monotonic_ns())
-        context.log.emit("cluster_ready", ms=ms, brokers=list(options.ids))
-        return self._result(brokers, controller) | {"topics": topics, "ms": ms}
+        context.log.emit({"event": "cluster_ready", "ms": ms, "brokers": list(options.ids)})
+        return self._result(brokers, controller, topics, ms)
 
     async def _end_leftovers(self) -> None:
         """Kill the processes that outlived a killed supervisor, and wait until their ports and locks are free."""
@@ -156,10 +159,10 @@ class Startup:
         if not context.embedded:
             async with context.coordination.client("up"):
                 await self._step("coordination", f"external, {context.brokers.connect}")
-            context.log.emit("coordination_started", connect=context.brokers.connect, mode="external")
+            context.log.emit({"event": "coordination_started", "connect": context.brokers.connect, "mode": "external"})
             context.nursery.start_soon(context.remote_brokers.run, context.coordination)
 
-    async def _start_brokers(self, brokers: list[LocalBroker], since: int) -> tuple[int, int]:
+    async def _start_brokers(self, brokers: list[LocalBroker], since: int) -> Leadership:
         """Start them, and wait until they are registered and one is the controller: its id and epoch."""
         options = self._options
         for broker in sorted(brokers, key=lambda one: one.broker_id != options.controller):
@@ -172,12 +175,13 @@ class Startup:
         self._marks |= {"first_registered": min(registered.values()), "registered": max(registered.values())}
         await self._step(f"brokers {ids_text(options.ids)}", self._addresses())
         controller = await self._controller(since)
-        await self._step("controller", f"broker {controller[0]}, epoch {controller[1]}")
+        await self._step("controller", f"broker {controller.broker}, epoch {controller.epoch}")
         return controller
 
-    def _result(self, brokers: list[LocalBroker], controller: tuple[int, int]) -> dict[str, Any]:
+    def _result(
+        self, brokers: list[LocalBroker], controller: Leadership, topics: list[InitialTopic], ms: float
+    ) -> UpReply:
         context, security_dir = self._context, self._context.paths.security_dir
-        marks = sorted(self._marks.items(), key=lambda mark: mark[1])
         return {
             "cluster": self._options.name,
             "socket": os.fspath(context.paths.socket_path),
@@ -188,13 +192,17 @@ class Startup:
                 {"id": m.broker_id, "host": self._address, "port": m.port, "pid": m.child.pid if m.child else None}
                 for m in brokers
             ],
-            "controller": {"id": controller[0], "epoch": controller[1]},
+            "controller": controller.to_json(),
             "client_settings": os.fspath(security_dir / security_files.CLIENT) if self._secure else None,
             "session_timeout_ms": context.faults.session_timeout_ms,
             "seed": context.seed,
             "data_reused": context.data.is_reused,
             "warnings": self._warnings,
-            "where_ms": {name: self._ms(ns) for name, ns in marks},
+            "where_ms": {
+                name: self._ms(self._marks[name]) for name in sorted(self._marks, key=self._marks.__getitem__)
+            },
+            "topics": topics,
+            "ms": ms,
         }
 
     def _coordination_port(self) -> int:
@@ -239,7 +247,7 @@ class Startup:
                 nursery.start_soon(server.start, self._context.nursery)
         await self._step("coordination", f"embedded, {self._context.coordination_servers[0].connect}")
 
-    async def _controller(self, since: int) -> tuple[int, int]:
+    async def _controller(self, since: int) -> Leadership:
         if self._context.embedded:
             async for record in self._context.log.follow(since):
                 if record.event["event"] == "controller_elected":
@@ -252,7 +260,7 @@ class Startup:
             async for found in changes:
                 if found is not None:
                     master = znodes.Master.decode(found[0])
-                    return master.broker, master.controller_epoch
+                    return Leadership(master.broker, master.controller_epoch)
         raise AssertionError("a watch has no end")
 
     def _addresses(self) -> str:
@@ -269,7 +277,7 @@ class Startup:
             if not self._context.brokers.stopping:
                 print(f"the prober was not started: {first_leaf(group)}", file=sys.stderr, flush=True)
 
-    async def _make_topics(self, since: int) -> list[dict[str, Any]]:
+    async def _make_topics(self, since: int) -> list[InitialTopic]:
         wanted = self._options.initial_topics
         existed = set()
         for topic in wanted:
@@ -282,12 +290,14 @@ class Startup:
         if self._options.load_per_s:
             # Its topic is placed after those of the user, and gets its leaders beside them.
             self._context.nursery.start_soon(self._start_load)
-        made: list[dict[str, Any]] = []
+        made: list[InitialTopic] = []
         for topic in wanted:
-            partitions, rest, detail = topic.partitions, {"rf": topic.rf}, f"rf {topic.rf}"
             if topic.name in existed:
                 partitions = sum(name == topic.name for name, _ in self._context.coordination.last_known.partitions)
-                rest, detail = {"existed": True}, "was there already"
+                entry, detail = InitialTopic(name=topic.name, partitions=partitions, existed=True), "was there already"
+            else:
+                partitions = topic.partitions
+                entry, detail = InitialTopic(name=topic.name, partitions=partitions, rf=topic.rf), f"rf {topic.rf}"
             self._awaited_topic = topic.name
             async with trio.open_nursery() as nursery:
                 if topic.name in existed and self._context.embedded:
@@ -295,7 +305,7 @@ class Startup:
                 await topics.wait_led(self._context, topic.name, partitions, since)
                 nursery.cancel_scope.cancel()
             self._marks["led"] = time.monotonic_ns()
-            made.append({"name": topic.name, "partitions": partitions, **rest})
+            made.append(entry)
             await self._step(f"topic {topic.name}", f"{partitions} partitions, {detail}, all led")
         return made
 
@@ -305,11 +315,9 @@ class Startup:
             await trio.sleep(OFFLINE_CHECK_S)
             state, _fresh = await self._context.coordination.read_or_last_known()
             offline = {
-                partition_name(*key): partition.waiting_for
-                for key, partition in sorted(state.partitions.items())
-                if key[0] == topic
-                and partition.waiting_for
-                and set(partition.waiting_for).isdisjoint(self._options.ids)
+                partition_name(name, number): partition.waiting_for
+                for (name, number), partition in sorted(state.partitions.items())
+                if name == topic and partition.waiting_for and set(partition.waiting_for).isdisjoint(self._options.ids)
             }
             if offline:
                 needed = sorted({broker for awaited in offline.values() for broker in awaited})

@@ -26,6 +26,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.operations import brokers, faults, load, request_faults, settings, status, topics
 from brokerdemo.cluster.processes.child import ForkServer
 from brokerdemo.cluster.processes.fault_table import FaultTable
+from brokerdemo.cluster.replies import UpReply
 from brokerdemo.cluster.startup import Startup
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
@@ -38,6 +39,7 @@ def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int])
 
     `launcher` is a pipe from the launcher and one to it.
     """
+    from_launcher, to_launcher = launcher
     zygote.set_inheritable(False)
     options = UpOptions.from_json(args["options"])
     paths = state_dir.layout(options.name)
@@ -45,10 +47,10 @@ def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int])
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        os.write(launcher[1], client.encode({"ok": False, "error": state_dir.already_running(paths).to_json()}))
+        os.write(to_launcher, client.encode({"ok": False, "error": state_dir.already_running(paths).to_json()}))
         return Code.CONFLICT
     os.truncate(paths.supervisor_log, 0)  # it has the errors of earlier clusters of this name
-    code: int = trio.run(Supervisor(options, paths, args, zygote).run, launcher)
+    code: int = trio.run(Supervisor(options, paths, args, zygote).run, from_launcher, to_launcher)
     return code
 
 
@@ -101,11 +103,11 @@ class Supervisor:
         self._stopped = trio.Event()
         self._exit_code = 0
 
-    async def run(self, launcher: tuple[int, int]) -> int:
+    async def run(self, from_launcher: int, to_launcher: int) -> int:
         """Start the cluster, serve it until it is stopped, and return the exit code."""
         log = EventLog()
         listener = listen(self._paths)
-        pipe = trio.StapledStream(trio.lowlevel.FdStream(launcher[1]), trio.lowlevel.FdStream(launcher[0]))
+        pipe = trio.StapledStream(trio.lowlevel.FdStream(to_launcher), trio.lowlevel.FdStream(from_launcher))
         try:
             async with trio.open_nursery() as nursery:
                 forks = ForkServer(self._zygote, FaultTable(nursery))
@@ -137,7 +139,7 @@ class Supervisor:
         await forks.run()
         if not self._context.brokers.stopping:
             # Its children were killed with it, and nothing can be started any more.
-            self._context.log.emit("cluster_stopping", reason="the zygote ended")
+            self._context.log.emit({"event": "cluster_stopping", "reason": "the zygote ended"})
             self._exit_code = 1
         self._stopped.set()
 
@@ -191,8 +193,8 @@ class Supervisor:
             return bool(await launcher.receive_some(1))
         return False
 
-    async def _start_unless_launcher_ends(self, launcher: LauncherPipe) -> dict[str, Any]:
-        result: dict[str, Any] | None = None
+    async def _start_unless_launcher_ends(self, launcher: LauncherPipe) -> UpReply:
+        result: UpReply | None = None
 
         async def report_step(name: str, detail: str, ms: float) -> None:
             await launcher.send_all(client.encode({"step": {"name": name, "detail": detail, "ms": ms}}))

@@ -23,12 +23,27 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.events import Event, SafetyOff, partition_name
+from brokerdemo.observe.event_types import (
+    AssignmentWritten,
+    ClusterStarting,
+    ConfigWritten,
+    ControllerElected,
+    CoordinationVoted,
+    Event,
+    FaultHealed,
+    FaultInjected,
+    FollowerStarted,
+    LeaderStarted,
+    ProcessExited,
+    ProcessStarted,
+    ReplicaMovesFinished,
+    TopicDeleted,
+)
+from brokerdemo.observe.events import NS_PER_MS, SafetyOff, partition_name, partition_of
 from brokerdemo.observe.fault_kinds import fill, kind_of
 
 Values = dict[str, Any]
 
-NS_PER_MS: Final = 1_000_000
 OFFLINE: Final = -1
 CUT_OFF: Final = "cut off"
 _NEW_BROKER: Final[Values] = {"state": "live", "port": 0, "session": None, "faults": {}}
@@ -37,7 +52,7 @@ _NEW_PARTITION: Final[Values] = {"leader": OFFLINE, "epoch": -1, "serving": Fals
 
 def ms_of(event: Event) -> float:
     """The event's time in milliseconds on the monotonic clock."""
-    return float(round(event["t_ns"] / NS_PER_MS, 3))
+    return round(event["t_ns"] / NS_PER_MS, 3)
 
 
 class PageState:
@@ -53,8 +68,9 @@ class PageState:
     def apply(self, event: Event) -> Values:
         """Take in one event; the changed values, None for a key that is gone."""
         self._changes = {}
-        if (handler := getattr(self, f"_on_{event['event']}", None)) is not None:
-            handler(event)
+        self._apply_to_processes(event)
+        self._apply_to_sessions(event)
+        self._apply_to_partitions(event)
         return self._changes
 
     def _safety(self, event: Event) -> None:
@@ -62,8 +78,6 @@ class PageState:
         self._safety_off.listen(event)
         if self._safety_off.now or self.values.get("cluster", {}).get("unsafe"):
             self._update("cluster", unsafe=" ".join(f"{text}." for text in self._safety_off.now) or None)
-
-    _on_config_applied = _safety
 
     def stopped(self) -> bool:
         """Take in that no process is left; whether that is news."""
@@ -95,7 +109,43 @@ class PageState:
 
     # --- the cluster and its processes
 
-    def _on_cluster_starting(self, event: Event) -> None:
+    def _apply_to_processes(self, event: Event) -> None:
+        match event["event"]:
+            case "cluster_starting":
+                self._on_cluster_starting(event)
+            case "cluster_ready":
+                self._update("cluster", state="up")
+            case "cluster_stopping":
+                self._update("cluster", state="stopping")
+            case "process_started":
+                self._on_process_started(event)
+            case "process_exited":
+                self._on_process_exited(event)
+            case "broker_removed":
+                self._forget_session(event["broker"])
+                self._set(f"broker {event['broker']}", None)
+            case "coordination_started" if event["mode"] == "embedded":
+                self._update(f"server {event.get('process', 'coordination')}", state="live")
+            case "coordination_looking":
+                self._update(f"server {event['process']}", role="looking", leader=None, vote=None)
+            case "coordination_voted":
+                self._on_coordination_voted(event)
+            case "coordination_leading":
+                self._server_role(event["process"], "leader", event["process"], event["epoch"])
+            case "coordination_following":
+                self._server_role(event["process"], "follower", event["leader"], event["epoch"])
+            case "coordination_observing":
+                self._server_role(event["process"], "observer", event["leader"], event["epoch"])
+            case "fault_injected":
+                self._on_fault_injected(event)
+            case "fault_healed":
+                self._on_fault_healed(event)
+            case "config_written":
+                self._on_config_written(event)
+            case "config_applied":
+                self._safety(event)
+
+    def _on_cluster_starting(self, event: ClusterStarting) -> None:
         for key in list(self.values):
             self._set(key, None)
         timeout_ms = event["session_timeout_ms"]
@@ -104,19 +154,13 @@ class PageState:
         for broker in event.get("brokers", ()):
             self._broker(broker, state="starting")
 
-    def _on_cluster_ready(self, event: Event) -> None:
-        self._update("cluster", state="up")
-
-    def _on_cluster_stopping(self, event: Event) -> None:
-        self._update("cluster", state="stopping")
-
-    def _on_process_started(self, event: Event) -> None:
+    def _on_process_started(self, event: ProcessStarted) -> None:
         if "broker" in event:
             self._broker(event["broker"], state="starting", port=event.get("port", 0), session=None)
         elif event["process"].startswith("coordination"):
             self._set(f"server {event['process']}", {"state": "starting"})
 
-    def _on_process_exited(self, event: Event) -> None:
+    def _on_process_exited(self, event: ProcessExited) -> None:
         if "broker" in event:
             if f"broker {event['broker']}" not in self.values:
                 return  # it was removed a moment before
@@ -126,31 +170,16 @@ class PageState:
         elif event["process"].startswith("coordination"):
             self._set(f"server {event['process']}", {"state": "dead"})
 
-    def _on_broker_removed(self, event: Event) -> None:
-        self._forget_session(event["broker"])
-        self._set(f"broker {event['broker']}", None)
-
-    def _on_coordination_started(self, event: Event) -> None:
-        if event["mode"] == "embedded":
-            self._update(f"server {event.get('process', 'coordination')}", state="live")
-
-    def _on_coordination_looking(self, event: Event) -> None:
-        self._update(f"server {event['process']}", role="looking", leader=None, vote=None)
-
-    def _on_coordination_voted(self, event: Event) -> None:
-        fields = {"role": "looking", "leader": None, "vote": event["leader"]}
+    def _on_coordination_voted(self, event: CoordinationVoted) -> None:
+        fields: Values = {"role": "looking", "leader": None, "vote": event["leader"]}
         if event["leader"] == event["process"]:
             fields["zxid"] = event["zxid"]
         self._update(f"server {event['process']}", **fields)
 
-    def _on_coordination_leading(self, event: Event) -> None:
-        role = {"leading": "leader", "following": "follower", "observing": "observer"}[event["event"][13:]]
-        leader = event.get("leader", event["process"])
-        self._update(f"server {event['process']}", role=role, leader=leader, vote=None, epoch=event["epoch"])
+    def _server_role(self, server: str, role: str, leader: str, epoch: int) -> None:
+        self._update(f"server {server}", role=role, leader=leader, vote=None, epoch=epoch)
 
-    _on_coordination_following = _on_coordination_observing = _on_coordination_leading
-
-    def _on_fault_injected(self, event: Event) -> None:
+    def _on_fault_injected(self, event: FaultInjected) -> None:
         target = event["target"]
         fields: Values = {"STOP": {"state": "paused"}, "KILL": {"state": "dead"}}.get(event.get("signal", ""), {})
         if isinstance(target, str):
@@ -169,7 +198,7 @@ class PageState:
         if fields:
             self._broker(target, **fields)
 
-    def _on_fault_healed(self, event: Event) -> None:
+    def _on_fault_healed(self, event: FaultHealed) -> None:
         target = event["target"]
         if isinstance(target, str):
             if self.values.get(f"server {target}", {}).get("state") == "paused":
@@ -185,24 +214,24 @@ class PageState:
 
     # --- sessions and the controller
 
-    def _on_broker_registered(self, event: Event) -> None:
-        broker, port = event["broker"], event.get("port", 0)
-        self._broker(broker, state="live", port=port, session=None)
-        self._set(f"znode /workers/{broker}", f"{event.get('host', '?')}:{port}")
-
-    def _on_broker_fenced(self, event: Event) -> None:
-        self._broker(event["broker"], state="fenced")
-
-    def _on_broker_unfenced(self, event: Event) -> None:
-        self._broker(event["broker"], state="live")
-
-    def _on_session_closed(self, event: Event) -> None:
-        if event["outcome"] != "unreachable":
-            self._forget_session(event["broker"])
-
-    def _on_broker_lost(self, event: Event) -> None:
-        if event.get("by") != "bounced":  # else it has registered again already
-            self._forget_session(event["broker"])
+    def _apply_to_sessions(self, event: Event) -> None:
+        match event["event"]:
+            case "broker_registered":
+                broker, port = event["broker"], event.get("port", 0)
+                self._broker(broker, state="live", port=port, session=None)
+                self._set(f"znode /workers/{broker}", f"{event.get('host', '?')}:{port}")
+            case "broker_fenced":
+                self._broker(event["broker"], state="fenced")
+            case "broker_unfenced":
+                self._broker(event["broker"], state="live")
+            case "session_closed" if event["outcome"] != "unreachable":
+                self._forget_session(event["broker"])
+            case "broker_lost" if event.get("by") != "bounced":  # a bounced broker has registered again already
+                self._forget_session(event["broker"])
+            case "controller_elected":
+                self._on_controller_elected(event)
+            case "controller_resigned" if self.values.get("controller", {}).get("broker") == event["broker"]:
+                self._no_controller()
 
     def _forget_session(self, broker: int) -> None:
         """A session has ended, and with it its ephemeral znodes."""
@@ -212,7 +241,7 @@ class PageState:
         if self.values.get("controller", {}).get("broker") == broker:
             self._no_controller()
 
-    def _on_controller_elected(self, event: Event) -> None:
+    def _on_controller_elected(self, event: ControllerElected) -> None:
         broker, epoch = event["broker"], event["controller_epoch"]
         if epoch < self.values.get("controller", {}).get("epoch", 0):
             return
@@ -220,15 +249,28 @@ class PageState:
         self._set("znode /master", f"broker {broker}")
         self._set("znode /master_epoch", str(epoch))
 
-    def _on_controller_resigned(self, event: Event) -> None:
-        if self.values.get("controller", {}).get("broker") == event["broker"]:
-            self._no_controller()
-
     def _no_controller(self) -> None:
         self._update("controller", broker=None)
         self._set("znode /master", None)
 
     # --- partitions
+
+    def _apply_to_partitions(self, event: Event) -> None:
+        match event["event"]:
+            case "assignment_written":
+                self._on_assignment_written(event)
+            case "leader_started" if event["leader_epoch"] >= self._known(partition_of(event))["epoch"]:
+                self._replica_started(event, leader=event["broker"], epoch=event["leader_epoch"], serving=True)
+            case "follower_started":
+                self._replica_started(event)
+            case "isr_changed":
+                self._partition(partition_of(event), isr=event["isr"])
+            case "partition_offline":
+                self._partition(partition_of(event), leader=OFFLINE, serving=False)
+            case "replica_moves_finished":
+                self._on_replica_moves_finished(event)
+            case "topic_deleted":
+                self._on_topic_deleted(event)
 
     def _known(self, name: str) -> Values:
         found: Values = self.values.get(f"partition {name}", _NEW_PARTITION)
@@ -244,14 +286,14 @@ class PageState:
         isr = ",".join(map(str, now["isr"]))
         self._set(f"znode /topics/{topic}/partitions/{number}/state", f"{leader}, epoch {now['epoch']}, isr {isr}")
 
-    def _replica_started(self, event: Event, **fields: Any) -> None:
-        name, broker = partition_name(event["topic"], event["partition"]), event["broker"]
+    def _replica_started(self, event: LeaderStarted | FollowerStarted, **fields: Any) -> None:
+        name, broker = partition_of(event), event["broker"]
         known = self._known(name)
         if event["leader_epoch"] == 0 and not self._knows_replicas:  # new, so all replicas are in the ISR
             fields |= {what: sorted({*known[what], broker}) for what in ("isr", "replicas")}
         self._partition(name, **fields)
 
-    def _on_assignment_written(self, event: Event) -> None:
+    def _on_assignment_written(self, event: AssignmentWritten) -> None:
         for topic, number, leader, epoch in event.get("changes", ()):
             name = partition_name(topic, number)
             known = self._known(name)
@@ -264,32 +306,18 @@ class PageState:
             # All replicas of a new partition are in the ISR, and no event says so.
             self._partition(name, replicas=sorted(replicas), isr=self._known(name)["isr"] or sorted(replicas))
 
-    def _on_leader_started(self, event: Event) -> None:
-        epoch = event["leader_epoch"]
-        if epoch >= self._known(partition_name(event["topic"], event["partition"]))["epoch"]:
-            self._replica_started(event, leader=event["broker"], epoch=epoch, serving=True)
-
-    def _on_follower_started(self, event: Event) -> None:
-        self._replica_started(event)
-
-    def _on_isr_changed(self, event: Event) -> None:
-        self._partition(partition_name(event["topic"], event["partition"]), isr=event["isr"])
-
-    def _on_partition_offline(self, event: Event) -> None:
-        self._partition(partition_name(event["topic"], event["partition"]), leader=OFFLINE, serving=False)
-
-    def _on_replica_moves_finished(self, event: Event) -> None:
+    def _on_replica_moves_finished(self, event: ReplicaMovesFinished) -> None:
         for name in () if self._knows_replicas else event["partitions"]:
             if found := self.values.get(f"partition {name}"):
                 self._partition(name, replicas=sorted(found["isr"]))  # the old replicas are removed
 
-    def _on_topic_deleted(self, event: Event) -> None:
+    def _on_topic_deleted(self, event: TopicDeleted) -> None:
         topic = event["topic"]
         for key in list(self.values):
             if key.startswith((f"partition {topic}/", f"znode /topics/{topic}/")):
                 self._set(key, None)
 
-    def _on_config_written(self, event: Event) -> None:
+    def _on_config_written(self, event: ConfigWritten) -> None:
         known = self.values.get(f"znode {event['znode']}", "")
         settings = dict(pair.split("=", 1) for pair in known.split(", ") if "=" in pair)
         settings |= event["settings"]
@@ -297,13 +325,18 @@ class PageState:
         self._set(f"znode {event['znode']}", shown or None)
 
 
-def is_silenced(injected: Event) -> bool:
+def entries(values: Mapping[str, Any], kind: str) -> Values:
+    """Return the values of one kind, such as `broker`, keyed by the rest of their keys."""
+    return {key.removeprefix(f"{kind} "): value for key, value in values.items() if key.startswith(f"{kind} ")}
+
+
+def is_silenced(injected: FaultInjected) -> bool:
     """Whether this fault keeps the heartbeats of its target from the coordination service."""
     from_service = any(str(peer).startswith("coordination") for peer in injected.get("peers", ()))
     return injected.get("signal") in ("STOP", "KILL") or (injected["kind"] == "cut" and from_service)
 
 
-def fault_label(injected: Event) -> str | None:
+def fault_label(injected: FaultInjected) -> str | None:
     """A fault of the network or of a disk in words; None for one of a process."""
     if injected["kind"] == "cut" and injected["direction"] != "both":
         return "half cut off"
@@ -329,10 +362,10 @@ def _headline(values: Values) -> tuple[str, str]:
         return "The cluster is stopped.", "Start it again: brokerdemo up. This page goes on by itself."
     if cluster["state"] in ("starting", "stopping"):
         return ("The cluster starts.", "") if cluster["state"] == "starting" else ("The cluster stops.", "")
-    brokers = {int(key[7:]): value for key, value in values.items() if key.startswith("broker ")}
-    partitions = {key[10:]: value for key, value in values.items() if key.startswith("partition ")}
+    brokers = {int(broker): value for broker, value in entries(values, "broker").items()}
+    partitions = entries(values, "partition")
     away = [broker for broker, value in sorted(brokers.items()) if value["away"]]
-    servers = [value["state"] == "live" for key, value in values.items() if key.startswith("server ")]
+    servers = [server["state"] == "live" for server in entries(values, "server").values()]
     if servers and 2 * sum(servers) <= len(servers):  # an ensemble needs more than half of its members
         title = "Most coordination servers are away." if len(servers) > 1 else "The coordination server is away."
         if all(value["state"] in ("fenced", "dead", "paused") for value in brokers.values()):

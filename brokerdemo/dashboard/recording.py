@@ -9,13 +9,15 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from brokerdemo.dashboard import page_state
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.replay import opening, steps
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import Event, FaultInjected
+from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_chart import chart_of
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.recovery_stages import timeline_of
 from brokerdemo.observe.visible_text import visible_line
 
@@ -31,10 +33,10 @@ class _Replay:
     The replay then goes on until it has registered again.
     """
 
-    def __init__(self, injected: Event, before: Values) -> None:
+    def __init__(self, injected: FaultInjected, before: Values) -> None:
         self.fault = timeline_of(injected)
         self.before = before
-        self.events = [injected]
+        self.events: list[Event] = [injected]
         self.acts = 0
         """How many of them can be played."""
         self._is_healed = False
@@ -61,16 +63,17 @@ class _Replay:
             return changed
         self.events.append(event)
         acts = self.acts
-        match event:
-            case {"event": "records_checked", "fault": self.fault.fault}:
+        is_own, is_of_target = event.get("fault") == self.fault.fault, event.get("broker") == self.fault.target
+        match event["event"]:
+            case "records_checked" if is_own:
                 self.acts = self.acts or 1
-            case {"event": "fault_recovered", "fault": self.fault.fault} if not event.get("checking"):
+            case "fault_recovered" if is_own and not event.get("checking"):
                 self.acts = 1  # without a prober there is nothing to check
-            case {"event": "fault_healed", "fault": self.fault.fault}:
+            case "fault_healed" if is_own:
                 self._is_healed = True
-            case {"event": "broker_registered", "broker": self.fault.target} if self._is_healed and self._returns:
+            case "broker_registered" if is_of_target and self._is_healed and self._returns:
                 self.acts = 2
-            case {"event": "process_exited", "broker": self.fault.target} if self.acts:
+            case "process_exited" if is_of_target and self.acts:
                 self._end_ns = event["t_ns"]
         is_full = len(self.events) >= EVENTS_PER_FAULT_MAX
         if self.acts == 2 or is_full or (self.acts == 1 and not self._returns):
@@ -101,7 +104,7 @@ class _Replay:
         }
 
 
-def _verdict(total_ms: float, report: Mapping[str, Any]) -> dict[str, str]:
+def _verdict(total_ms: float, report: FaultReport) -> dict[str, str]:
     """The headline between a fault and its replay: {title, detail}."""
     if not report["recovered"]:
         return {"title": "It is not over.", "detail": "Here is what happened so far."}
@@ -120,7 +123,7 @@ def _verdict(total_ms: float, report: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def _second_verdict(report: Mapping[str, Any]) -> dict[str, str]:
+def _second_verdict(report: FaultReport) -> dict[str, str]:
     woke = "wakes up" if report["signal"] == "STOP" else "is heard again"
     return {"title": f"Broker {report['target']} {woke}.", "detail": "Others have taken over. Does it know?"}
 
@@ -128,7 +131,7 @@ def _second_verdict(report: Mapping[str, Any]) -> dict[str, str]:
 class Recording:
     """`values` has the state as in `page_state`, and `fault ID` with the summary of each fault."""
 
-    def __init__(self, events: Iterable[Event] = ()) -> None:
+    def __init__(self, events: Iterable[JSON] = ()) -> None:
         self._state = PageState({})
         self._replays: dict[str, _Replay] = {}
         self._unfinished: dict[str, _Replay] = {}
@@ -141,8 +144,9 @@ class Recording:
     def values(self) -> Values:
         return self._state.values | self._summaries
 
-    def apply(self, event: Event) -> Values:
+    def apply(self, recorded: JSON) -> Values:
         """Take in one event; the changed values."""
+        event = cast("Event", recorded)
         self.last_seq = event.get("seq", self.last_seq)
         before = dict(self._state.values) if event["event"] == "fault_injected" else {}
         changes = dict(self._state.apply(event))
@@ -179,10 +183,11 @@ class Recording:
         replay = self._replays.get(fault)
         if replay is None:
             return None
+        checks = [event for event in replay.events if event["event"] == "records_checked"]
         return {
             "fault": fault,
             "t0_ms": round(replay.fault.t0_ns / 1e6, 3),
-            "acks": next((event["acks"] for event in reversed(replay.events) if event.get("acks")), []),
+            "acks": next((check["acks"] for check in reversed(checks) if check.get("acks")), []),
             "before": replay.before,
             "steps": steps(replay.fault, replay.before, replay.events),
         }
@@ -204,35 +209,37 @@ _DETECTED: Final = {
 _FEW: Final = 100
 
 
-def questions(report: Mapping[str, Any], before: Mapping[str, Any]) -> list[dict[str, Any]]:
+def questions(report: FaultReport, before: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Questions to a class before the replay of a fault: {ask, answers, truth, was} of each.
 
     `truth` is the place of the right answer, None while that is not known, and `was` says what happened. `report` is a
     `brokerdemo.fault/1` object, `before` the state before the fault, as in `page_state`.
     """
     found = [_who_leads(report, before) or _who_notices(report), _how_long(report)]
-    return found + ([_how_many(report)] if (report["conditions"] or {}).get("writes_per_s") else [])
+    if report["conditions"] and report["conditions"].get("writes_per_s"):
+        found.append(_how_many(report))
+    return found
 
 
-def _who_leads(report: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any] | None:
+def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any] | None:
     """For the leader of an ensemble of coordination servers."""
     leader = report["coordination_leader_before"]
     if leader is None or leader["process"] != report["target"]:
         return None
-    others = [key[7:] for key in sorted(before) if key.startswith("server ") and key[7:] != report["target"]]
+    others = [server for server in sorted(page_state.entries(before, "server")) if server != report["target"]]
     new = report["new_coordination_leader"]
     answers = [*(f"server {name.partition(':')[2]}" for name in others), "the same one again"]
     truth = None if new is None else [*others, report["target"]].index(new["process"])
     return _question("Which coordination server leads next?", answers, truth)
 
 
-def _who_notices(report: Mapping[str, Any]) -> dict[str, Any]:
+def _who_notices(report: FaultReport) -> dict[str, Any]:
     answers = list(dict.fromkeys(_DETECTED.values()))
     truth = answers.index(_DETECTED.get(report["detected_by"], "nobody")) if report["settled"] else None
     return _question("Who notices first?", answers, truth)
 
 
-def _how_long(report: Mapping[str, Any]) -> dict[str, Any]:
+def _how_long(report: FaultReport) -> dict[str, Any]:
     """The limits follow from the session timeout: a wait is much shorter than that, or about as long."""
     limits = [round((report["session_timeout_ms"] or 1500) / 1000 * share, 1) for share in (0.2, 0.6, 2)]
     answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
@@ -243,7 +250,7 @@ def _how_long(report: Mapping[str, Any]) -> dict[str, Any]:
     return _question("How long do clients wait, at most?", answers, truth, f"{waited_ms / 1000:.2f} s")
 
 
-def _how_many(report: Mapping[str, Any]) -> dict[str, Any]:
+def _how_many(report: FaultReport) -> dict[str, Any]:
     lost = report["acked_lost"]
     truth = None if lost is None else int(lost > 0) + int(lost > _FEW)
     answers = ["none", f"up to {_FEW}", "more"]
@@ -285,7 +292,7 @@ def page_with(
         several = len(recordings) > 1
         for key, value in recording.values.items():
             if several and key.startswith("fault "):
-                values[f"fault {run}-{key[6:]}"] = {**value, "run": run}
+                values[f"fault {run}-{key.removeprefix('fault ')}"] = {**value, "run": run}
             else:
                 values[key] = value
         replays |= {f"{run}-{fault}" if several else fault: replay for fault, replay in recording.replays().items()}

@@ -8,11 +8,23 @@ stays long enough to be read, and a long wait, such as for the end of a session,
 (2) Only what belongs to the fault has a sentence. Everything else still changes the picture.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from brokerdemo.dashboard.page_state import PageState, fault_label, is_silenced, listed
-from brokerdemo.observe.events import ELECTION_EVENTS, Event, partition_name
+from brokerdemo.dashboard.page_state import PageState, entries, fault_label, is_silenced, listed
+from brokerdemo.observe.event_types import (
+    ELECTION_EVENTS,
+    AssignmentWritten,
+    ControllerElected,
+    CoordinationLooking,
+    CoordinationVoted,
+    Event,
+    FaultInjected,
+    FirstAck,
+    LeaderStarted,
+    RecordsChecked,
+)
+from brokerdemo.observe.events import partition_name, partition_of
 from brokerdemo.observe.fault_kinds import fill, kind_of
 from brokerdemo.observe.timeline import GRACEFUL, FaultTimeline
 
@@ -70,6 +82,12 @@ class Caption(NamedTuple):
     stands_s: float = READING_S
 
 
+class _Vote(NamedTuple):
+    epoch: int
+    zxid: int
+    leader: str
+
+
 def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Event]) -> list[dict[str, Any]]:
     """`before` is the state when the fault began, `events` are those since then, up to the check of the records."""
     state, story, at_s, last_ms = PageState(before), _Story(fault, before), 0.0, 0.0
@@ -113,7 +131,7 @@ def _in_order(events: Iterable[Event], t0_ns: int) -> Iterator[tuple[int, Event]
             acted[key] = min(event["t_ns"], acted.get(key, event["t_ns"]))
 
     def happened_ns(event: Event) -> int:
-        t_ns: int = event["t_ns"]
+        t_ns = event["t_ns"]
         if event["event"] != "assignment_written":
             return t_ns
         written = ((topic, number, epoch) for topic, number, _, epoch in event.get("changes", ()))
@@ -130,13 +148,13 @@ class _Story:
     def __init__(self, fault: FaultTimeline, before: Mapping[str, Any]) -> None:
         self._fault = fault
         self._injected = fault.injected
-        servers = [server for key, server in before.items() if key.startswith("server ")]
-        self._voters = sum(server.get("role") != "observer" for server in servers)
-        self._votes: dict[str, tuple[int, int, str]] = {}
-        """The last vote of each coordination server: epoch, zxid and leader."""
+        self._voters = sum(server.get("role") != "observer" for server in entries(before, "server").values())
+        self._votes: dict[str, _Vote] = {}
+        """The last vote of each coordination server."""
         self._target = fault.target
         self._who = f"Broker {self._target}" if isinstance(self._target, int) else _server(self._target)
-        self._controller: int | None = (self._injected.get("controller") or {}).get("id")
+        controller = self._injected.get("controller")
+        self._controller = controller["id"] if controller else None
         self._leaderless: set[str] = set(self._injected.get("led") or {})
         self._led = len(self._leaderless)
         self._unacked: dict[str, int] = dict(self._injected.get("probed") or {})
@@ -155,10 +173,69 @@ class _Story:
             return None
         if name in _OF_FAULT and event.get("fault") != self._fault.fault:
             return None
-        handler: Callable[[Event], Caption | None] | None = getattr(self, f"_on_{name}", None)
-        return handler(event) if handler else None
+        return self._about_fault(event) or self._about_failover(event) or self._about_ensemble(event)
 
-    def _on_fault_injected(self, event: Event) -> Caption:
+    def _about_fault(self, event: Event) -> Caption | None:
+        match event["event"]:
+            case "fault_injected":
+                return self._on_fault_injected(event)
+            case "process_exited":
+                return self._on_process_exited()
+            case "disk_failed":
+                return Caption("It notices, and stops.", "Others take over what it leads, before it goes.")
+            case "broker_fenced":
+                return self._on_broker_fenced()
+            case "fault_healed":
+                return self._on_fault_healed()
+            case "session_expired" if self._is_over:
+                why = "Its session has ended. Nothing that it wants to write counts any more."
+                return Caption("It is rejected.", why)
+            case "broker_registered" if self._is_over and self._lost:
+                return Caption("It is back, as an ordinary broker.", "It follows those who lead now.")
+            case "records_checked":
+                return self._on_records_checked(event)
+        return None
+
+    def _about_failover(self, event: Event) -> Caption | None:
+        match event["event"]:
+            case "session_closed" if event["outcome"] == "closed":
+                self._lost = True
+                return Caption("Its session is closed.", f"{self._gone()}.")
+            case "broker_lost" if not self._lost:
+                self._lost = True
+                how = "Its session has expired." if event["by"] == "session_timeout" else "Its session has ended."
+                return Caption(how, f"{self._gone()}.")
+            case "controller_elected":
+                return self._on_controller_elected(event)
+            case "assignment_written":
+                return self._on_assignment_written(event)
+            case "leader_started":
+                return self._on_leader_started(event)
+            case "partition_offline" if (name := partition_of(event)) in self._leaderless:
+                return Caption(f"{name} is offline.", "No live replica has all of its records, so none may lead.")
+            case "first_ack":
+                return self._on_first_ack(event)
+        return None
+
+    def _about_ensemble(self, event: Event) -> Caption | None:
+        in_ensemble = "coordination_leader" in self._injected
+        match event["event"]:
+            case "coordination_looking":
+                return self._on_coordination_looking(event)
+            case "coordination_voted":
+                return self._on_coordination_voted(event)
+            case "coordination_leading":
+                title = f"Server {_number(event['process'])} leads."
+                return Caption(title, f"A quorum follows it. Epoch {event['epoch']} begins.")
+            case "coordination_started" if event.get("process", "coordination") == self._target:
+                if in_ensemble:
+                    return Caption(f"{self._who} is back.", "It follows the present leader.")
+                return Caption("It answers again.", "All sessions have survived.")
+            case "coordination_resumed" if in_ensemble and self._injected.get("signal") == "KILL":
+                return Caption("Clients are served again.", "All sessions have survived.")
+        return None
+
+    def _on_fault_injected(self, event: FaultInjected) -> Caption:
         title, detail = (
             fill(text, event, who=self._who, label=fault_label(event) or "") for text in kind_of(event).caption
         )
@@ -184,41 +261,25 @@ class _Story:
             return Caption(title, f"Its session lasts {timeout_ms} ms without a heartbeat.")
         return Caption(title, f"It {' and '.join(roles)}." if roles else "It led no partition.")
 
-    def _on_process_exited(self, event: Event) -> Caption:
+    def _on_process_exited(self) -> Caption:
         if isinstance(self._target, str):
             return Caption("Its parent sees it end.", "It is started again at once.")
         if self._injected.get("signal") in GRACEFUL or kind_of(self._injected).ends_process:
             return Caption("It has ended.", "It said goodbye, so nobody had to find out.")
         return Caption("The kernel proves its death.", "A missing heartbeat would only be a guess.")
 
-    def _on_disk_failed(self, event: Event) -> Caption:
-        return Caption("It notices, and stops.", "Others take over what it leads, before it goes.")
-
-    def _on_broker_fenced(self, event: Event) -> Caption | None:
+    def _on_broker_fenced(self) -> Caption | None:
         if self._is_over and self._lost:
             return Caption("It fences itself.", "Its clock shows that it stood still, so it serves nobody.")
         if self._lost:
             return None
         return Caption("It fences itself.", "It hears nothing, so it may not lead any more. It serves nothing.")
 
-    def _on_session_closed(self, event: Event) -> Caption | None:
-        if event["outcome"] != "closed":
-            return None
-        self._lost = True
-        return Caption("Its session is closed.", f"{self._gone()}.")
-
-    def _on_broker_lost(self, event: Event) -> Caption | None:
-        if self._lost:
-            return None
-        self._lost = True
-        how = "Its session has expired." if event["by"] == "session_timeout" else "Its session has ended."
-        return Caption(how, f"{self._gone()}.")
-
     def _gone(self) -> str:
         master = " and /master" if self._controller == self._target else ""
         return f"/workers/{self._target}{master} disappear{'' if master else 's'}"
 
-    def _on_controller_elected(self, event: Event) -> Caption:
+    def _on_controller_elected(self, event: ControllerElected) -> Caption:
         title = f"Broker {event['broker']} is the new controller."
         why = "It created /master first."
         if self._controller == self._target and not self._lost:
@@ -226,7 +287,7 @@ class _Story:
             why = "The session of the old one has ended."
         return Caption(title, f"{why} The epoch rises to {event['controller_epoch']}.")
 
-    def _on_assignment_written(self, event: Event) -> Caption | None:
+    def _on_assignment_written(self, event: AssignmentWritten) -> Caption | None:
         moved = [
             f"{topic}/{number} to broker {leader}"
             for topic, number, leader, _ in event.get("changes", ())
@@ -239,8 +300,8 @@ class _Story:
             return Caption("It is taken out of the ISRs.", "It led nothing, so no leader changes.")
         return Caption("New leaders are written.", f"{_some(moved)}.")
 
-    def _on_leader_started(self, event: Event) -> Caption | None:
-        name = partition_name(event["topic"], event["partition"])
+    def _on_leader_started(self, event: LeaderStarted) -> Caption | None:
+        name = partition_of(event)
         if name not in self._leaderless or event["leader_epoch"] <= self._injected["led"][name]:
             return None
         self._leaderless.discard(name)
@@ -249,14 +310,8 @@ class _Story:
             return Caption(title, f"Still without a leader: {_some(sorted(self._leaderless))}.", GLANCE_S)
         return Caption(title, "Every partition has a leader again.")
 
-    def _on_partition_offline(self, event: Event) -> Caption | None:
-        name = partition_name(event["topic"], event["partition"])
-        if name not in self._leaderless:
-            return None
-        return Caption(f"{name} is offline.", "No live replica has all of its records, so none may lead.")
-
-    def _on_first_ack(self, event: Event) -> Caption | None:
-        name = partition_name(event["topic"], event["partition"])
+    def _on_first_ack(self, event: FirstAck) -> Caption | None:
+        name = partition_of(event)
         if event["leader_epoch"] <= self._unacked.get(name, event["leader_epoch"]):
             return None
         del self._unacked[name]
@@ -269,41 +324,25 @@ class _Story:
             waited += f": {_duration(self._detected_ms)} to notice, {_duration(rest_ms)} to take over"
         return Caption("The first record is acknowledged.", f"{waited}.")
 
-    def _on_coordination_looking(self, event: Event) -> Caption:
+    def _on_coordination_looking(self, event: CoordinationLooking) -> Caption:
         stands_s = GLANCE_S if self._votes else READING_S
-        self._votes.setdefault(event["process"], (0, 0, ""))
+        self._votes.setdefault(event["process"], _Vote(0, 0, ""))
         title = f"Server {_number(event['process'])} has no leader any more."
         return Caption(title, "It votes for itself, and tells the others.", stands_s)
 
-    def _on_coordination_voted(self, event: Event) -> Caption | None:
+    def _on_coordination_voted(self, event: CoordinationVoted) -> Caption | None:
         """The larger vote wins: first by epoch, then by zxid, then by number. As in ZooKeeper's FastLeaderElection."""
         before = self._votes.get(event["process"])
-        self._votes[event["process"]] = now = (event["epoch"], event["zxid"], event["leader"])
+        self._votes[event["process"]] = now = _Vote(event["epoch"], event["zxid"], event["leader"])
         if event["leader"] == event["process"] or before is None:
             return None
-        count = sum(vote[2] == event["leader"] for vote in self._votes.values())
+        count = sum(vote.leader == event["leader"] for vote in self._votes.values())
         decides = count == self._voters // 2 + 1
         how_many = f"{count} of {self._voters} votes" + (", a quorum" if decides else "")
         title = f"Server {_number(event['process'])} votes for {_number(event['leader'])}."
         return Caption(title, f"{_why(before, now)}: {how_many}.", READING_S if decides else VOTE_S)
 
-    def _on_coordination_leading(self, event: Event) -> Caption:
-        title = f"Server {_number(event['process'])} leads."
-        return Caption(title, f"A quorum follows it. Epoch {event['epoch']} begins.")
-
-    def _on_coordination_started(self, event: Event) -> Caption | None:
-        if event.get("process", "coordination") != self._target:
-            return None
-        if "coordination_leader" in self._injected:
-            return Caption(f"{self._who} is back.", "It follows the present leader.")
-        return Caption("It answers again.", "All sessions have survived.")
-
-    def _on_coordination_resumed(self, event: Event) -> Caption | None:
-        if "coordination_leader" not in self._injected or self._injected.get("signal") != "KILL":
-            return None
-        return Caption("Clients are served again.", "All sessions have survived.")
-
-    def _on_fault_healed(self, event: Event) -> Caption:
+    def _on_fault_healed(self) -> Caption:
         self._is_over = True
         beliefs = [f"leads {_some(sorted(self._injected['led']))}"] if self._injected.get("led") else []
         beliefs += ["is the controller"] if self._controller == self._target else []
@@ -312,17 +351,7 @@ class _Story:
         survived = "Its session has" if isinstance(self._target, int) else "All sessions have"
         return Caption(f"{self._who} goes on.", "It is heard again." if self._lost else f"{survived} survived.")
 
-    def _on_session_expired(self, event: Event) -> Caption | None:
-        if not self._is_over:
-            return None
-        return Caption("It is rejected.", "Its session has ended. Nothing that it wants to write counts any more.")
-
-    def _on_broker_registered(self, event: Event) -> Caption | None:
-        if not self._is_over or not self._lost:
-            return None
-        return Caption("It is back, as an ordinary broker.", "It follows those who lead now.")
-
-    def _on_records_checked(self, event: Event) -> Caption:
+    def _on_records_checked(self, event: RecordsChecked) -> Caption:
         acked, lost = event["acked"], event["lost"]
         if lost:
             return Caption(f"{lost} of {acked} acknowledged records are lost.", "")
@@ -339,10 +368,10 @@ def _some(names: list[str]) -> str:
     return listed(names if len(names) <= 4 else [*names[:3], f"{len(names) - 3} more"])
 
 
-def _why(before: tuple[int, int, str], now: tuple[int, int, str]) -> str:
-    if now[0] > before[0]:
+def _why(before: _Vote, now: _Vote) -> str:
+    if now.epoch > before.epoch:
         return "It has seen a later epoch"
-    return "Its history is longer" if now[1] > before[1] else "Its history is as long, and its number is higher"
+    return "Its history is longer" if now.zxid > before.zxid else "Its history is as long, and its number is higher"
 
 
 def _server(name: str) -> str:

@@ -43,8 +43,8 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.dashboard.page_state import headline
 from brokerdemo.dashboard.recording import PAGE, Recording, page_with
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import Event
-from brokerdemo.observe.fault_kinds import KINDS
+from brokerdemo.observe.event_types import Ack, Event
+from brokerdemo.observe.fault_kinds import KINDS, ControlRequest
 
 DEFAULT_PORT: Final = 18080
 OWN_ADDRESS: Final = "127.0.0.1"
@@ -52,8 +52,8 @@ HOSTS: Final = [OWN_ADDRESS, "localhost"]
 BODY_MAX_BYTES: Final = 4096
 TARGET: Final = re.compile(r"\d{1,9}|coordination(:\d)?")
 COMMANDS: Final = {
-    "resume": ("resume", {"wait": False}),
-    **{name: kind.request for name, kind in KINDS.items() if kind.request[0]},
+    "resume": ControlRequest("resume", {"wait": False}),
+    **{name: kind.request for name, kind in KINDS.items() if kind.request},
 }
 """What the buttons may do beside `heal`: requests of the control socket, and their arguments beside `targets`."""
 POLICY: Final = (
@@ -132,7 +132,7 @@ class Feed:
 
     def _values(self) -> dict[str, Any]:
         values = self.recording.values
-        buttons = {name: kind.button for name, kind in KINDS.items() if kind.button[0]}
+        buttons = {name: kind.button for name, kind in KINDS.items() if kind.button}
         return {**values, "headline": headline(values), "fault_kinds": buttons}
 
     def _notify(self, **message: Any) -> None:
@@ -180,7 +180,7 @@ class Feed:
         while True:
             await self._somebody_looks.wait()
             since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
-            partitions: list[Any] = []
+            partitions: list[list[Ack]] = []
             with suppress(ClusterError):
                 partitions = (await self.client.call("acks", since_ns=since_ns))["partitions"]
             self._notify(acks={"since_ms": since_ns / 1e6, "partitions": partitions})

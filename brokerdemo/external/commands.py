@@ -15,10 +15,10 @@ import trio
 
 from brokerdemo.client.client_config import ClientConfig
 from brokerdemo.client.security_settings import Login
+from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.errors import ClusterError, Code
 
 BROKER = "{broker}"
-PORT_MAX = 65_535
 COMMAND_WITHIN_S = 60
 PATIENCE_MS = 180_000
 """Apache Kafka notices a dead broker after 9 s or 18 s, and needs up to a minute or two to start one. No wait

@@ -22,16 +22,27 @@ from brokerdemo.cluster.control_socket.client import VERBS
 from brokerdemo.cluster.control_socket.server import Handler, Request
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_registry import FaultRegistry, describe, healed
+from brokerdemo.cluster.replies import (
+    BrokerState,
+    BrokerSummary,
+    ExternalStatus,
+    FaultsReply,
+    HealReply,
+    RestartedBroker,
+    RestartedServer,
+    RestartReply,
+    ResumeReply,
+)
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.administration import Administration
 from brokerdemo.external.commands import ExternalOptions, only_here
 from brokerdemo.external.observer import Observer
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.events import Event, partition_name
+from brokerdemo.observe.event_types import Event, FaultInjected, RecordsChecked
+from brokerdemo.observe.events import JSON, partition_name, some
 from brokerdemo.prober.main import Prober, ProberOptions
-
-CHECK_WITHIN_MS = 10_000
+from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 
 class ExternalCluster:
@@ -49,7 +60,7 @@ class ExternalCluster:
         self._nursery = nursery
         self._session_timeout_ms = 0
         """After this time without a heartbeat, the controller takes a broker for dead."""
-        self._paused: dict[int, Event] = {}
+        self._paused: dict[int, FaultInjected] = {}
         """The events `fault_injected` of the paused brokers."""
         self._prober: Prober | None = None
         self._load = trio.CancelScope()
@@ -71,7 +82,7 @@ class ExternalCluster:
         if len(self._metadata.live) < brokers:
             raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._metadata.live)}")
         if short := [partition_name(*key) for key, p in state.partitions.items() if set(p.replicas) - set(p.isr)]:
-            raise _unfit(f"the cluster is not whole: {_some(short)} lack replicas in sync")
+            raise _unfit(f"the cluster is not whole: {some(short, 3)} lack replicas in sync")
         self._check_quorum(away)
         self._leaders = {key: p.leader for key, p in state.partitions.items()}
         settings = await self._admin.settings(f"broker:{min(self._metadata.live)}", by_hand=False)
@@ -122,30 +133,32 @@ class ExternalCluster:
 
         def is_due(key: Key) -> bool:
             preferred = partitions[key].replicas[0]
-            return partitions[key].leader != preferred == self._leaders.get(key, preferred)
+            led_before = self._leaders.get(key, preferred) == preferred
+            return led_before and partitions[key].leader != preferred
 
         if due := [key for key in partitions if is_due(key)]:
             await self._admin.elect(due)
-            what = f"the leaders of {_some([partition_name(*key) for key in due])}"
+            what = f"the leaders of {some((partition_name(*key) for key in due), 3)}"
             await self.observer.until(lambda: not any(is_due(key) for key in due if key in partitions), what)
 
-    async def down(self, request: Request) -> dict[str, Any]:
+    async def down(self, request: Request) -> JSON:
         with trio.CancelScope(shield=True):
             problems = await self.leave()
         return {"problems": problems}
 
     # --- what the brokers say
 
-    async def status(self, request: Request) -> dict[str, Any]:
+    async def status(self, request: Request) -> ExternalStatus:
         state, metadata = self._metadata.state, self._metadata
-        rows = []
+        rows: list[BrokerSummary] = []
         for broker, (host, port) in sorted(metadata.addresses.items()):
-            how = "paused" if broker in self._paused else "live" if broker in metadata.live - metadata.away else "dead"
+            is_live = broker in metadata.live - metadata.away
+            how: BrokerState = "paused" if broker in self._paused else "live" if is_live else "dead"
             # A broker that a fault has killed has no process; the pid of the others is not known.
             rows.append({"id": broker, "state": how, "host": host, "port": port, "pid": None if how == "dead" else 0})
         controller = state.controller
         return {
-            "controller": None if controller is None else {"id": controller[0], "epoch": controller[1]},
+            "controller": None if controller is None else controller.to_json(),
             "external": True,
             "brokers": rows,
             "topics": state.topics_json(),
@@ -170,7 +183,7 @@ class ExternalCluster:
             brokers=tuple(sorted(self._metadata.addresses)),
             live=frozenset(self._metadata.live - self._metadata.away),
             dead=frozenset(self._metadata.away if successors else ()),
-            controller=None if state.controller is None else state.controller[0],
+            controller=None if state.controller is None else state.controller.broker,
             leaders={key: p.leader for key, p in state.partitions.items()},
             followers={key: tuple(b for b in p.isr if b != p.leader) for key, p in state.partitions.items()},
             coordination=(),
@@ -178,7 +191,7 @@ class ExternalCluster:
         )
         return [target for target in targets.find(wanted, view, self._rng) if isinstance(target, int)]
 
-    async def kill(self, request: Request) -> dict[str, Any]:
+    async def kill(self, request: Request) -> FaultsReply:
         if (signal := request.text("signal", "KILL")) != "KILL":
             raise only_here(f"the signal {signal}")
         if damage := request.text("damage", ""):
@@ -186,7 +199,7 @@ class ExternalCluster:
         self._options.need("kill", "restart")
         return await self._inject("kill", await self._find_live(request))
 
-    async def pause(self, request: Request) -> dict[str, Any]:
+    async def pause(self, request: Request) -> FaultsReply:
         self._options.need("pause", "resume")
         brokers = await self._find_live(request)
         found = await self._inject("pause", brokers)
@@ -194,23 +207,29 @@ class ExternalCluster:
             self._nursery.start_soon(self._resume_after, brokers, for_ms / 1000)
         return found
 
-    async def _inject(self, kind: str, brokers: list[int]) -> dict[str, Any]:
+    async def _inject(self, kind: str, brokers: list[int]) -> FaultsReply:
         """Run the command for all of them at once."""
         if gone := sorted(self._metadata.away & set(brokers)):
             raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is away already", "", f"restart {gone[0]}")
         self._check_quorum(len((self._metadata.away | set(brokers)) & self.observer.voters))
         reports = []
         for broker in brokers:
-            event = self.log.emit(
-                "fault_injected", fault=self.fault_registry.new_id(), kind=kind,
-                signal="KILL" if kind == "kill" else "STOP", session_timeout_ms=self._session_timeout_ms,
-                **describe(broker, brokers, self._metadata.state, has_prober=self._prober is not None),
-            )  # fmt: skip
-            reports.append(self.fault_registry.add(event).report())
+            injected: FaultInjected = {
+                "event": "fault_injected",
+                "fault": self.fault_registry.new_id(),
+                "kind": kind,
+                "signal": "KILL" if kind == "kill" else "STOP",
+                "session_timeout_ms": self._session_timeout_ms,
+                "target": broker,
+            }
+            roles = describe(broker, brokers, self._metadata.state, has_prober=self._prober is not None)
+            injected = {**injected, **roles}
+            fault = self.fault_registry.add(self.log.emit(injected))
+            reports.append(fault.report())
             if kind == "pause":
-                self._paused[broker] = event
+                self._paused[broker] = fault.injected
             if self._prober is not None:
-                self._prober.ask({"do": "watch", "fault": event["fault"], "since_ns": event["t_ns"]})
+                self._prober.ask({"do": "watch", "fault": fault.fault, "since_ns": fault.t0_ns})
         self._metadata.away |= set(brokers)
         await _for_all(brokers, lambda broker: self._options.run(kind, broker))
         return {"faults": reports}
@@ -221,8 +240,8 @@ class ExternalCluster:
         if self._prober is not None:
             for fault in news.to_check:
                 self._read_back(self._prober, fault.t0_ns, fault=fault.fault)
-        for fields in news.recovered:
-            self.log.emit("fault_recovered", **fields)
+        for recovered in news.recovered:
+            self.log.emit(recovered)
 
     async def _resume_after(self, brokers: list[int], seconds: float) -> None:
         await trio.sleep(seconds)  # the duration that the user asked for
@@ -230,23 +249,23 @@ class ExternalCluster:
             with suppress(ClusterError):  # `leave` tries again, and tells
                 await self._resume_one(broker)
 
-    async def resume(self, request: Request) -> dict[str, Any]:
+    async def resume(self, request: Request) -> ResumeReply:
         brokers = await self._find(request)
         await _for_all(brokers, self._resume_one)
-        return {"resumed": brokers}
+        return {"resumed": list(brokers)}
 
     async def _resume_one(self, broker: int) -> None:
         await self._options.run("resume", broker)
         self._metadata.away.discard(broker)
         if (paused := self._paused.pop(broker, None)) is not None:
-            self.log.emit("fault_healed", **healed(paused))
+            self.log.emit(healed(paused))
         await self.observer.until(lambda: broker in self._metadata.live, f"broker {broker} to be back")
 
-    async def restart(self, request: Request) -> dict[str, Any]:
+    async def restart(self, request: Request) -> RestartReply:
         if request.flag("clean"):
             raise only_here("an empty disk")
         brokers = await self._find(request)
-        done: list[dict[str, Any]] = []
+        done: list[RestartedBroker | RestartedServer] = []
 
         async def one(broker: int) -> None:
             done.append(await self._restart_one(broker))
@@ -258,7 +277,7 @@ class ExternalCluster:
             await _for_all(brokers, one)
         return {"restarted": done}
 
-    async def _restart_one(self, broker: int) -> dict[str, Any]:
+    async def _restart_one(self, broker: int) -> RestartedBroker:
         began = trio.current_time()
         await self._options.run("restart", broker)
         # The others may not have noticed that it was away.
@@ -273,13 +292,13 @@ class ExternalCluster:
         in_sync_ms = round((trio.current_time() - began) * 1000, 1)
         return {"broker": broker, "registered_ms": registered_ms, "in_sync_ms": in_sync_ms}
 
-    async def heal(self, request: Request) -> dict[str, Any]:
+    async def heal(self, request: Request) -> HealReply:
         """End the faults that last. There are none but pauses, which `resume` ends."""
         return {"healed": []}
 
     # --- the prober
 
-    async def load(self, request: Request) -> dict[str, Any]:
+    async def load(self, request: Request) -> JSON:
         self._stop_load()
         rate_per_s = request.whole("rate_per_s", 0)
         if rate_per_s:
@@ -310,7 +329,7 @@ class ExternalCluster:
                 task_status.started()
                 await self._prober.run()
 
-    async def check(self, request: Request) -> Event:
+    async def check(self, request: Request) -> RecordsChecked:
         """Read everything back; the event `records_checked`."""
         since_ns, within_ms = request.whole("since_ns"), request.ms("within_ms", CHECK_WITHIN_MS)
         if self._prober is None:
@@ -329,7 +348,7 @@ class ExternalCluster:
 
     # --- topics and settings
 
-    async def create_topic(self, request: Request) -> dict[str, Any]:
+    async def create_topic(self, request: Request) -> JSON:
         name, partitions, rf = request.text("name"), request.whole("partitions", 6), request.whole("rf", 3)
         if not await self._make_topic(name, partitions, rf, request.mapping("configs")):
             raise ClusterError(Code.CONFLICT, f"there is a topic {name} already", "", "another name")
@@ -342,13 +361,13 @@ class ExternalCluster:
             self._made.add(name)
 
         def is_led() -> bool:
-            its = [p for key, p in self._metadata.state.partitions.items() if key[0] == name]
+            its = [p for (topic, _number), p in self._metadata.state.partitions.items() if topic == name]
             return len(its) >= (partitions if made else 1) and all(p.leader >= 0 for p in its)
 
         await self.observer.until(is_led, f"the leaders of topic {name}")
         return made
 
-    async def delete_topic(self, request: Request) -> dict[str, Any]:
+    async def delete_topic(self, request: Request) -> JSON:
         name = request.text("name")
         if name not in self._made:
             raise only_here(f"the deletion of {name}, a topic that was there before")
@@ -356,14 +375,14 @@ class ExternalCluster:
         self._made.discard(name)
         return {"deleted": name}
 
-    async def config_get(self, request: Request) -> dict[str, Any]:
+    async def config_get(self, request: Request) -> JSON:
         scope = request.text("scope", "cluster")
         if key := request.text("key", ""):
             value = (await self._admin.settings(scope, by_hand=False)).get(key)
             return {"scope": scope, "settings": [{"name": key, "value": value}]}
         return {"scope": scope, "config": await self._admin.settings(scope)}
 
-    async def config_set(self, request: Request) -> dict[str, Any]:
+    async def config_set(self, request: Request) -> JSON:
         scope, settings = request.text("scope"), request.mapping("settings", required=True)
         if scope not in self._settings:
             self._settings[scope] = await self._admin.settings(scope)
@@ -390,10 +409,6 @@ async def _for_all(brokers: Iterable[int], do: Callable[[int], Any]) -> None:
 
 def _unfit(what: str, why: str = "") -> ClusterError:
     return ClusterError(Code.SCENARIO_BROKEN, what, why, "")
-
-
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
 async def _reject(cluster: ExternalCluster, request: Request) -> Any:

@@ -3,13 +3,12 @@
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
 import trio
 
 from brokerdemo.client.connection import ConnectionEnded, Connections
-from brokerdemo.cluster.cluster_state import ClusterState, Partition
-from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.cluster.cluster_state import ClusterState, Leadership, Partition
+from brokerdemo.cluster.event_log import EventLog, stamped
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import PATIENCE_MS
 from brokerdemo.kafka.api.metadata import (
@@ -20,8 +19,10 @@ from brokerdemo.kafka.api.metadata import (
     MetadataResponse,
     MetadataResponsePartition,
 )
-from brokerdemo.observe.events import Event, partition_name
+from brokerdemo.observe.event_types import Event
+from brokerdemo.observe.events import partition_name
 
+SOURCE = "metadata"
 POLL_S = 0.02
 ASK_QUORUM_S = 0.1
 ANSWER_WITHIN_S = 0.5
@@ -47,8 +48,8 @@ class StateFromMetadata:
         """Take the answer of any broker about all topics; what has changed."""
         events: list[Event] = []
 
-        def emit(name: str, **fields: Any) -> None:
-            events.append({"event": name, "t_ns": t_ns, "source": "metadata", **fields})
+        def emit(event: Event) -> None:
+            events.append(stamped(event, t_ns, SOURCE))
 
         self.state.read_ns = t_ns
         self.addresses |= {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
@@ -57,36 +58,45 @@ class StateFromMetadata:
             for found in topic.partitions:
                 self._partition(topic.name or "", found, emit)
         self.state.topics = sorted(topic.name or "" for topic in response.topics)
-        for key in [key for key in self.state.partitions if key[0] not in self.state.topics]:
-            del self.state.partitions[key]
-            if key[1] == 0:
-                emit("topic_deleted", topic=key[0])
+        for name, number in list(self.state.partitions):
+            if name not in self.state.topics:
+                del self.state.partitions[name, number]
+                if number == 0:
+                    emit({"event": "topic_deleted", "topic": name})
         for broker in sorted(self.live - present):
             self._lost(broker, emit)
         for broker in sorted(present - self.live - self.away):
             self.live.add(broker)
             host, port = self.addresses[broker]
             # Clients do not learn zxid and incarnation.
-            emit("broker_registered", broker=broker, zxid=-1, incarnation="", host=host, port=port)
+            emit(
+                {
+                    "event": "broker_registered",
+                    "broker": broker,
+                    "zxid": -1,
+                    "incarnation": "",
+                    "host": host,
+                    "port": port,
+                }
+            )
         return events
 
     def controller_is(self, broker: int, epoch: int, t_ns: int) -> Event | None:
         """Take who the controller is now; the event if it is another one. An epoch of -1 is not known, and counted."""
         known = self.state.controller
-        if broker < 0 or (known is not None and (known[0] == broker or (0 <= epoch < known[1]))):
+        if broker < 0 or (known is not None and (known.broker == broker or 0 <= epoch < known.epoch)):
             return None
         if epoch < 0:
-            epoch = 1 if known is None else known[1] + 1
-        self.state.controller = broker, epoch
-        fields = {"broker": broker, "controller_epoch": epoch}
-        return {"event": "controller_elected", "t_ns": t_ns, "source": "metadata", **fields}
+            epoch = 1 if known is None else known.epoch + 1
+        self.state.controller = Leadership(broker, epoch)
+        return stamped({"event": "controller_elected", "broker": broker, "controller_epoch": epoch}, t_ns, SOURCE)
 
-    def _lost(self, broker: int, emit: Any) -> None:
+    def _lost(self, broker: int, emit: Callable[[Event], None]) -> None:
         if broker in self.live:
             self.live.discard(broker)
-            emit("broker_lost", broker=broker, by="unknown")
+            emit({"event": "broker_lost", "broker": broker, "by": "unknown"})
 
-    def _partition(self, topic: str, found: MetadataResponsePartition, emit: Any) -> None:
+    def _partition(self, topic: str, found: MetadataResponsePartition, emit: Callable[[Event], None]) -> None:
         key = topic, found.partition_index
         before = self.state.partitions.get(key)
         if before is not None and found.leader_epoch < before.leader_epoch:
@@ -95,20 +105,46 @@ class StateFromMetadata:
         if now == before:
             return
         self.state.partitions[key] = now
-        where = {"topic": topic, "partition": found.partition_index}
+        number = found.partition_index
         if before is not None and before.leader != now.leader and before.leader in self.away:
             self._lost(before.leader, emit)
         if before is not None:
-            emit("assignment_written", controller_epoch=-1, partitions=[partition_name(*key)])  # no client learns it
+            emit(
+                {"event": "assignment_written", "controller_epoch": -1, "partitions": [partition_name(*key)]}
+            )  # no client learns it
         if now.leader < 0:
-            emit("partition_offline", **where, isr=list(now.isr))
+            emit({"event": "partition_offline", "topic": topic, "partition": number, "isr": list(now.isr)})
         elif before is None or (before.leader, before.leader_epoch) != (now.leader, now.leader_epoch):
-            emit("leader_started", **where, broker=now.leader, leader_epoch=now.leader_epoch)
+            emit(
+                {
+                    "event": "leader_started",
+                    "topic": topic,
+                    "partition": number,
+                    "broker": now.leader,
+                    "leader_epoch": now.leader_epoch,
+                }
+            )
         if before is None:
             for follower in sorted({*now.replicas} - {now.leader}):
-                emit("follower_started", **where, broker=follower, leader_epoch=now.leader_epoch)
+                emit(
+                    {
+                        "event": "follower_started",
+                        "topic": topic,
+                        "partition": number,
+                        "broker": follower,
+                        "leader_epoch": now.leader_epoch,
+                    }
+                )
         if before is None or set(before.isr) != set(now.isr):
-            emit("isr_changed", **where, isr=list(now.isr), leader_epoch=now.leader_epoch)
+            emit(
+                {
+                    "event": "isr_changed",
+                    "topic": topic,
+                    "partition": number,
+                    "isr": list(now.isr),
+                    "leader_epoch": now.leader_epoch,
+                }
+            )
 
 
 class Observer:

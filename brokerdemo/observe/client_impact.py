@@ -7,11 +7,12 @@ whatever the prober saw elsewhere.
 A number that is not certain yet is None: a wait while somebody still waits, lost records while some cannot be read.
 """
 
-from typing import Any, Final
+from typing import Final
 
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import FaultInjected, GroupResumed, GroupStoodStill, RecordsChecked
+from brokerdemo.observe.events import NS_PER_MS
+from brokerdemo.observe.fault_report import ClientReport, GroupImpact
 
-NS_PER_MS: Final = 1_000_000
 AT_ONCE: Final = ("KILL", "STOP")
 """Signals after which a broker serves nobody."""
 
@@ -19,15 +20,15 @@ AT_ONCE: Final = ("KILL", "STOP")
 class ClientImpact:
     """The partitions that concern clients, by `topic/number`, and what was seen of them."""
 
-    def __init__(self, injected: Event) -> None:
-        self._t0_ns: int = injected["t_ns"]
+    def __init__(self, injected: FaultInjected) -> None:
+        self._t0_ns = injected["t_ns"]
         self.probed: dict[str, int] = dict(injected.get("probed") or {})
         """The partitions of the prober that the target led, and at which leader epoch."""
         self.unacked = set(self.probed)
         """Those of them to which no write was acknowledged by another leader yet."""
         self.rejected: set[str] = set()
         self.first_ack_ns = 0
-        self._checked: Event = {}
+        self._checked: RecordsChecked | None = None
         self._prober_ended = False
         has_died = injected["kind"] == "exit" and "exit" not in injected  # after a disk failure it hands over first
         at_once = injected.get("signal", "KILL" if has_died else "") in AT_ONCE
@@ -35,7 +36,7 @@ class ClientImpact:
         """Partitions of the users that nobody serves."""
         self._silent_ns = 0
         """The longest time for which one of them was not served."""
-        self._groups: dict[str, dict[str, Any]] = {}
+        self._groups: dict[str, GroupImpact] = {}
         """Consumer groups that the fault has disturbed, by name."""
         for partition in (injected.get("led") or ()) if at_once else ():
             self.silent(partition, self._t0_ns)
@@ -68,15 +69,18 @@ class ClientImpact:
         if partition in self.unacked and leader_epoch > self.probed[partition]:
             self.rejected.add(partition)
 
-    def group_event(self, event: Event) -> None:
+    def group_event(self, event: GroupResumed | GroupStoodStill) -> None:
         """A consumer group has found its new coordinator, or nobody read some of its partitions during a rebalance."""
-        group = self._groups.setdefault(event["group"], {"group": event["group"], "protocol": event["protocol"]})
-        if event["event"] == "group_resumed":
-            group.setdefault("resumed_ms", round((event["t_ns"] - self._t0_ns) / NS_PER_MS, 3))
-        else:
-            group["still_ms"] = max(event["ms"], group.get("still_ms", 0))
+        group = self._groups.setdefault(
+            event["group"],
+            {"resumed_ms": None, "still_ms": None, "group": event["group"], "protocol": event["protocol"]},
+        )
+        if event["event"] == "group_stood_still":
+            group["still_ms"] = max(event["ms"], group["still_ms"] or 0)
+        elif group["resumed_ms"] is None:
+            group["resumed_ms"] = round((event["t_ns"] - self._t0_ns) / NS_PER_MS, 3)
 
-    def checked(self, event: Event) -> None:
+    def checked(self, event: RecordsChecked) -> None:
         """The prober has read everything back. The last word counts."""
         if not self._prober_ended:
             self._checked = event
@@ -86,19 +90,19 @@ class ClientImpact:
         self._prober_ended = True
         self.probed.clear()
         self.unacked.clear()
-        if self._checked.get("unreadable") or self._checked.get("waiting_ms") is not None:
-            self._checked = {}
+        if self._checked and (self._checked.get("unreadable") or self._checked.get("waiting_ms") is not None):
+            self._checked = None
 
     # --- asking
 
     def _waiting_since_ns(self) -> int | None:
         """Since when a client waits that has not been served yet; None: nobody does."""
         since = list(self._silent_since.values())
-        if (waiting_ms := self._checked.get("waiting_ms")) is not None:
+        if self._checked and (waiting_ms := self._checked.get("waiting_ms")) is not None:
             since.append(self._checked["t_ns"] - round(waiting_ms * NS_PER_MS))
         return min(since, default=None)
 
-    def report(self, now_ns: int) -> dict[str, Any]:
+    def report(self, now_ns: int) -> ClientReport:
         """The fields of `brokerdemo.fault/1`. Without a prober they are all None."""
         checked = self._checked
         waited_ms = waiting_ms = None
@@ -107,22 +111,23 @@ class ClientImpact:
                 waiting_ms = round(max(now_ns - since_ns, 0) / NS_PER_MS, 3)
             else:
                 waited_ms = max(checked["unavailable_ms"], round(self._silent_ns / NS_PER_MS, 3))
-        whole = checked if not checked.get("unreadable") else {}
+        complete = checked if checked and not checked.get("unreadable") else None
         return {
             "unavailable_ms": waited_ms,
             "waiting_ms": waiting_ms,
-            "acked": checked.get("acked"),
-            "acked_lost": whole.get("lost"),
-            "unreadable": checked.get("unreadable"),
-            "duplicates": whole.get("duplicates"),
-            "groups": [{"resumed_ms": None, "still_ms": None, **self._groups[name]} for name in sorted(self._groups)],
+            "acked": checked.get("acked") if checked else None,
+            "acked_lost": complete.get("lost") if complete else None,
+            "unreadable": checked.get("unreadable") if checked else None,
+            "duplicates": complete.get("duplicates") if complete else None,
+            "groups": [self._groups[name].copy() for name in sorted(self._groups)],
         }
 
     def notes(self) -> list[str]:
         """What was wrong with the records, and how long each consumer group stood still, in words."""
-        notes = [*self._checked.get("problems", ())]
+        notes = list(self._checked.get("problems", ())) if self._checked else []
         for name, group in sorted(self._groups.items()):
-            again = f"commits again after {group['resumed_ms']:.0f} ms, " if "resumed_ms" in group else ""
-            still = f"some partitions had no reader for {group['still_ms']} ms" if "still_ms" in group else "reads on"
+            resumed_ms, still_ms = group["resumed_ms"], group["still_ms"]
+            again = "" if resumed_ms is None else f"commits again after {resumed_ms:.0f} ms, "
+            still = "reads on" if still_ms is None else f"some partitions had no reader for {still_ms} ms"
             notes.append(f"group {name} ({group['protocol']} protocol) {again}{still}")
         return notes

@@ -4,24 +4,32 @@ In: an event as the supervisor streams it (JSON). Out: text. An event this file 
 fields, so the line never says less than `--json` would have.
 """
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, cast
 
-from brokerdemo.observe.events import EVERY, some
+from brokerdemo.observe.events import EVERY, JSON, partition_of, some
 from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name
 from brokerdemo.observe.visible_text import visible_line
 
-JSON = Mapping[str, Any]
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import AssignmentPlanned, ConfigApplied, Event, FaultInjected, RecordsChecked
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
 
 
 def sentence(event: JSON) -> str:
     """The event as a sentence, without its time and source."""
-    say = _SENTENCES.get(str(event.get("event")))
+    typed = cast("Event", event)
     try:
-        return say(event) if say else _fields(event)
-    except (KeyError, TypeError, ValueError):
+        return (
+            _about_faults(typed)
+            or _about_brokers(typed)
+            or _about_partitions(typed)
+            or _about_clients(typed)
+            or _about_coordination(typed)
+            or _fields(event)
+        )
+    except (AttributeError, KeyError, TypeError, ValueError):  # anybody can emit a malformed event
         return _fields(event)
 
 
@@ -50,20 +58,23 @@ def _short(value: object) -> str:
     return text if len(text) <= 60 else text[:57] + "..."
 
 
-def _partition(event: JSON) -> str:
-    return f"{event['topic']}/{event['partition']}"
+def _partitions(names: list[str]) -> str:
+    return some(names) or "no partition"
 
 
-def _partitions(event: JSON) -> str:
-    return some(event["partitions"]) or "no partition"
+def _zxid(label: str, zxid: int | None) -> str:
+    return "" if zxid is None else f", {label} {zxid:#x}"
 
 
-def _reason(event: JSON) -> str:
-    brokers = ", ".join(map(str, event.get("brokers", ())))
-    return str(event["reason"]).replace("_", " ") + (f": {brokers}" if brokers else "")
+def _plan(event: "AssignmentPlanned") -> str:
+    text = f"{_partitions(event['partitions'])}: {event['moves']} replica moves, at least {event['lower_bound']} needed"
+    if not event.get("reason"):
+        return text
+    reason, brokers = event["reason"].replace("_", " "), ", ".join(map(str, event.get("brokers", ())))
+    return f"{text} ({reason}: {brokers})" if brokers else f"{text} ({reason})"
 
 
-def _fault(event: JSON) -> str:
+def _fault(event: "FaultInjected") -> str:
     if "strike" in event:
         return f"at {process_name(event['target'])}, {event['strike']}"
     if kind_of(event).part:
@@ -83,79 +94,136 @@ def _pairs(settings: JSON) -> str:
     return ", ".join(f"{key} unset" if value is None else f"{key}={value}" for key, value in settings.items())
 
 
-def _changed(event: JSON) -> str:
-    changed = event.get("changed")
+def _changed(event: "ConfigApplied") -> str:
+    changed: object = event.get("changed")
     what = _pairs(changed) if isinstance(changed, Mapping) else str(changed or "-")
-    delay = f"  after {event['delay_ms']:.1f} ms" if event.get("delay_ms") is not None else ""
+    delay = f"  after {event['delay_ms']:.1f} ms" if "delay_ms" in event else ""
     return f"{event['znode']}: {what}{delay}"
 
 
-_SENTENCES: Mapping[str, Callable[[JSON], str]] = {
-    "fault_injected": _fault,
-    "request_fault_armed": lambda e: f"{e['rule']}: {e['at']}",
-    "request_fault_struck": lambda e: f"{e['rule']}: {e['at']}, client {e['client_id']}",
-    "request_fault_disarmed": lambda e: f"{e['rule']}: {e['at']}, strikes: {e['strikes']}",
-    "process_exited": _exit,
-    "session_closed": lambda e: f"death certificate of broker {e['broker']} served ({e.get('certainty', 'proven')})",
-    "broker_registered": lambda e: (
-        f"/workers/{e['broker']} created" + (f", czxid {e['zxid']:#x}" if "zxid" in e else "")
-    ),
-    "broker_removed": lambda e: f"broker {e['broker']} is stopped, and its data deleted",
-    "broker_fenced": lambda e: f"broker {e['broker']} fences itself: {e.get('reason', '')}",
-    "session_expired": lambda e: f"the session of broker {e['broker']} has ended, so it is rejected",
-    "broker_unfenced": lambda e: f"the registration of broker {e['broker']} has lived on; it serves again",
-    "disk_failed": lambda e: f"broker {e['broker']} stops: {e['reason']}",
-    "session_timeout_changed": lambda e: f"broker {e['broker']}: {e['session_timeout_ms']} ms from now on",
-    "coordination_looking": lambda e: f"{e['process']} looks for a leader: {e.get('reason', '')}",
-    "coordination_voted": lambda e: (
-        f"{e['process']} votes for {'itself' if e['leader'] == e['process'] else e['leader']}, whose history ends with "
-        f"{e['zxid']:#x}"
-    ),
-    "coordination_leading": lambda e: f"{e['process']} leads the coordination servers, epoch {e['epoch']}",
-    "coordination_following": lambda e: f"{e['process']} follows {e['leader']}, epoch {e['epoch']}",
-    "coordination_observing": lambda e: f"{e['process']} observes {e['leader']}, epoch {e['epoch']}",
-    "coordination_taken_over": lambda e: f"the other coordination servers serve the clients of {e['process']}",
-    "broker_lost": lambda e: f"/workers/{e['broker']} is gone (by {e.get('by', 'unknown')})",
-    "controller_elected": lambda e: f"broker {e['broker']} holds /master at epoch {e['controller_epoch']}",
-    "controller_resigned": lambda e: f"broker {e['broker']}, epoch {e['controller_epoch']}: {e.get('reason', '')}",
-    "leader_started": lambda e: f"broker {e['broker']} leads {_partition(e)} at leader epoch {e['leader_epoch']}",
-    "follower_started": lambda e: f"broker {e['broker']} follows {_partition(e)} at leader epoch {e['leader_epoch']}",
-    "assignment_planned": lambda e: (
-        f"{_partitions(e)}: {e['moves']} replica moves, at least {e['lower_bound']} needed"
-        + (f" ({_reason(e)})" if e.get("reason") else "")
-    ),
-    "assignment_written": lambda e: (
-        f"{_partitions(e)} at controller epoch {e['controller_epoch']}"
-        + (f", zxid {e['zxid']:#x}" if isinstance(e.get("zxid"), int) else "")
-    ),
-    "replica_moves_scheduled": lambda e: (
-        f"broker {e['broker']} gets its share of the replicas in {e['in_ms'] / 1000:.1f} s"
-        if e.get("reason") == "broker_joined"
-        else f"replicas of broker {e['broker']} move to other brokers in {e['in_ms'] / 1000:.1f} s, unless it returns"
-    ),
-    "replica_moves_finished": lambda e: f"{_partitions(e)} moved and in sync",
-    "fault_recovered": lambda e: f"after {e['ms']:.1f} ms, detected by {e.get('detected_by')}",
-    "fault_healed": lambda e: f"{e['kind']} of {process_name(e['target'])} is over",
-    "first_ack": lambda e: (
-        f"broker {e['broker']} acknowledges writes to {_partition(e)}, the first one after {e['waited_ms']:.1f} ms"
-    ),
-    "load_limited": lambda e: f"{e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped",
-    "writes_refused": lambda e: f"{_partition(e)}: {e['error']}",
-    "write_failed": lambda e: f"{_partition(e)}: {e['records']} records, {e['error']}",
-    "records_checked": lambda e: (
-        f"{e['lost']} of {e['acked']} acknowledged records lost, {e['duplicates']} stored twice"
-        + (f", {e['unreadable']} cannot be read now" if e["unreadable"] else "")
-        + f"; longest wait of a write {e['unavailable_ms']:.0f} ms"
-        + (", and one still waits" if e.get("waiting_ms") is not None else "")
-    ),
-    "group_resumed": lambda e: f"group {e['group']} has found broker {e['broker']}, its new coordinator",
-    "group_stood_still": lambda e: f"nobody read some partitions of group {e['group']} for {e['ms']} ms",
-    "isr_changed": lambda e: f"{_partition(e)} isr {','.join(map(str, e['isr']))}",
-    "partition_offline": lambda e: f"{_partition(e)} has no live replica that is known to be in sync",
-    "config_written": lambda e: f"{e['znode']}: {_pairs(e['settings'])}",
-    "config_applied": lambda e: f"broker {e['broker']} {_changed(e)}",
-    "config_rejected": lambda e: f"broker {e['broker']} {e['znode']}: {e['key']}={e['value']!r}: {e['reason']}",
-}
+def _checked(event: "RecordsChecked") -> str:
+    return (
+        f"{event['lost']} of {event['acked']} acknowledged records lost, {event['duplicates']} stored twice"
+        + (f", {event['unreadable']} cannot be read now" if event["unreadable"] else "")
+        + f"; longest wait of a write {event['unavailable_ms']:.0f} ms"
+        + (", and one still waits" if event.get("waiting_ms") is not None else "")
+    )
+
+
+def _about_faults(e: "Event") -> str | None:
+    match e["event"]:
+        case "fault_injected":
+            return _fault(e)
+        case "fault_healed":
+            return f"{e['kind']} of {process_name(e['target'])} is over"
+        case "fault_recovered":
+            return f"after {e['ms']:.1f} ms, detected by {e.get('detected_by')}"
+        case "request_fault_armed":
+            return f"{e['rule']}: {e['at']}"
+        case "request_fault_struck":
+            return f"{e['rule']}: {e['at']}, client {e['client_id']}"
+        case "request_fault_disarmed":
+            return f"{e['rule']}: {e['at']}, strikes: {e['strikes']}"
+        case "process_exited":
+            return _exit(e)
+        case "session_closed":
+            return f"death certificate of broker {e['broker']} served ({e.get('certainty', 'proven')})"
+    return None
+
+
+def _about_brokers(e: "Event") -> str | None:
+    match e["event"]:
+        case "broker_registered":
+            return f"/workers/{e['broker']} created" + _zxid("czxid", e.get("zxid"))
+        case "broker_lost":
+            return f"/workers/{e['broker']} is gone (by {e.get('by', 'unknown')})"
+        case "broker_removed":
+            return f"broker {e['broker']} is stopped, and its data deleted"
+        case "broker_fenced":
+            return f"broker {e['broker']} fences itself: {e.get('reason', '')}"
+        case "broker_unfenced":
+            return f"the registration of broker {e['broker']} has lived on; it serves again"
+        case "session_expired":
+            return f"the session of broker {e['broker']} has ended, so it is rejected"
+        case "session_timeout_changed":
+            return f"broker {e['broker']}: {e['session_timeout_ms']} ms from now on"
+        case "disk_failed":
+            return f"broker {e['broker']} stops: {e['reason']}"
+        case "controller_elected":
+            return f"broker {e['broker']} holds /master at epoch {e['controller_epoch']}"
+        case "controller_resigned":
+            return f"broker {e['broker']}, epoch {e['controller_epoch']}: {e.get('reason', '')}"
+        case "config_written":
+            return f"{e['znode']}: {_pairs(e['settings'])}"
+        case "config_applied":
+            return f"broker {e['broker']} {_changed(e)}"
+        case "config_rejected":
+            return f"broker {e['broker']} {e['znode']}: {e['key']}={e['value']!r}: {e['reason']}"
+    return None
+
+
+def _about_partitions(e: "Event") -> str | None:
+    match e["event"]:
+        case "leader_started":
+            return f"broker {e['broker']} leads {partition_of(e)} at leader epoch {e['leader_epoch']}"
+        case "follower_started":
+            return f"broker {e['broker']} follows {partition_of(e)} at leader epoch {e['leader_epoch']}"
+        case "isr_changed":
+            return f"{partition_of(e)} isr {','.join(map(str, e['isr']))}"
+        case "partition_offline":
+            return f"{partition_of(e)} has no live replica that is known to be in sync"
+        case "assignment_planned":
+            return _plan(e)
+        case "assignment_written":
+            zxid = _zxid("zxid", e.get("zxid"))
+            return f"{_partitions(e['partitions'])} at controller epoch {e['controller_epoch']}{zxid}"
+        case "replica_moves_scheduled":
+            delay = f"{e['in_ms'] / 1000:.1f} s"
+            if e.get("reason") == "broker_joined":
+                return f"broker {e['broker']} gets its share of the replicas in {delay}"
+            return f"replicas of broker {e['broker']} move to other brokers in {delay}, unless it returns"
+        case "replica_moves_finished":
+            return f"{_partitions(e['partitions'])} moved and in sync"
+    return None
+
+
+def _about_clients(e: "Event") -> str | None:
+    match e["event"]:
+        case "first_ack":
+            first = f"the first one after {e['waited_ms']:.1f} ms"
+            return f"broker {e['broker']} acknowledges writes to {partition_of(e)}, {first}"
+        case "load_limited":
+            return f"{e['reached_per_s']} of {e['rate_per_s']} writes/s, {e['skipped']} skipped"
+        case "writes_refused":
+            return f"{partition_of(e)}: {e['error']}"
+        case "write_failed":
+            return f"{partition_of(e)}: {e['records']} records, {e['error']}"
+        case "records_checked":
+            return _checked(e)
+        case "group_resumed":
+            return f"group {e['group']} has found broker {e['broker']}, its new coordinator"
+        case "group_stood_still":
+            return f"nobody read some partitions of group {e['group']} for {e['ms']} ms"
+    return None
+
+
+def _about_coordination(e: "Event") -> str | None:
+    match e["event"]:
+        case "coordination_looking":
+            return f"{e['process']} looks for a leader: {e.get('reason', '')}"
+        case "coordination_voted":
+            candidate = "itself" if e["leader"] == e["process"] else e["leader"]
+            return f"{e['process']} votes for {candidate}, whose history ends with {e['zxid']:#x}"
+        case "coordination_leading":
+            return f"{e['process']} leads the coordination servers, epoch {e['epoch']}"
+        case "coordination_following":
+            return f"{e['process']} follows {e['leader']}, epoch {e['epoch']}"
+        case "coordination_observing":
+            return f"{e['process']} observes {e['leader']}, epoch {e['epoch']}"
+        case "coordination_taken_over":
+            return f"the other coordination servers serve the clients of {e['process']}"
+    return None
+
 
 _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
     "good": (

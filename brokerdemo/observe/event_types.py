@@ -31,6 +31,13 @@ class Attributable(Stamped):
     """The id of the fault whose recovery this event advanced, such as `f3`."""
 
 
+class Inferable(Attributable):
+    """An event that the supervisor infers from the znodes if its broker runs on another host."""
+
+    certainty: NotRequired[Literal["committed"]]
+    """Present if the event was inferred from a changed znode, and not reported by a broker."""
+
+
 # --- values in events
 
 
@@ -100,6 +107,13 @@ class FaultDetails(TypedDict, total=False):
     """What a kill does to the broker's data: `lose-disk` or `power-cut`."""
     exit: ExitCause
     """Present if the broker stopped itself because its disk really failed."""
+
+
+class FaultCause(FaultDetails, total=False):
+    """The details of a fault, and the signal that caused it."""
+
+    signal: str
+    """`KILL`, `TERM`, `INT` or `STOP`."""
 
 
 class TargetRoles(TypedDict, total=False):
@@ -245,7 +259,7 @@ class CoordinationTakenOver(Stamped):
 # --- the supervisor: faults
 
 
-class FaultInjected(Stamped, TargetRoles, FaultDetails):
+class FaultInjected(Stamped, TargetRoles, FaultCause):
     """A fault begins. `t_ns` is the instant just before the signal was sent."""
 
     event: Literal["fault_injected"]
@@ -255,8 +269,6 @@ class FaultInjected(Stamped, TargetRoles, FaultDetails):
     """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` if no command caused it."""
     target: int | str
     """A broker id, or the name of a coordination server."""
-    signal: NotRequired[str]
-    """`KILL`, `TERM`, `INT` or `STOP`."""
     pid: NotRequired[int]
     for_ms: NotRequired[int]
     """The time after which the fault is healed automatically."""
@@ -475,7 +487,7 @@ class BrokerStopping(Attributable):
     broker: int
 
 
-class ControllerElected(Attributable):
+class ControllerElected(Inferable):
     """A broker has created `/master` and is the controller."""
 
     event: Literal["controller_elected"]
@@ -494,7 +506,7 @@ class ControllerResigned(Attributable):
     reason: str
 
 
-class LeaderStarted(Attributable):
+class LeaderStarted(Inferable):
     """A broker serves a partition as its leader."""
 
     event: Literal["leader_started"]
@@ -598,14 +610,14 @@ class RequestFaultStruck(Attributable):
 LostBy: TypeAlias = Literal["certificate", "session_timeout", "goodbye", "bounced", "unknown"]
 
 
-class FromController(Attributable):
+class FromController(Inferable):
     """An event of the controller that is not about one broker."""
 
     broker: NotRequired[int]
     """The controller's broker id."""
 
 
-class BrokerLost(Attributable):
+class BrokerLost(Inferable):
     """The controller has seen that `/workers/<id>` was deleted or replaced."""
 
     event: Literal["broker_lost"]
@@ -616,7 +628,6 @@ class BrokerLost(Attributable):
     controlled shutdown. `bounced`: the broker has registered again already."""
     controller_epoch: NotRequired[int]
     zxid: NotRequired[int]
-    certainty: NotRequired[str]
 
 
 class AssignmentPlanned(FromController):
@@ -645,14 +656,14 @@ class AssignmentWritten(FromController):
     controller_epoch: int
     partitions: list[str]
     """The partitions that the `multi` changed."""
-    zxid: NotRequired[int]
+    zxid: NotRequired[int | None]
     changes: NotRequired[list[tuple[str, int, int, int]]]
     """The new states, as `[topic, partition, leader, leader_epoch]`."""
     replicas: NotRequired[list[tuple[str, int, list[int]]]]
     """The new assignments, as `[topic, partition, replicas]`."""
 
 
-class ReplicaMovesScheduled(Attributable):
+class ReplicaMovesScheduled(Inferable):
     """The controller has scheduled replica moves."""
 
     event: Literal["replica_moves_scheduled"]

@@ -9,8 +9,10 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
 
-Event: TypeAlias = dict[str, Any]
+JSON: TypeAlias = Mapping[str, Any]
+"""A JSON object whose type has not been established, such as a line read from a recording."""
 
+NS_PER_MS: Final = 1_000_000
 EVERY: Final = ("event", "t_ns", "source")
 """The fields that every event has. The supervisor adds `seq`."""
 
@@ -44,13 +46,12 @@ def _catalogue() -> dict[str, Kind]:
 
 if TYPE_CHECKING:
     CATALOGUE: dict[str, Kind]
-    ELECTION_EVENTS: frozenset[str]
 else:
 
     def __getattr__(name: str) -> object:
         if name == "CATALOGUE":
             return _catalogue()
-        if name in ("ELECTION_EVENTS", "LOST_BY"):  # released versions defined these here
+        if name in ("Event", "ELECTION_EVENTS", "LOST_BY"):  # released versions defined these here
             from brokerdemo.observe import event_types
 
             return getattr(event_types, name)
@@ -101,6 +102,11 @@ def text(event: Mapping[str, Any]) -> str:
 def partition_name(topic: str, partition: int) -> str:
     """A partition as `topic/number`: (5)."""
     return f"{topic}/{partition}"
+
+
+def partition_of(event: JSON) -> str:
+    """Return the name of the partition that an event is about."""
+    return partition_name(event["topic"], event["partition"])
 
 
 def some(names: Iterable[object], most: int = 4) -> str:

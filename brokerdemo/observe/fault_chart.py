@@ -8,15 +8,14 @@ dashboard's `waterfall.js` draws the same stages.
 (3) The text names what detected the death, and gives the session timeout beside every number that it influenced.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final, cast
 
-from brokerdemo.observe.events import some
+from brokerdemo.observe.events import JSON, some
 from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import GRACEFUL, STAGES
-
-JSON = Mapping[str, Any]
 
 SPENT_ON: Final = {
     "detected": "detection",
@@ -82,8 +81,9 @@ class Chart:
         return [(SPENT_ON[one.name], one.took_ms / self.total_ms) for one in self.stages if one.took_ms > 0]
 
 
-def chart_of(fault: JSON) -> Chart:
+def chart_of(report: JSON) -> Chart:
     """Read the supervisor's answer. What another version does not tell is left out, never guessed."""
+    fault = cast("FaultReport", report)
     times = {name: fault.get("stages_ms", {}).get(name) for name in STAGES}
     leader = fault.get("new_coordination_leader")
     if leader and times["serving"] is not None:
@@ -119,7 +119,7 @@ def chart_of(fault: JSON) -> Chart:
     )
 
 
-def _headline(fault: JSON) -> str:
+def _headline(fault: FaultReport) -> str:
     signal, target = fault.get("signal"), fault.get("target")
     did = f"SIG{signal}" if signal and "damage" not in fault else kind_of(fault).name
     name = f"broker {target}" if isinstance(target, int) else f"{target} ({_server_role(fault)})"
@@ -132,7 +132,7 @@ def _headline(fault: JSON) -> str:
     return f"{did} -> {name}" + (f" ({', '.join(roles)})" if roles else "")
 
 
-def _server_role(fault: JSON) -> str:
+def _server_role(fault: FaultReport) -> str:
     before = fault.get("coordination_leader_before")
     if not before:
         return "the coordination server"
@@ -141,8 +141,10 @@ def _server_role(fault: JSON) -> str:
     return f"a coordination server; {before['process']} leads"
 
 
-def _new_server(fault: JSON) -> str:
+def _new_server(fault: FaultReport) -> str:
     before, now = fault["coordination_leader_before"], fault["new_coordination_leader"]
+    assert before is not None
+    assert now is not None
     return f"{now['process']} leads now, epoch {before['epoch']} -> {now['epoch']}"
 
 
@@ -152,11 +154,11 @@ def _natural(partition: object) -> tuple[str, int]:
     return topic, int(number) if number.isdigit() else 0
 
 
-def _is_server(fault: JSON) -> bool:
+def _is_server(fault: FaultReport) -> bool:
     return str(fault.get("target")).startswith("coordination")
 
 
-def _applies(name: str, fault: JSON) -> bool:
+def _applies(name: str, fault: FaultReport) -> bool:
     """A stage nothing had to happen in is shown as such, not as a bar of zero length."""
     if _is_server(fault):
         return name in ("detected", "serving") or (name == "controller" and bool(fault.get("new_coordination_leader")))
@@ -167,7 +169,7 @@ def _applies(name: str, fault: JSON) -> bool:
     return not (name == "serving" and fault.get("led") == [])
 
 
-def _detail(name: str, fault: JSON) -> str:
+def _detail(name: str, fault: FaultReport) -> str:
     applies = _applies(name, fault)
     if _is_server(fault):
         if name == "controller" and applies:
@@ -195,11 +197,11 @@ def _detail(name: str, fault: JSON) -> str:
             return f"{len(moved)} partition{'s' if len(moved) != 1 else ''} led at a new epoch"
 
 
-def _unseen(name: str, fault: JSON) -> str:
+def _unseen(name: str, fault: FaultReport) -> str:
     return "writes are rejected" if name == "first_ack" and fault.get("refused") else "not seen"
 
 
-def _controller(fault: JSON) -> str:
+def _controller(fault: FaultReport) -> str:
     now, before = fault.get("new_controller"), fault.get("controller_before")
     if not now:
         return "not seen"
@@ -211,7 +213,7 @@ def _controller(fault: JSON) -> str:
     return f"broker {now['id']}, epoch {since}{now['epoch']}"
 
 
-def _how_detected(fault: JSON) -> str:
+def _how_detected(fault: FaultReport) -> str:
     timeout_ms = fault.get("session_timeout_ms")
     by = fault.get("detected_by")
     return {
@@ -223,7 +225,7 @@ def _how_detected(fault: JSON) -> str:
     }.get(by, f"by {by}")
 
 
-def _clients(fault: JSON) -> str:
+def _clients(fault: FaultReport) -> str:
     if fault.get("acked") is None:
         return ""
     waits = []
@@ -237,7 +239,7 @@ def _clients(fault: JSON) -> str:
     return text[0].upper() + text[1:]
 
 
-def _records(fault: JSON) -> str:
+def _records(fault: FaultReport) -> str:
     if unreadable := fault.get("unreadable"):
         # As in Kafka, the high watermark stands still below min.insync.replicas.
         until = "before more replicas are in sync" if fault.get("refused") else "now, and may be lost"
@@ -246,7 +248,7 @@ def _records(fault: JSON) -> str:
     return f"{fault.get('acked_lost')} of {fault['acked']} acknowledged records lost{twice}"
 
 
-def _replica_moves(fault: JSON) -> Iterable[str]:
+def _replica_moves(fault: FaultReport) -> Iterable[str]:
     """What becomes of the replicas of a broker that stays away."""
     moves = fault.get("replica_moves")
     if not moves:
@@ -265,32 +267,34 @@ def _replica_moves(fault: JSON) -> Iterable[str]:
         )
 
 
-def _remarks(fault: JSON, total_ms: float) -> Iterable[str]:
+def _remarks(fault: FaultReport, total_ms: float) -> Iterable[str]:
     timeout_ms, by = fault.get("session_timeout_ms"), fault.get("detected_by")
     stages = fault.get("stages_ms", {})
     if "strike" in fault:
         yield f"{fault['strike']} ({fault['at']})."
     if fault.get("kind") == "request":
         return  # the cluster itself was not harmed
-    if by == "session_timeout" and stages.get("detected") is not None and total_ms:
+    if by == "session_timeout" and (detected_ms := stages.get("detected")) is not None and total_ms:
         named = f" (session timeout {timeout_ms:.0f} ms, from its last heartbeat)" if timeout_ms else ""
-        yield f"{stages['detected'] / total_ms:.0%} of this was waiting for the session to expire{named}."
+        yield f"{detected_ms / total_ms:.0%} of this was waiting for the session to expire{named}."
     elif by == "certificate" and timeout_ms:
         yield f"The kernel proved the death, so there was no wait for the session timeout ({timeout_ms:.0f} ms)."
     conditions = fault.get("conditions")
-    if conditions and conditions["machine_load"] > BUSY * conditions["cpus"]:
+    if conditions and conditions["cpus"] and conditions["machine_load"] > BUSY * conditions["cpus"]:
         busy = f"a load of {conditions['machine_load']:.1f} on {conditions['cpus']} CPUs"
         yield f"The machine was busy, with {busy}. On a calm one everything is quicker."
-    if fault.get("new_coordination_leader") and stages.get("serving") is None:
-        yield f"{_new_server(fault)}, after {fault['new_coordination_leader']['ms']:.0f} ms"
+    if (leader := fault.get("new_coordination_leader")) and stages.get("serving") is None:
+        yield f"{_new_server(fault)}, after {leader['ms']:.0f} ms"
     for note in fault.get("notes") or ():
         # The rows say this already.
         if "serving = reassigned" not in note:
             yield note
 
 
-def _degraded(fault: JSON) -> Iterable[str]:
-    state, target = fault.get("degraded") or {}, fault.get("target")
+def _degraded(fault: FaultReport) -> Iterable[str]:
+    state, target = fault.get("degraded"), fault.get("target")
+    if not state:
+        return
     of = f" of {state['partitions']}" if state.get("partitions") else ""
     returns = f" while broker {target} is away" if isinstance(target, int) else ""
     if state.get("under_replicated"):
@@ -300,7 +304,7 @@ def _degraded(fault: JSON) -> Iterable[str]:
         yield f"{state['offline']}{of} partitions offline{why}{returns}"
 
 
-def _next(fault: JSON) -> Iterable[str]:
+def _next(fault: FaultReport) -> Iterable[str]:
     target, name = fault.get("target"), str(fault.get("fault", "last"))
     stays = fault.get("healed_ms") is None and "for_ms" not in fault
     if fault.get("kind") == "pause":

@@ -5,13 +5,30 @@ A new kind is declared here. What applies it in the processes is in `coordinatio
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-JSON = Mapping[str, Any]
+from brokerdemo.observe.events import JSON
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import FaultDetails
 
 LOSE_DISK: Final = "lose-disk"
 POWER_CUT: Final = "power-cut"
 """The `damage` that a kill can do to a broker's data."""
+
+
+class ControlRequest(NamedTuple):
+    """A request on the control socket, without its target."""
+
+    verb: str
+    arguments: JSON
+
+
+class Button(NamedTuple):
+    """A button in the dashboard's menu of faults."""
+
+    text: str
+    effect: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,30 +50,30 @@ class FaultKind:
     """What is broken, by the direction of a link, or `both`."""
     label: str = ""
     """The same in two or three words, for the picture of a broker."""
-    request: tuple[str, JSON] = ("", {})
+    request: ControlRequest | None = None
     """What a button of the dashboard asks the supervisor for, with the arguments beside the target."""
-    button: tuple[str, str] = ("", "")
-    """The button, and what it does."""
+    button: Button | None = None
     ends_process: bool = False
     """Whether the process that meets it hands over its work and stops."""
 
 
 KINDS: Final = {
     "kill": FaultKind(
-        name="SIGKILL", state="killed", caption=("{who} is killed.", ""), request=("kill", {"wait": False}),
+        name="SIGKILL", state="killed", caption=("{who} is killed.", ""),
+        request=ControlRequest("kill", {"wait": False}),
     ),
     LOSE_DISK: FaultKind(
         name="lost disk", state="killed", caption=("{who} is killed, and loses its disk.", ""),
-        request=("kill", {"wait": False, "damage": LOSE_DISK}),
-        button=("Lose disk", "it dies, and its records are gone"),
+        request=ControlRequest("kill", {"wait": False, "damage": LOSE_DISK}),
+        button=Button("Lose disk", "it dies, and its records are gone"),
     ),
     POWER_CUT: FaultKind(
         name="power cut", state="killed", caption=("{who} loses power, and every record that it has not synced.", ""),
-        request=("kill", {"wait": False, "damage": POWER_CUT}),
-        button=("Power cut", "it dies, and loses unsynced records"),
+        request=ControlRequest("kill", {"wait": False, "damage": POWER_CUT}),
+        button=Button("Power cut", "it dies, and loses unsynced records"),
     ),
     "pause": FaultKind(
-        name="SIGSTOP", state="paused", caption=("{who} hangs.", ""), request=("pause", {"wait": False}),
+        name="SIGSTOP", state="paused", caption=("{who} hangs.", ""), request=ControlRequest("pause", {"wait": False}),
     ),
     "exit": FaultKind(name="exit", caption=("{who} ends.", "")),
     "exit disk": FaultKind(
@@ -64,7 +81,7 @@ KINDS: Final = {
     ),
     "restart": FaultKind(
         name="restart", caption=("{who} is restarted.", ""),
-        request=("restart", {}), button=("Restart", "it stops, and comes back"),
+        request=ControlRequest("restart", {}), button=Button("Restart", "it stops, and comes back"),
     ),
     "cut": FaultKind(
         name="cut", part="network", caption=("{who} is {label}.", ""), label="cut from {peers}",
@@ -72,7 +89,7 @@ KINDS: Final = {
             "both": "{who} is cut from {peers}", "out": "{who} cannot send to {peers}",
             "in": "{who} cannot hear {peers}",
         },
-        request=("cut", {}), button=("Cut off", "it runs, and nobody hears it"),
+        request=ControlRequest("cut", {}), button=Button("Cut off", "it runs, and nobody hears it"),
     ),
     "slow": FaultKind(
         name="slow", part="network", label="{delay_ms} ms late",
@@ -82,25 +99,27 @@ KINDS: Final = {
             "out": "{peers} hear {who} {delay_ms}{jitter} ms late",
             "in": "{who} hears {peers} {delay_ms}{jitter} ms late",
         },
-        request=("slow", {"delay_ms": 200}), button=("Slow network", "every message comes 200 ms late"),
+        request=ControlRequest("slow", {"delay_ms": 200}),
+        button=Button("Slow network", "every message comes 200 ms late"),
     ),
     "disk slow": FaultKind(
         name="slow disk", state="slow", part="disk", label="disk slow",
         caption=("{who} has a slow disk.", "Every write takes {delay_ms} ms longer."),
         sentences={"both": "the disk of {who} is slow by {delay_ms} ms"},
-        request=("disk", {"kind": "slow", "delay_ms": 200}), button=("Slow disk", "every write takes 200 ms longer"),
+        request=ControlRequest("disk", {"kind": "slow", "delay_ms": 200}),
+        button=Button("Slow disk", "every write takes 200 ms longer"),
     ),
     "disk full": FaultKind(
         name="full disk", state="full", part="disk", label="disk full", ends_process=True,
         caption=("{who} has a full disk.", "It can store nothing more."),
         sentences={"both": "the disk of {who} is full"},
-        request=("disk", {"kind": "full"}), button=("Full disk", "it can store nothing more"),
+        request=ControlRequest("disk", {"kind": "full"}), button=Button("Full disk", "it can store nothing more"),
     ),
     "disk failing": FaultKind(
         name="failing disk", state="failing", part="disk", label="disk fails", ends_process=True,
         caption=("{who} has a failing disk.", "Its writes end with an error."),
         sentences={"both": "the disk of {who} is failing"},
-        request=("disk", {"kind": "failing"}), button=("Failing disk", "writes end with an error"),
+        request=ControlRequest("disk", {"kind": "failing"}), button=Button("Failing disk", "writes end with an error"),
     ),
     "request": FaultKind(
         name="request fault", state="struck", caption=("A request to {who} is struck.", "{strike}."),
@@ -117,6 +136,11 @@ def kind_of(fault: JSON) -> FaultKind:
     kind = str(fault.get("damage") or fault.get("kind", "kill"))
     variant = f" {fault[kind]['kind']}" if kind in fault else ""
     return KINDS.get(kind + variant, FaultKind(name=kind))
+
+
+def details_of(fault: JSON) -> "FaultDetails":
+    """Return the fields of a fault that say what exactly is broken."""
+    return cast("FaultDetails", {name: fault[name] for name in DETAILS if name in fault})
 
 
 def damage_of(*, lose_disk: bool, power_cut: bool) -> str | None:

@@ -5,11 +5,15 @@ events, and follow it. Where a value cannot be known, they return the reason as 
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.observe.events import JSON, partition_of
 
-Event = Mapping[str, Any]
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import Event, RecordsChecked
+    from brokerdemo.observe.fault_report import FaultReport
+
 Kind = Literal["ms", "count", "rate"]
 Value = float | str
 """A number, or why there is none."""
@@ -58,8 +62,9 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
 }
 
 
-def of_fault(fault: Mapping[str, Any]) -> dict[str, Value]:
+def of_fault(report: JSON) -> dict[str, Value]:
     """The metrics of one fault, from its `brokerdemo.fault/1` object."""
+    fault = cast("FaultReport", report)
     stages = fault["stages_ms"]
     notes = [*fault.get("notes", ())]
     if not fault["recovered"]:
@@ -70,9 +75,8 @@ def of_fault(fault: Mapping[str, Any]) -> dict[str, Value]:
         why = "no broker was replaced"
 
     def between(begin: str, end: str) -> Value:
-        if stages[end] is None or stages[begin] is None:
-            return why
-        return float(stages[end] - stages[begin])
+        begin_ms, end_ms = stages[begin], stages[end]
+        return why if begin_ms is None or end_ms is None else float(end_ms - begin_ms)
 
     found: dict[str, Value] = {
         "detect_ms": why if stages["detected"] is None else stages["detected"],
@@ -87,7 +91,7 @@ def of_fault(fault: Mapping[str, Any]) -> dict[str, Value]:
     return found
 
 
-def _no_first_ack(fault: Mapping[str, Any], why: str) -> str:
+def _no_first_ack(fault: "FaultReport", why: str) -> str:
     if fault["stages_ms"]["serving"] is None:
         return why
     if fault.get("acked") is None:
@@ -97,19 +101,19 @@ def _no_first_ack(fault: Mapping[str, Any], why: str) -> str:
     return "the broker led none of the partitions that the prober writes to"
 
 
-def _no_wait(fault: Mapping[str, Any], why: str) -> str:
+def _no_wait(fault: "FaultReport", why: str) -> str:
     if fault.get("waiting_ms") is None:
         return "there was no load" if fault["settled"] else why
     return f"still waiting, more than {fault['waiting_ms']:.0f} ms"
 
 
-def of_records(events: Iterable[Event]) -> dict[str, Value]:
+def of_records(events: Iterable[JSON]) -> dict[str, Value]:
     """`acked_lost` and `duplicates`, from the events of a run.
 
     Each prober has the last word about its own records, in a check that is not about one fault.
     """
-    last: dict[int, Event] = {}
-    for event in events:
+    last: dict[int, RecordsChecked] = {}
+    for event in cast("Iterable[Event]", events):
         if event["event"] == "process_exited" and event.get("process") == "prober" and not event.get("expected"):
             return dict.fromkeys(("acked_lost", "duplicates"), "the prober ended, and what it had written is not known")
         if event["event"] == "records_checked" and "fault" not in event:
@@ -124,15 +128,15 @@ def of_records(events: Iterable[Event]) -> dict[str, Value]:
     }
 
 
-def of_cluster(events: Sequence[Event], before: Assignment) -> dict[str, Value]:
+def of_cluster(events: Sequence[JSON], before: Assignment) -> dict[str, Value]:
     """What the brokers did during a run that began with these leaders. A partition moves when it gets another leader
     than it had; the same leader at a new epoch does not count."""
     names = [event["event"] for event in events]
     leaders = {partition: leader for partition, (leader, _epoch) in before.items()}
     moves = 0
-    for event in events:
+    for event in cast("Sequence[Event]", events):
         if event["event"] == "leader_started" and event["topic"] not in OWN_TOPICS:
-            partition, broker = f"{event['topic']}/{event['partition']}", event["broker"]
+            partition, broker = partition_of(event), event["broker"]
             moves += leaders.get(partition, broker) != broker
             leaders[partition] = broker
     return {

@@ -8,10 +8,11 @@
 """
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, cast
 
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.events import Event, partition_name
+from brokerdemo.observe.event_types import Event, FaultInjected, LeaderStarted, LostBy, PartitionOffline, ProcessExited
+from brokerdemo.observe.events import JSON, partition_of
 from brokerdemo.observe.timeline import STAGES, FaultTimeline, Stages
 
 _FROM_BROKERS: Final = (
@@ -20,16 +21,16 @@ _FROM_BROKERS: Final = (
 )  # fmt: skip
 
 
-def timeline_of(injected: Event) -> FaultTimeline:
+def timeline_of(injected: FaultInjected) -> FaultTimeline:
     """Begin the timeline of a fault with its event `fault_injected`."""
     return ServerRecovery(injected) if isinstance(injected["target"], str) else BrokerRecovery(injected)
 
 
-def faults_in(events: Iterable[Event]) -> dict[str, FaultTimeline]:
+def faults_in(events: Iterable[JSON]) -> dict[str, FaultTimeline]:
     """The timelines of all faults in a recorded event log, by id."""
     found: dict[str, FaultTimeline] = {}
     unfinished: dict[str, FaultTimeline] = {}
-    for event in sorted(events, key=lambda event: event.get("seq", 0)):
+    for event in sorted(cast("Iterable[Event]", events), key=lambda event: event.get("seq", 0)):
         for timeline in unfinished.values():
             timeline.feed(event)
         # A fault that is over and was followed by another one gets only its own events, which keeps this linear.
@@ -44,37 +45,39 @@ def faults_in(events: Iterable[Event]) -> dict[str, FaultTimeline]:
 class ServerRecovery(FaultTimeline):
     """A coordination server is started again, or the other members of its ensemble serve its clients."""
 
-    def __init__(self, injected: Event) -> None:
+    def __init__(self, injected: FaultInjected) -> None:
         super().__init__(injected)
-        leader = injected.get("coordination_leader") or {}
-        self._ensemble_epoch: int | None = leader["epoch"] if leader.get("process") == self.target else None
+        leader = injected.get("coordination_leader")
+        self._ensemble_epoch = leader["epoch"] if leader and leader["process"] == self.target else None
         """The epoch in which the target led the others."""
         self._disturbed: set[str] = set()
 
-    def on_process_exited(self, event: Event, t_ns: int) -> None:
-        super().on_process_exited(event, t_ns)
+    def _apply(self, event: Event) -> bool:
+        t_ns = event["t_ns"]
+        match event["event"]:
+            case "leader_started":
+                self._disturbed.add(partition_of(event))
+            case "coordination_started":
+                if event.get("process", "coordination") == self.target:
+                    self._at.setdefault("started", t_ns)
+            case "coordination_leading":
+                if self._ensemble_epoch is not None and event["epoch"] > self._ensemble_epoch:
+                    ms = self.ms(self._at.setdefault("leading", t_ns))
+                    self._new_coordination_leader = {"process": event["process"], "epoch": event["epoch"], "ms": ms}
+            case "coordination_resumed":
+                if self.injected["kind"] != "pause":  # brokers may still wait for the paused server
+                    self._at.setdefault("resumed", t_ns)
+            case "coordination_taken_over":
+                if event["fault"] == self.fault:
+                    self._harmless = "the other coordination servers serve its clients"
+            case _:
+                return super()._apply(event)
+        return True
+
+    def _on_process_exited(self, event: ProcessExited) -> None:
+        super()._on_process_exited(event)
         if event.get("process") == self.target:
-            self._at.setdefault("exited", t_ns)
-
-    def on_leader_started(self, event: Event, t_ns: int) -> None:
-        self._disturbed.add(partition_name(event["topic"], event["partition"]))
-
-    def on_coordination_started(self, event: Event, t_ns: int) -> None:
-        if event.get("process", "coordination") == self.target:
-            self._at.setdefault("started", t_ns)
-
-    def on_coordination_leading(self, event: Event, t_ns: int) -> None:
-        if self._ensemble_epoch is not None and event["epoch"] > self._ensemble_epoch:
-            ms = self.ms(self._at.setdefault("leading", t_ns))
-            self._new_coordination_leader = {"process": event["process"], "epoch": event["epoch"], "ms": ms}
-
-    def on_coordination_resumed(self, event: Event, t_ns: int) -> None:
-        if self.injected["kind"] != "pause":  # brokers may still wait for the paused server
-            self._at.setdefault("resumed", t_ns)
-
-    def on_coordination_taken_over(self, event: Event, t_ns: int) -> None:
-        if event["fault"] == self.fault:
-            self._harmless = "the other coordination servers serve its clients"
+            self._at.setdefault("exited", event["t_ns"])
 
     def stages_ns(self) -> Stages:
         resumed, started = self._at.get("resumed"), self._at.get("started")
@@ -106,15 +109,15 @@ class ServerRecovery(FaultTimeline):
 class BrokerRecovery(FaultTimeline):
     """Other brokers take over what a broker was needed for: as the controller, as a leader and as a replica."""
 
-    def __init__(self, injected: Event) -> None:
+    def __init__(self, injected: FaultInjected) -> None:
         super().__init__(injected)
         self._gone: set[int] = set(injected.get("together") or [injected.get("broker", -1)])
-        self._controller_hit = (self._controller_before or {}).get("id") in self._gone
+        self._controller_hit = self._controller_before is not None and self._controller_before["id"] in self._gone
         # Partitions whose new state or leader has not been seen yet.
         self._unwritten = set(self._led or injected.get("follows") or ())
         self._unserved = set(self._led)
         self._was_offline: set[str] = set()
-        self._lost_by: str | None = None
+        self._lost_by: LostBy | None = None
 
     def _ignores(self, event: Event) -> bool:
         """Also ignore events from brokers that this fault killed."""
@@ -130,11 +133,11 @@ class BrokerRecovery(FaultTimeline):
             self._gone.discard(event.get("broker", -1))  # what it says from now on is news
         return False
 
-    def _led_as_well(self, event: Event) -> None:
+    def _led_as_well(self, event: LeaderStarted) -> None:
         """(3). A broker that lives, and is only cut off or slow, may really have become the leader since."""
         if event["t_ns"] > self.t0_ns and self.injected.get("signal") != "KILL":
             return
-        name = partition_name(event["topic"], event["partition"])
+        name = partition_of(event)
         known = self._clients.probed if event["topic"] == PROBER_TOPIC else self._led
         if name in known or name in self._moved:
             return
@@ -145,29 +148,41 @@ class BrokerRecovery(FaultTimeline):
         elif self.injected.get("probed") is not None:
             self._clients.unacked.add(name)
 
-    def on_process_exited(self, event: Event, t_ns: int) -> None:
-        super().on_process_exited(event, t_ns)
+    def _apply(self, event: Event) -> bool:
+        t_ns = event["t_ns"]
+        match event["event"]:
+            case "session_closed":
+                if event["broker"] == self.target and event.get("outcome") == "closed":
+                    self._at.setdefault("certificate", t_ns)
+            case "broker_lost":
+                if event["broker"] == self.target:
+                    self._at.setdefault("lost", t_ns)
+                    self._lost_by = self._lost_by or event.get("by")
+            case "assignment_written":
+                if written := self._unwritten & set(event["partitions"]):
+                    self._unwritten -= written
+                    self._at["written"] = max(t_ns, self._at.get("written", 0))
+            case "leader_started":
+                self._on_leader_started(event)
+            case "partition_offline":
+                self._on_partition_offline(event)
+            case "first_ack":
+                self._clients.acknowledged(partition_of(event), event["leader_epoch"], t_ns)
+            case "writes_refused":
+                self._clients.reject(partition_of(event), event["leader_epoch"])
+            case _:
+                return super()._apply(event)
+        return True
+
+    def _on_process_exited(self, event: ProcessExited) -> None:
+        super()._on_process_exited(event)
         if event.get("broker") == self.target:
-            self._at.setdefault("exited", t_ns)
+            self._at.setdefault("exited", event["t_ns"])
             if self.injected.get("registered") is False:
                 self._harmless = "the others had lost it before"
 
-    def on_session_closed(self, event: Event, t_ns: int) -> None:
-        if event["broker"] == self.target and event.get("outcome") == "closed":
-            self._at.setdefault("certificate", t_ns)
-
-    def on_broker_lost(self, event: Event, t_ns: int) -> None:
-        if event["broker"] == self.target:
-            self._at.setdefault("lost", t_ns)
-            self._lost_by = self._lost_by or event.get("by")
-
-    def on_assignment_written(self, event: Event, t_ns: int) -> None:
-        if hit := self._unwritten & set(event["partitions"]):
-            self._unwritten -= hit
-            self._at["written"] = max(t_ns, self._at.get("written", 0))
-
-    def on_leader_started(self, event: Event, t_ns: int) -> None:
-        name = partition_name(event["topic"], event["partition"])
+    def _on_leader_started(self, event: LeaderStarted) -> None:
+        name, t_ns = partition_of(event), event["t_ns"]
         if name in self._unserved and event["leader_epoch"] > self._led[name]:
             self._unserved.discard(name)
             self._offline.discard(name)
@@ -178,19 +193,13 @@ class BrokerRecovery(FaultTimeline):
                 "leader_epoch": event["leader_epoch"], "ms": self.ms(t_ns),
             }  # fmt: skip
 
-    def on_partition_offline(self, event: Event, t_ns: int) -> None:
-        name = partition_name(event["topic"], event["partition"])
+    def _on_partition_offline(self, event: PartitionOffline) -> None:
+        name = partition_of(event)
         if name in self._unserved or name in self._clients.unacked:
             self._offline.add(name)
             self._was_offline.add(name)
         if name in self._unserved:
-            self._clients.silent(name, t_ns)
-
-    def on_first_ack(self, event: Event, t_ns: int) -> None:
-        self._clients.acknowledged(partition_name(event["topic"], event["partition"]), event["leader_epoch"], t_ns)
-
-    def on_writes_refused(self, event: Event, t_ns: int) -> None:
-        self._clients.reject(partition_name(event["topic"], event["partition"]), event["leader_epoch"])
+            self._clients.silent(name, event["t_ns"])
 
     def _is_settled(self, now: Stages) -> bool:
         if self._harmless:
@@ -265,7 +274,7 @@ class BrokerRecovery(FaultTimeline):
         for name in sorted(self._was_offline & self._moved.keys()):
             led = self._moved[name]
             yield f"{name} was offline until broker {led['to']} returned, {led['ms'] / 1000:.1f} s after the fault"
-        if reason := self.injected.get("exit", {}).get("reason"):
+        if "exit" in self.injected and (reason := self.injected["exit"]["reason"]):
             yield f"it stopped itself, because its disk failed: {reason}"
         elif self.injected["kind"] == "exit":
             how = "stopped" if self._says_goodbye else "ended"
@@ -276,5 +285,6 @@ def _speaker(event: Event) -> int:
     """The broker that sent the event; -1 for other sources. `broker_lost` comes from another broker than it names."""
     source = str(event.get("source", ""))
     if source.startswith("broker "):
-        return int(source[7:])
-    return int(event["broker"]) if event["event"] != "broker_lost" and "broker" in event else -1
+        return int(source.removeprefix("broker "))
+    broker = event.get("broker")
+    return broker if isinstance(broker, int) and event["event"] != "broker_lost" else -1

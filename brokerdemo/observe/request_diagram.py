@@ -11,14 +11,13 @@ from typing import Any
 
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Action, Point
-from brokerdemo.observe.events import some
+from brokerdemo.observe.events import NS_PER_MS, some
 from brokerdemo.observe.sequence_diagram import Kind, Message
 
 Line = Mapping[str, Any]
 PROGRAM = "program"
 ROWS_BEFORE, ROWS_AFTER = 7, 11
 _ALWAYS_SHOWN = ("Produce", "OffsetCommit", "TxnOffsetCommit", "EndTxn", "SyncGroup", "LeaveGroup")
-_NS_PER_MS = 1e6
 
 
 def request_diagram(
@@ -31,7 +30,7 @@ def request_diagram(
     requests: defaultdict[tuple[int, str, int], list[Line]] = defaultdict(list)
     for line in lines:
         requests[line["broker"], line["client"], line["correlation_id"]].append(line)
-    messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / _NS_PER_MS) for t_ns, text in notes]
+    messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in notes]
     for its_lines in requests.values():
         messages += _messages(its_lines, PROGRAM if one_program else its_lines[0]["client_id"] or "client")
     messages.sort(key=lambda message: message.ms or 0)
@@ -54,9 +53,9 @@ def _messages(lines: Sequence[Line], client: str) -> Iterator[Message]:
     point = Point.parse(fields["struck"]) if "struck" in fields else None
     is_lost = point is not None and point.action in (Action.DROP, Action.KILL_CLIENT, Action.KILL_BROKER)
     arrives = not is_lost or (point is not None and point.after)
-    yield Message(client, broker, _request(fields), Kind.REQUEST if arrives else Kind.LOST, asked_ns / _NS_PER_MS)
+    yield Message(client, broker, _request(fields), Kind.REQUEST if arrives else Kind.LOST, asked_ns / NS_PER_MS)
     for line in lines:
-        ms = line["t_ns"] / _NS_PER_MS
+        ms = line["t_ns"] / NS_PER_MS
         if "struck" in line and point is not None:
             kind = Kind.LOST if is_lost and point.after else Kind.NOTE
             yield Message(broker, client if kind is Kind.LOST else "", f"FAULT: {point.effect}", kind, ms, marked=True)

@@ -26,16 +26,26 @@ coordination servers have in common; `recovery_stages` finds the stages of each,
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Final, TypeVar
 
-from brokerdemo.observe.client_impact import NS_PER_MS, ClientImpact
-from brokerdemo.observe.events import Event
-from brokerdemo.observe.fault_kinds import DETAILS, kind_of
+from brokerdemo.observe.client_impact import ClientImpact
+from brokerdemo.observe.event_types import (
+    Controller,
+    ControllerElected,
+    CoordinationLeader,
+    Event,
+    FaultInjected,
+    ProcessExited,
+)
+from brokerdemo.observe.events import JSON, NS_PER_MS
+from brokerdemo.observe.fault_kinds import details_of, kind_of
+from brokerdemo.observe.fault_report import FaultReport, MovedLeader, ReplicaMovesReport
 
 SCHEMA: Final = "brokerdemo.fault/1"
 STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
 GRACEFUL: Final = ("TERM", "INT")
 
+_E = TypeVar("_E", bound=JSON)
 Stages = Mapping[str, int | None]
 """When each stage was reached, on the monotonic clock; None = not seen (yet)."""
 
@@ -43,11 +53,11 @@ Stages = Mapping[str, int | None]
 class FaultTimeline(ABC):
     """One fault: feed it events, ask for its stages. `injected` is the supervisor's `fault_injected` event."""
 
-    def __init__(self, injected: Event) -> None:
+    def __init__(self, injected: FaultInjected) -> None:
         self.injected = injected
-        self.fault: str = injected["fault"]
-        self.target: int | str = injected["target"]
-        self.t0_ns: int = injected["t_ns"]
+        self.fault = injected["fault"]
+        self.target = injected["target"]
+        self.t0_ns = injected["t_ns"]
         self.settled = False
         self._settled_seq: int | None = None
         self._newest_ns = self.t0_ns
@@ -57,12 +67,12 @@ class FaultTimeline(ABC):
         """When something was seen, by a word for it."""
         self._harmless = ""
         """Why no broker was replaced, if that is certain."""
-        self._controller_before: Mapping[str, int] | None = injected.get("controller") or None
-        self._new_controller: Mapping[str, int] | None = None
-        self._new_coordination_leader: Mapping[str, Any] | None = None
+        self._controller_before = injected.get("controller") or None
+        self._new_controller: Controller | None = None
+        self._new_coordination_leader: CoordinationLeader | None = None
         self._led: dict[str, int] = dict(injected.get("led") or {})
         """The partitions that the target led, and at which leader epoch."""
-        self._moved: dict[str, dict[str, Any]] = {}
+        self._moved: dict[str, MovedLeader] = {}
         """Their new leaders."""
         self._offline: set[str] = set()
         self._clients = ClientImpact(injected)
@@ -70,29 +80,29 @@ class FaultTimeline(ABC):
 
     def feed(self, event: Event) -> bool:
         """Take in one event; whether a stage or the second act has moved on. Cheap for events of no concern."""
-        name, t_ns = event["event"], event["t_ns"]
-        if name == "records_checked" and event.get("fault") == self.fault:
-            self._clients.checked(event)  # the last one comes when everything else is over
-        elif name == "fault_healed" and event["fault"] == self.fault:
-            self._at.setdefault("healed", t_ns)
-        elif name == "fault_injected":
-            self._followed = True
-        elif name in ("group_resumed", "group_stood_still"):
-            # Consumers come later than leaders, also when everything else is over.
-            if t_ns > self.t0_ns and not self._followed:
-                self._clients.group_event(event)
-            return False
+        t_ns = event["t_ns"]
+        match event["event"]:
+            case "records_checked" if event.get("fault") == self.fault:
+                self._clients.checked(event)  # the last one comes when everything else is over
+            case "fault_healed" if event["fault"] == self.fault:
+                self._at.setdefault("healed", t_ns)
+            case "fault_injected":
+                self._followed = True
+            case "group_resumed" | "group_stood_still":
+                # Consumers come later than leaders, also when everything else is over.
+                if t_ns > self.t0_ns and not self._followed:
+                    self._clients.group_event(event)
+                return False
         self._newest_ns = max(self._newest_ns, t_ns)
         if self.over or self._ignores(event):
             return False
         if self._replica_moves.feed(event):
             return True
-        # The methods `on_<event>` are below and in `recovery_stages`, one for each event that matters.
-        handler = getattr(self, f"on_{name}", None)
-        if handler is None or (self.settled and self.recovered):
+        if self.settled and self.recovered:
             return False
         known = self.stages_ns()
-        handler(event, t_ns)
+        if not self._apply(event):
+            return False
         now = self.stages_ns()
         self.settled = self.settled or self._is_settled(now)
         if self.settled and (self._settled_seq is None or self.recovered):
@@ -101,35 +111,45 @@ class FaultTimeline(ABC):
 
     def _ignores(self, event: Event) -> bool:
         """Whether the event was sent before the fault."""
-        return bool(event["t_ns"] < self.t0_ns)
+        return event["t_ns"] < self.t0_ns
 
     def _is_settled(self, now: Stages) -> bool:
         """Whether there is nothing left to wait for."""
         return bool(self._harmless) or now["serving"] is not None
 
-    def on_process_exited(self, event: Event, t_ns: int) -> None:
+    def _apply(self, event: Event) -> bool:
+        """Update the timeline with an event. Return False if events of this type cannot affect the recovery."""
+        match event["event"]:
+            case "process_exited":
+                self._on_process_exited(event)
+            case "controller_elected":
+                self._on_controller_elected(event)
+            case "fault_healed":
+                timeout_ms = self.injected.get("session_timeout_ms")
+                if timeout_ms is None or self.ms(event["t_ns"]) < timeout_ms / 2:
+                    self._on_unnoticed(event["fault"])
+            case "fault_unnoticed" | "fault_recovered":  # recordings of earlier releases have only the latter
+                self._on_unnoticed(event["fault"])
+            case _:
+                return False
+        return True
+
+    def _on_process_exited(self, event: ProcessExited) -> None:
         if event.get("process") == "prober":
             self._clients.prober_ended()
 
-    def on_controller_elected(self, event: Event, t_ns: int) -> None:
-        epoch_before = (self._controller_before or {}).get("epoch", 0)
+    def _on_controller_elected(self, event: ControllerElected) -> None:
+        t_ns = event["t_ns"]
+        epoch_before = self._controller_before["epoch"] if self._controller_before else 0
         if self._new_controller is None and event["controller_epoch"] > epoch_before:
             self._new_controller = {"id": event["broker"], "epoch": event["controller_epoch"]}
             self._at["vacant"] = max(self.t0_ns, t_ns - round(event.get("vacant_ms", 0) * NS_PER_MS))
             self._at["elected"] = t_ns
 
-    def on_fault_healed(self, event: Event, t_ns: int) -> None:
-        timeout_ms = self.injected.get("session_timeout_ms")
-        if timeout_ms is None or self.ms(t_ns) < timeout_ms / 2:
-            self.on_fault_unnoticed(event, t_ns)
-
-    def on_fault_unnoticed(self, event: Event, t_ns: int) -> None:
-        """(3). Recordings from before this event have `fault_recovered` there."""
-        if event["fault"] == self.fault and "healed" in self._at and self.stages_ns()["detected"] is None:
+    def _on_unnoticed(self, fault: str) -> None:
+        if fault == self.fault and "healed" in self._at and self.stages_ns()["detected"] is None:
             self._harmless = "it was over before any broker was replaced"
             self._clients.healed(self._at["healed"])
-
-    on_fault_recovered = on_fault_unnoticed
 
     # --- asking
 
@@ -180,7 +200,7 @@ class FaultTimeline(ABC):
         """certificate, session_timeout, goodbye, or exit (of the coordination server, seen by its parent)."""
         return None if self.stages_ns()["detected"] is None else self._detected_by()
 
-    def events_of(self, events: Iterable[Event]) -> list[Event]:
+    def events_of(self, events: Iterable[_E]) -> list[_E]:
         """The events from this fault to its recovery, and those of the second act after it."""
         first, last = self.injected.get("seq", 0), self._settled_seq
         return [
@@ -190,12 +210,13 @@ class FaultTimeline(ABC):
             and (last is None or event["seq"] <= last or event.get("fault") == self.fault)
         ]
 
-    def report(self, now_ns: int | None = None) -> dict[str, Any]:
+    def report(self, now_ns: int | None = None) -> FaultReport:
         """The `brokerdemo.fault/1` object, with the stages seen so far. What still waits has waited until `now_ns`, or
         until the newest event."""
         injected = self.injected
         seen_ms = {what: self.ms(t_ns) for what, t_ns in self._at.items()}
-        return {
+        clients = self._clients.report(self._newest_ns if now_ns is None else now_ns)
+        report: FaultReport = {
             "schema": SCHEMA,
             "fault": self.fault,
             "kind": injected["kind"],
@@ -217,7 +238,13 @@ class FaultTimeline(ABC):
             "offline": sorted(self._offline),
             "refused": sorted(self._clients.rejected),
             "probed": sorted(self._clients.probed),
-            **self._clients.report(self._newest_ns if now_ns is None else now_ns),
+            "unavailable_ms": clients["unavailable_ms"],
+            "waiting_ms": clients["waiting_ms"],
+            "acked": clients["acked"],
+            "acked_lost": clients["acked_lost"],
+            "unreadable": clients["unreadable"],
+            "duplicates": clients["duplicates"],
+            "groups": clients["groups"],
             "handed_over": self._handed_over(),
             "controller_before": self._controller_before,
             "new_controller": self._new_controller or self._controller_before,
@@ -227,8 +254,11 @@ class FaultTimeline(ABC):
             "session_timeout_ms": injected.get("session_timeout_ms"),
             "conditions": injected.get("conditions"),
             "notes": list(self._notes()),
-            **{field: injected[field] for field in (*DETAILS, "for_ms") if field in injected},
         }
+        report = {**report, **details_of(injected)}
+        if "for_ms" in injected:
+            report["for_ms"] = injected["for_ms"]
+        return report
 
 
 class ReplicaMoves:
@@ -243,21 +273,21 @@ class ReplicaMoves:
     def feed(self, event: Event) -> bool:
         """Take in one event; whether it belongs to these moves."""
         at, t_ns = self._at, event["t_ns"]
-        match event:
-            case {"event": "replica_moves_scheduled", "broker": self._broker, "reason": "broker_lost"} if (
-                at["started"] is None
+        match event["event"]:
+            case "replica_moves_scheduled" if (
+                event["broker"] == self._broker and event.get("reason") == "broker_lost" and at["started"] is None
             ):
                 at["due"] = t_ns + event["in_ms"] * NS_PER_MS
-            case {"event": "broker_registered", "broker": self._broker} if at["started"] is None:
+            case "broker_registered" if event["broker"] == self._broker and at["started"] is None:
                 at["returned"] = t_ns
-            case {"event": "assignment_planned", "reason": "broker_lost", "moves": moves} if (
-                moves and self._broker in event.get("brokers", ())
+            case "assignment_planned" if (
+                event.get("reason") == "broker_lost" and event["moves"] and self._broker in event.get("brokers", ())
             ):
                 at["started"] = at["started"] or t_ns
-                self._moves += moves
+                self._moves += event["moves"]
                 self._moving |= set(event.get("moving", ()))
-            case {"event": "replica_moves_finished", "partitions": moved} if self._moving & set(moved):
-                self._moving -= set(moved)
+            case "replica_moves_finished" if self._moving & set(event["partitions"]):
+                self._moving -= set(event["partitions"])
                 at["finished"] = None if self._moving else t_ns
             case _:
                 return False
@@ -268,8 +298,15 @@ class ReplicaMoves:
         """Nothing was scheduled, or it is done, or the broker returned before it began."""
         return self._at["due"] is None or self._at["finished"] is not None or self._at["returned"] is not None
 
-    def report(self, ms: Callable[[int], float]) -> dict[str, Any] | None:
+    def report(self, ms: Callable[[int], float]) -> ReplicaMovesReport | None:
         """The field `replica_moves` of a fault; None if no move was scheduled."""
         if self._at["due"] is None and self._at["started"] is None:
             return None
-        return {"moves": self._moves, **{f"{name}_ms": None if t is None else ms(t) for name, t in self._at.items()}}
+        at_ms = {name: None if t_ns is None else ms(t_ns) for name, t_ns in self._at.items()}
+        return {
+            "moves": self._moves,
+            "due_ms": at_ms["due"],
+            "returned_ms": at_ms["returned"],
+            "started_ms": at_ms["started"],
+            "finished_ms": at_ms["finished"],
+        }

@@ -8,7 +8,8 @@ import textwrap
 from collections.abc import Callable
 from html import escape
 
-from brokerdemo.observe.fault_chart import JSON, Chart, Stage, chart_of
+from brokerdemo.observe.events import JSON
+from brokerdemo.observe.fault_chart import Chart, Stage, chart_of
 from brokerdemo.observe.visible_text import visible_lines
 
 Paint = Callable[[str, str], str]

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, TypedDict, cast
 
 import trio
 
@@ -45,6 +45,8 @@ from brokerdemo.kafka.api.list_offsets import (
     ListOffsetsTopic,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.observe.event_types import LoadLimited, ProberEvent, RecordsChecked
+from brokerdemo.observe.events import JSON
 from brokerdemo.prober.history import CheckResult, Reading
 from brokerdemo.prober.producer import Schedule, ScheduledProducer
 
@@ -70,6 +72,18 @@ class ProberOptions:
     channel_fd: int
 
 
+class _About(TypedDict, total=False):
+    """The fields that the supervisor wants to have in a `records_checked` event."""
+
+    check: int
+    fault: str
+
+
+class _Waits(TypedDict):
+    unavailable_ms: float
+    waiting_ms: float | None
+
+
 def run(options: ProberOptions) -> int:
     """Write and report until the supervisor ends. Callable in a forked child."""
     trio.run(_process, options)
@@ -80,11 +94,11 @@ async def _process(options: ProberOptions) -> None:
     channel = trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=options.channel_fd)))
     unsent, to_send = trio.open_memory_channel[bytes](EVENTS_MAX)
 
-    def send(message: dict[str, Any]) -> None:
+    def send(message: JSON) -> None:
         unsent.send_nowait(json.dumps(message, separators=(",", ":")).encode() + b"\n")
 
     async with trio.open_nursery() as nursery:
-        prober = Prober(options, nursery, send)
+        prober = Prober(options, nursery, send, reply=send)
         nursery.start_soon(prober.run)
         nursery.start_soon(_listen, channel, prober)
         async for line in to_send:
@@ -106,17 +120,19 @@ async def _listen(channel: trio.SocketStream, prober: "Prober") -> None:
 
 
 class Prober:
-    """The producer with its connections, and the requests of the supervisor. `send` gets events and other answers."""
+    """The producer with its connections, and the requests of the supervisor. `send` gets events, `reply` answers."""
 
     def __init__(
         self,
         options: ProberOptions,
         nursery: trio.Nursery,
-        send: Callable[[dict[str, Any]], object],
+        send: Callable[[ProberEvent], object],
         login: Login = PLAIN_PORT,
+        reply: Callable[[JSON], object] = lambda _reply: None,
     ) -> None:
         self._began_ns = now_ns = time.monotonic_ns()
         self._send = send
+        self._reply = reply
         self._rate_per_s = options.rate_per_s
         self._nursery = nursery
         self._connections = Connections([(host, port) for host, port in options.brokers], CLIENT_ID, nursery, login)
@@ -143,8 +159,12 @@ class Prober:
             now_ns, is_behind = time.monotonic_ns(), producer.skipped > skipped
             if is_behind or was_behind:
                 reached_per_s = round((producer.acked - acked) * 1e9 / (now_ns - began_ns))
-                fields = {"rate_per_s": self._rate_per_s, "reached_per_s": reached_per_s}
-                self._emit(Report("load_limited", now_ns, {**fields, "skipped": producer.skipped - skipped}))
+                self._send(
+                    LoadLimited(
+                        event="load_limited", t_ns=now_ns, source=CLIENT_ID, rate_per_s=self._rate_per_s,
+                        reached_per_s=reached_per_s, skipped=producer.skipped - skipped,
+                    )
+                )  # fmt: skip
             was_behind = is_behind
 
     def ask(self, request: dict[str, Any]) -> None:
@@ -156,19 +176,20 @@ class Prober:
             self._nursery.start_soon(self._grow, request["partitions"])
         elif request["do"] == "acks":
             acks = self._producer.acks(request["since_ns"], time.monotonic_ns())
-            self._send({"number": request["number"], "acks": acks})
+            self._reply({"number": request["number"], "acks": acks})
         elif request["do"] == "check":
             self._nursery.start_soon(self._check, request["since_ns"], request["within_ms"] / 1000, request["about"])
 
     def _emit(self, report: Report) -> None:
-        self._send({"event": report.event, "t_ns": report.t_ns, "source": "prober", **report.fields})
+        event = {"event": report.event, "t_ns": report.t_ns, "source": CLIENT_ID, **report.fields}
+        self._send(cast("ProberEvent", event))
 
     async def _grow(self, partitions: int) -> None:
         with suppress(KafkaError):  # then the new brokers lead nothing that is measured
             await AdminClient(self._connections).create_partitions(self._producer.topic, partitions)
             self._producer.grow(partitions)
 
-    async def _check(self, since_ns: int | None, within_s: float, check_fields: dict[str, Any]) -> None:
+    async def _check(self, since_ns: int | None, within_s: float, check_fields: _About) -> None:
         """Look until nobody waits and everything was read, and report that; and once before, if it takes too long."""
         producer, deadline, reported = self._producer, trio.current_time() + within_s, False
         waits_since_ns = time.monotonic_ns() if since_ns is None else since_ns
@@ -192,7 +213,7 @@ class Prober:
                 producer.unwatch(check_fields.get("fault", ""))
                 return
 
-    def _waits(self, since_ns: int) -> dict[str, float | None]:
+    def _waits(self, since_ns: int) -> _Waits:
         """The longest wait since then, and how long the oldest write waits that is not acknowledged."""
         waiting_ns = self._producer.waiting_ns(since_ns, time.monotonic_ns())
         waited_ns = max(self._producer.waits.longest_ns(since_ns), waiting_ns)
@@ -213,14 +234,16 @@ class Prober:
                 news = replace(self._last, acked=self._last.lost, unreadable=0)
                 self._found.append((time.monotonic_ns(), news))
 
-    def _emit_checked(self, since_ns: int, waits: dict[str, float | None], check_fields: dict[str, Any]) -> None:
+    def _emit_checked(self, since_ns: int, waits: _Waits, check_fields: _About) -> None:
         now_ns = time.monotonic_ns()
         found = CheckResult(acked=self._last.acked - self._last.lost, unreadable=self._last.unreadable)
         for found_ns, news in self._found:
             if found_ns >= since_ns:
                 found.add(news)
-        fields = {
-            **check_fields,
+        fields: RecordsChecked = {
+            "event": "records_checked",
+            "t_ns": now_ns,
+            "source": CLIENT_ID,
             "topic": self._producer.topic,
             "acked": found.acked,
             "lost": found.lost,
@@ -228,14 +251,15 @@ class Prober:
             "duplicates": found.duplicates,
             "reordered": found.reordered,
             "changed": found.changed,
-            **waits,
+            "unavailable_ms": waits["unavailable_ms"],
+            "waiting_ms": waits["waiting_ms"],
             "end_offsets": [history.end_offset for history in self._producer.histories],
             "acks": self._producer.acks(since_ns or now_ns, now_ns),
             "prober_ns": self._began_ns,
         }
         if found.problems:
             fields["problems"] = found.problems
-        self._emit(Report("records_checked", now_ns, fields))
+        self._send(RecordsChecked({**fields, **check_fields}))
 
 
 async def read_back(producer: ScheduledProducer, connections: Connections, within_s: float) -> CheckResult:

@@ -12,6 +12,8 @@ from brokerdemo.kafka.record_batch import Record
 from brokerdemo.prober.history import AckedBatches
 
 NS_PER_S = 1_000_000_000
+CHECK_WITHIN_MS = 10_000
+"""How long a check waits by default for all writes to be acknowledged and readable."""
 WATCHING_PER_S = 250
 """Writes per second while a fault is watched, if the load is lower."""
 BACKLOG_MAX = 100_000

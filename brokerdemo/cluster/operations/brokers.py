@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TypeAlias
 
 import trio
 
@@ -23,22 +23,34 @@ from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
 from brokerdemo.cluster.processes.child import Child
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
+from brokerdemo.cluster.replies import (
+    AddedBroker,
+    AddReply,
+    DownReply,
+    RemoveReply,
+    RestartedBroker,
+    RestartedServer,
+    RestartReply,
+)
 from brokerdemo.cluster.targets import brokers_among
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.controller.placement import plan_moves
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import BrokerRegistered, BrokerUnfenced, ProcessExited
 
 SHARE_SCHEDULED_WITHIN_S = 0.5
 FORGET_WITHIN_S = 5.0
 DRAIN_WITHIN_MS = 120_000.0
+
+Returned: TypeAlias = BrokerRegistered | BrokerUnfenced | ProcessExited
+"""An event that ends the wait for a broker."""
 
 
 # --- registrations
 
 
 async def wait_back(
-    log: EventLog, brokers: Iterable[LocalBroker], since: int, on_back: Callable[[Event], None]
+    log: EventLog, brokers: Iterable[LocalBroker], since: int, on_back: Callable[[Returned], None]
 ) -> None:
     """Wait until each of these brokers is back, and pass on the event after `since` that says so.
 
@@ -64,7 +76,7 @@ async def wait_registered(log: EventLog, brokers: Iterable[LocalBroker], since: 
     by_id = {broker.broker_id: broker for broker in brokers}
     found: dict[int, int] = {}
 
-    def on_back(event: Event) -> None:
+    def on_back(event: Returned) -> None:
         if event["event"] == "process_exited":
             raise start_failed(by_id[event["broker"]], event)
         found[event["broker"]] = event["t_ns"]
@@ -76,7 +88,7 @@ async def wait_registered(log: EventLog, brokers: Iterable[LocalBroker], since: 
 # --- restart
 
 
-async def restart(context: ClusterContext, request: Request) -> Any:
+async def restart(context: ClusterContext, request: Request) -> RestartReply:
     """Stop these processes and start them, and wait until the brokers are in sync. `clean` removes their data.
 
     All brokers stop and start side by side, or one after the other if `rolling`.
@@ -104,22 +116,25 @@ class _Restart:
     request: Request
     within_ms: float
     asked_ns: int = field(default_factory=time.monotonic_ns)
-    done: list[dict[str, Any]] = field(default_factory=list)
+    done: list[RestartedBroker | RestartedServer] = field(default_factory=list)
 
     async def coordination(self, server: CoordinationServer) -> None:
         """Kill the coordination server; the supervisor starts it again by itself, as after any end."""
-        entry: dict[str, Any] = {"process": server.name}
+        fault = None
         if server.alive:
             faults, state = self.context.faults, self.context.coordination.last_known
             fault = faults.inject([server.name], "restart", signal.SIGKILL, state)[0]
             if not await faults.wait([fault], self.within_ms):
                 raise overdue([fault], [fault.report()], self.within_ms)
-            entry |= {"ready_ms": fault.report()["stages_ms"]["serving"], "fault": fault.fault}
+            ready_ms = fault.report()["stages_ms"]["serving"]
         else:
             await server.start(self.context.nursery, again=True)
-            entry["ready_ms"] = server.ready_ms
+            ready_ms = server.ready_ms
         assert server.child is not None
-        self.done.append({**entry, "pid": server.child.pid})
+        entry = RestartedServer(process=server.name, ready_ms=ready_ms, pid=server.child.pid)
+        if fault is not None:
+            entry["fault"] = fault.fault
+        self.done.append(entry)
 
     async def brokers(self, brokers: list[LocalBroker]) -> None:
         """Stop these brokers and start them, side by side. A failed one does not keep the others from starting."""
@@ -149,8 +164,7 @@ class _Restart:
         since = self.context.log.last_seq
         child = await broker.start(self.context.nursery)
         self.context.write_cluster_json()
-        entry: dict[str, Any] = {"broker": broker.broker_id, "pid": child.pid}
-        entry |= {"registered_ms": None, "in_sync_ms": None}
+        entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)
         self.done.append(entry)
         with trio.move_on_after(self.within_ms / 1000):
             registered = await wait_registered(self.context.log, [broker], since)
@@ -176,7 +190,7 @@ class _Restart:
                 "brokerdemo status --wide",
             )
 
-    async def _wait_in_sync(self, broker: LocalBroker, child: Child, entry: dict[str, Any]) -> None:
+    async def _wait_in_sync(self, broker: LocalBroker, child: Child, entry: RestartedBroker) -> None:
         """Note when the broker is in sync. Returns without it if the broker ends before."""
         log = self.context.log
         while child.alive:
@@ -202,7 +216,7 @@ async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Re
 # --- add
 
 
-async def add(context: ClusterContext, request: Request) -> Any:
+async def add(context: ClusterContext, request: Request) -> AddReply:
     """Start further brokers, one after the other. Those that do not register are removed again."""
     count, within_ms = request.whole("brokers", 1, least=1, most=BROKERS_MAX), request.ms("within_ms")
     local = context.brokers.by_id
@@ -217,7 +231,7 @@ async def add(context: ClusterContext, request: Request) -> Any:
     state = await context.coordination.read()
     first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
     brokers = [context.new_broker(broker_id) for broker_id in range(first, first + count)]
-    added: list[dict[str, Any]] = []
+    added: list[AddedBroker] = []
     # A client that leaves now must not leave brokers that are neither started nor removed.
     with trio.CancelScope(shield=True):
         for broker in brokers:
@@ -232,7 +246,7 @@ async def add(context: ClusterContext, request: Request) -> Any:
     return {"added": added}
 
 
-async def _start_new(context: ClusterContext, broker: LocalBroker, within_ms: float) -> dict[str, Any]:
+async def _start_new(context: ClusterContext, broker: LocalBroker, within_ms: float) -> AddedBroker:
     since, began_ns = context.log.last_seq, time.monotonic_ns()
     child = await broker.start(context.nursery)
     context.write_cluster_json()
@@ -251,7 +265,7 @@ async def _start_new(context: ClusterContext, broker: LocalBroker, within_ms: fl
 # --- remove
 
 
-async def remove(context: ClusterContext, request: Request) -> Any:
+async def remove(context: ClusterContext, request: Request) -> RemoveReply:
     """Stop brokers for good and delete their data; `drain` moves their replicas to others first."""
     within_ms, drain = request.ms("within_ms", DRAIN_WITHIN_MS), request.flag("drain")
     if forgotten := _forget_remote(context, request.targets()):
@@ -277,7 +291,7 @@ async def remove(context: ClusterContext, request: Request) -> Any:
             for broker in brokers:
                 broker.remove_data()
                 del local[broker.broker_id]
-                context.log.emit("broker_removed", broker=broker.broker_id)
+                context.log.emit({"event": "broker_removed", "broker": broker.broker_id})
             context.write_cluster_json()
             await _forget_data_directories(context, ids)
     return {"removed": ids}
@@ -358,7 +372,7 @@ def _moves_off(state: ClusterState, ids: frozenset[int]) -> dict[tuple[str, int]
 # --- down
 
 
-async def down(context: ClusterContext, request: Request) -> Any:
+async def down(context: ClusterContext, request: Request) -> DownReply:
     # A client that leaves must not leave half a cluster.
     with trio.CancelScope(shield=True):
         return await context.stop(
@@ -367,3 +381,4 @@ async def down(context: ClusterContext, request: Request) -> Any:
             reason="down",
             on_stopped=lambda name: request.step("stopped", name),
         )
+    raise AssertionError("nothing cancels this scope")

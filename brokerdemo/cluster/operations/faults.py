@@ -7,7 +7,6 @@ or `clients`. Without the second one, a target is cut off from everybody.
 import signal
 import time
 from contextlib import suppress
-from typing import Any
 
 import trio
 
@@ -16,18 +15,20 @@ from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.fault_injection import DELAY_MS_MAX, FOR_MS_MAX, SIGNALS, overdue
-from brokerdemo.cluster.operations.brokers import wait_back
+from brokerdemo.cluster.operations.brokers import Returned, wait_back
 from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT
+from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply
 from brokerdemo.cluster.targets import Target, brokers_among
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import FaultCause
+from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT
 from brokerdemo.observe.timeline import FaultTimeline
 
 
-async def targets(context: ClusterContext, request: Request) -> Any:
+async def targets(context: ClusterContext, request: Request) -> JSON:
     state, _fresh = await context.coordination.read_or_last_known()
     return {"targets": context.candidates(state).valid()}
 
@@ -35,7 +36,7 @@ async def targets(context: ClusterContext, request: Request) -> Any:
 # --- signals
 
 
-async def kill(context: ClusterContext, request: Request) -> Any:
+async def kill(context: ClusterContext, request: Request) -> FaultsReply:
     name = request.text("signal", "KILL").upper().removeprefix("SIG")
     if name not in SIGNALS:
         raise ClusterError(
@@ -70,7 +71,7 @@ async def _kill_with_damage(
             f"brokerdemo kill leader --{damage}",
         )  # fmt: skip
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000):
-        fields = {target: {"damage": damage} for target in targets}
+        fields = {target: FaultCause(damage=damage) for target in targets}
         faults = context.faults.inject(targets, "kill", signal.SIGKILL, state, fields=fields)
         with trio.CancelScope(shield=True):  # a client that leaves must not leave half of the damage
             for broker in ids:
@@ -78,7 +79,7 @@ async def _kill_with_damage(
     return faults
 
 
-async def pause(context: ClusterContext, request: Request) -> Any:
+async def pause(context: ClusterContext, request: Request) -> FaultsReply:
     for_ms = request.whole("for_ms", most=FOR_MS_MAX)
     targets, state = await _find_live(context, request)
     faults = context.faults.inject(targets, "pause", signal.SIGSTOP, state, for_ms=for_ms)
@@ -103,9 +104,7 @@ async def _resume_after(context: ClusterContext, target: Target, fault: FaultTim
     context.faults.resume(target, fault)
 
 
-async def _report(
-    context: ClusterContext, request: Request, faults: list[FaultTimeline], *, wait: bool
-) -> dict[str, Any]:
+async def _report(context: ClusterContext, request: Request, faults: list[FaultTimeline], *, wait: bool) -> FaultsReply:
     """The reports of these faults; if the client wants to `wait`, once the cluster has recovered from them."""
     ensemble = context.ensemble
     for fault in faults:
@@ -147,12 +146,12 @@ async def _report_take_over(context: ClusterContext, fault: FaultTimeline, other
                 break  # a new session is a txn, so the others are a quorum
     while not fault.settled:
         if all(b.registered for b in context.brokers.by_id.values() if b.alive and not b.paused):
-            context.log.emit("coordination_taken_over", process=fault.target, fault=fault.fault)
+            context.log.emit({"event": "coordination_taken_over", "process": str(fault.target), "fault": fault.fault})
             return
         await context.log.wait_change()
 
 
-async def resume(context: ClusterContext, request: Request) -> Any:
+async def resume(context: ClusterContext, request: Request) -> ResumeReply:
     targets, _state = await context.find_targets(request.targets())
     if "all" in request.targets() and context.embedded:
         targets += [server.name for server in context.coordination_servers]  # so that nothing stays paused
@@ -170,14 +169,14 @@ async def resume(context: ClusterContext, request: Request) -> Any:
         if isinstance(process, LocalBroker) and not process.registered:
             lost[process.broker_id] = process
             faults += [fault.fault] if fault is not None else []
-    fenced: dict[str, dict[str, float]] = {}
+    fenced: dict[str, Reregistered] = {}
 
-    def on_back(event: Event) -> None:
+    def on_back(event: Returned) -> None:
         del lost[event["broker"]]
         if event["event"] == "broker_registered":
             fenced[str(event["broker"])] = {"registered_ms": round((event["t_ns"] - sent_ns) / 1e6, 3)}
 
-    result = {"resumed": resumed, "faults": faults, "fenced": fenced}
+    result: ResumeReply = {"resumed": resumed, "faults": faults, "fenced": fenced}
     if request.flag("wait", True) and lost:
         within_ms = request.ms("within_ms")
         with trio.move_on_after(within_ms / 1000):
@@ -191,11 +190,11 @@ async def resume(context: ClusterContext, request: Request) -> Any:
 # --- faults of links and disks, which last
 
 
-async def cut(context: ClusterContext, request: Request) -> Any:
+async def cut(context: ClusterContext, request: Request) -> FaultsReply:
     return await _begin_on_links(context, request, {})
 
 
-async def slow(context: ClusterContext, request: Request) -> Any:
+async def slow(context: ClusterContext, request: Request) -> FaultsReply:
     delay_ms = request.whole("delay_ms", least=1, most=DELAY_MS_MAX)
     if delay_ms is None:
         raise ClusterError(Code.USAGE, "slow needs delay_ms", "", "brokerdemo slow 1 2 50ms")
@@ -203,7 +202,7 @@ async def slow(context: ClusterContext, request: Request) -> Any:
     return await _begin_on_links(context, request, {"delay_ms": delay_ms, "jitter_ms": jitter_ms})
 
 
-async def disk(context: ClusterContext, request: Request) -> Any:
+async def disk(context: ClusterContext, request: Request) -> FaultsReply:
     kind = request.text("kind")
     delay_ms = request.whole("delay_ms", least=1, most=DELAY_MS_MAX)
     if f"disk {kind}" not in KINDS or (kind == "slow") != (delay_ms is not None):
@@ -213,18 +212,18 @@ async def disk(context: ClusterContext, request: Request) -> Any:
         )  # fmt: skip
     for_ms = request.whole("for_ms", most=FOR_MS_MAX)
     targets, state = await context.find_fault_targets(request.targets())
-    fields = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}
+    fields: FaultCause = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}
     faults = await context.faults.begin("disk", dict.fromkeys(targets, fields), state, for_ms)
     return {"faults": [fault.report() for fault in faults]}
 
 
-async def heal(context: ClusterContext, request: Request) -> Any:
+async def heal(context: ClusterContext, request: Request) -> HealReply:
     names = [str(name) for name in request.targets("faults")] if request.get("faults") is not None else None
     others = None if names is None else [name for name in names if name not in context.request_faults]
     return {"healed": await context.faults.heal(others) + await context.request_faults.heal(names)}
 
 
-async def _begin_on_links(context: ClusterContext, request: Request, fields: dict[str, Any]) -> Any:
+async def _begin_on_links(context: ClusterContext, request: Request, fields: FaultCause) -> FaultsReply:
     for_ms, kind = request.whole("for_ms", most=FOR_MS_MAX), request.verb
     targets, state = await _find_ends(context, request.targets())
     peers = (await _find_ends(context, request.targets("peers")))[0] if request.get("peers") is not None else []
@@ -245,7 +244,7 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: dic
             )
         everybody: list[Target] = [*brokers, *servers, CLIENTS]
         peers = [other for other in everybody if other not in targets]
-    links: dict[Target, dict[str, Any]] = {}
+    links: dict[Target, FaultCause] = {}
     for target in targets:
         known = [peer for peer in peers if peer != target and (peer != CLIENTS or not isinstance(target, str))]
         if not known:
@@ -264,7 +263,9 @@ async def _find_ends(context: ClusterContext, texts: list[str | int]) -> tuple[l
     if not rest:
         return [CLIENTS], context.coordination.last_known
     targets, state = await context.find_fault_targets(rest)
-    return targets + [CLIENTS] * (CLIENTS in pieces), state
+    if CLIENTS in pieces:
+        targets.append(CLIENTS)
+    return targets, state
 
 
 def _text(targets: list[Target]) -> str:

@@ -6,7 +6,6 @@ broker that was away would lead nothing that the prober writes to, and its next 
 
 import time
 from contextlib import suppress
-from typing import Any
 
 import coordination
 from brokerdemo import znodes
@@ -14,9 +13,13 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.event_log import FellBehindError
 from brokerdemo.cluster.operations import topics
-from brokerdemo.cluster.processes.prober import CHECK_WITHIN_MS, TOPIC, TOPIC_CONFIG
+from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
+from brokerdemo.cluster.replies import AcksReply
 from brokerdemo.cluster.up_options import LOAD_PER_S_MAX
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.observe.event_types import RecordsChecked
+from brokerdemo.observe.events import JSON
+from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 LAST_CHECK_WITHIN_MS = 1_000
 
@@ -61,9 +64,9 @@ async def _spread_leaders(context: ClusterContext) -> None:
         context.prober.serve_brokers(len(context.brokers.by_id))
         state, _fresh = await context.coordination.read_or_last_known()
         led_by_others = frozenset(
-            key
-            for key, partition in state.partitions.items()
-            if key[0] == TOPIC and partition.replicas[0] in partition.isr and partition.leader != partition.replicas[0]
+            (topic, number)
+            for (topic, number), partition in state.partitions.items()
+            if topic == TOPIC and partition.replicas[0] in partition.isr and partition.leader != partition.replicas[0]
         )
         if led_by_others:
             with suppress(ClusterError):  # without the service there is no election
@@ -76,8 +79,10 @@ async def _spread_leaders(context: ClusterContext) -> None:
                         continue
         with suppress(FellBehindError):  # the znodes are read again in any case
             async for record in log.follow(seen):
-                name, topic = record.event["event"], record.event.get("topic")
-                if name == "broker_registered" or (name == "isr_changed" and topic == TOPIC):
+                event = record.event
+                if event["event"] == "broker_registered":
+                    break
+                if event["event"] == "isr_changed" and event["topic"] == TOPIC:
                     break
 
 
@@ -88,7 +93,7 @@ async def _partitions_of(context: ClusterContext, topic: str) -> int:
     return sum(1 for name, _ in state.partitions if name == topic)
 
 
-async def load(context: ClusterContext, request: Request) -> Any:
+async def load(context: ClusterContext, request: Request) -> JSON:
     rate_per_s, topic = request.whole("rate_per_s", 0, most=LOAD_PER_S_MAX), request.text("topic", TOPIC)
     since = context.log.last_seq
     await change(context, rate_per_s, topic)
@@ -99,12 +104,12 @@ async def load(context: ClusterContext, request: Request) -> Any:
     return {"topic": topic, "rate_per_s": rate_per_s}
 
 
-async def check(context: ClusterContext, request: Request) -> Any:
+async def check(context: ClusterContext, request: Request) -> RecordsChecked:
     since_ns = request.whole("since_ns")
     within_ms = request.ms("within_ms", CHECK_WITHIN_MS)
     return await context.prober.check(since_ns, within_ms)
 
 
-async def acks(context: ClusterContext, request: Request) -> Any:
+async def acks(context: ClusterContext, request: Request) -> AcksReply:
     since_ns = request.whole("since_ns", time.monotonic_ns())
     return {"since_ns": since_ns, "partitions": await context.prober.acks(since_ns)}

@@ -1,17 +1,17 @@
 """The requests `on`, which arms a request fault, and `strikes`, which waits for its strikes."""
 
 import os
-from typing import Any
 
 import trio
 
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.replies import ActiveFault, FaultsReply
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import Point, Rule
 
 
-async def on(context: ClusterContext, request: Request) -> Any:
+async def on(context: ClusterContext, request: Request) -> ActiveFault:
     """Arm a request fault."""
     try:
         point = Point.parse(request.text("at"))
@@ -28,7 +28,7 @@ async def on(context: ClusterContext, request: Request) -> Any:
     return await context.request_faults.arm(rule, pid)
 
 
-async def strikes(context: ClusterContext, request: Request) -> Any:
+async def strikes(context: ClusterContext, request: Request) -> FaultsReply:
     """Return the faults of a rule's strikes, once there are `at_least` so many."""
     with trio.move_on_after(request.ms("within_ms") / 1000):
         return {

@@ -15,8 +15,10 @@ from brokerdemo import znodes
 from brokerdemo.broker.settings_watch import BusyZnodeError, change_config, read_config
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
+from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.observe.events import JSON
 from brokerdemo.settings.definitions import BROKER_RACK, SESSION_TIMEOUT_MS, SETTINGS
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
@@ -24,7 +26,7 @@ from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, S
 ANSWER_WITHIN_MS = 10_000
 
 
-async def config_get(context: ClusterContext, request: Request) -> Any:
+async def config_get(context: ClusterContext, request: Request) -> ConfigGetReply:
     """Every setting of a scope with its value, default and source; with `key` only that one."""
     scope, key = request.text("scope", CLUSTER), request.text("key", "")
     znode, kind = znode_of(scope), scope.partition(":")[0]
@@ -59,7 +61,7 @@ async def _in_force(context: ClusterContext, zk: coordination.Client, scope: str
     return Settings.of(start, by_znode, broker)
 
 
-def _described(setting: Setting[Any], settings: Settings, scope: str, topic: str) -> dict[str, Any]:
+def _described(setting: Setting[Any], settings: Settings, scope: str, topic: str) -> SettingValue:
     value, source = settings.find(setting, topic)
     if source == "start":
         source = "brokerdemo up" if value != setting.default else "default"
@@ -71,7 +73,7 @@ def _described(setting: Setting[Any], settings: Settings, scope: str, topic: str
     }  # fmt: skip
 
 
-async def config_set(context: ClusterContext, request: Request) -> Any:
+async def config_set(context: ClusterContext, request: Request) -> ConfigSetReply:
     """Without `check` the settings are written whatever they are, as any ZooKeeper client can do it."""
     scope, asked = request.text("scope"), request.mapping("settings", required=True)
     within_ms = request.ms("within_ms", ANSWER_WITHIN_MS)
@@ -98,8 +100,8 @@ async def _check_timing(context: ClusterContext, scope: str, wanted: Mapping[str
 
 
 async def _change(
-    context: ClusterContext, scope: str, settings: Mapping[str, str | None], within_ms: float
-) -> dict[str, Any]:
+    context: ClusterContext, scope: str, settings: dict[str, str | None], within_ms: float
+) -> ConfigSetReply:
     """Write settings, None removes one, and wait until every live broker of this host has applied them.
 
     `rejected` has what brokers say to settings that were written without `checked`.
@@ -110,27 +112,37 @@ async def _change(
     async with context.coordination.client("config set") as zk:
         stat, written_ns = await _write(zk, znode, settings)
     context.log.emit(
-        "config_written", t_ns=written_ns, znode=znode, settings=settings, scope=scope,
-        version=stat.version, mzxid=stat.mzxid,
-    )  # fmt: skip
+        {
+            "event": "config_written",
+            "t_ns": written_ns,
+            "znode": znode,
+            "settings": settings,
+            "scope": scope,
+            "version": stat.version,
+            "mzxid": stat.mzxid,
+        }
+    )
     waited = {m.broker_id for m in context.brokers.by_id.values() if m.alive and not m.paused and m.registered}
     if scope.startswith("broker:"):
         waited &= {int(scope.partition(":")[2])}
-    applied: dict[int, dict[str, Any]] = {}
-    rejected: list[dict[str, Any]] = []
+    applied: dict[int, AppliedSetting] = {}
+    rejected: list[RejectedSetting] = []
     with trio.move_on_after(within_ms / 1000):
         records = context.log.follow(since)
         while waited - applied.keys():
             event = (await anext(records)).event
-            if event.get("znode") != znode or event.get("mzxid", 0) < stat.mzxid or "broker" not in event:
+            if event["event"] not in ("config_applied", "config_rejected"):
                 continue
-            answer = {"broker": event["broker"], "delay_ms": round((event["t_ns"] - written_ns) / 1e6, 3)}
+            if event["znode"] != znode or event.get("mzxid", 0) < stat.mzxid:
+                continue
+            broker, delay_ms = event["broker"], round((event["t_ns"] - written_ns) / 1e6, 3)
             if event["event"] == "config_applied":
-                applied.setdefault(event["broker"], answer)
-            elif event["event"] == "config_rejected":
+                applied.setdefault(broker, {"broker": broker, "delay_ms": delay_ms})
+            else:
                 # With `check`, another client wrote this one; it stands beside those that were asked for.
-                rejected.append({**answer, **{k: event.get(k) for k in ("key", "value", "reason")}})
-    result = {
+                key, value, reason = event["key"], event["value"], event["reason"]
+                rejected.append({"broker": broker, "delay_ms": delay_ms, "key": key, "value": value, "reason": reason})
+    result: ConfigSetReply = {
         "scope": scope, "znode": znode, "version": stat.version, "settings": settings,
         "applied": [applied[b] for b in sorted(applied)], "rejected": rejected,
     }  # fmt: skip
@@ -164,15 +176,16 @@ async def _write(
         raise ClusterError(Code.CONFLICT, str(error), "", "try again later") from None
 
 
-async def config_watch(context: ClusterContext, request: Request) -> Any:
+async def config_watch(context: ClusterContext, request: Request) -> JSON:
     """Stream the settings of a scope now and after each change, until the client leaves."""
     scope = request.text("scope", CLUSTER)
     znode = znode_of(scope)
     async with context.coordination.client("config watch") as zk, zk.watch_data(znode) as changes:
         async for found in changes:
+            value, stat = found or (b"", None)
             try:
-                config = dict(znodes.Config.decode(found[0], znode).config) if found and found[0] else {}
-                fields: dict[str, Any] = {"config": config, "version": found[1].version if found else None}
+                config = dict(znodes.Config.decode(value, znode).config) if value else {}
+                fields: dict[str, Any] = {"config": config, "version": None if stat is None else stat.version}
             except znodes.ZnodeValueError as error:
                 fields = {"error": str(error)}
             event = {"event": "config", "t_ns": time.monotonic_ns(), "source": "supervisor", "znode": znode}

@@ -6,7 +6,6 @@
 import os
 import time
 from collections import Counter
-from typing import Any
 
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
@@ -15,11 +14,12 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
 from brokerdemo.cluster.processes.prober import TOPIC
+from brokerdemo.cluster.replies import BrokerState, BrokerStatus, MemberStatus, PingReply, ScheduledMove, Status
 
 STATUS_SCHEMA = "brokerdemo.status/1"
 
 
-async def ping(context: ClusterContext, request: Request) -> Any:
+async def ping(context: ClusterContext, request: Request) -> PingReply:
     return {
         "cluster": context.options.name,
         "pid": os.getpid(),
@@ -28,13 +28,13 @@ async def ping(context: ClusterContext, request: Request) -> Any:
     }
 
 
-async def status(context: ClusterContext, request: Request) -> Any:
+async def status(context: ClusterContext, request: Request) -> Status:
     last_seq = context.log.last_seq  # from before the read, so that a client can wait for changes after this state
     state, fresh = await context.coordination.read_or_last_known()
     state = as_served(context, state, fresh)
     controller, last, prober = state.controller, context.fault_registry.last, context.prober.running
     servers = {server.name: _coordination(server) for server in context.coordination_servers}
-    found: dict[str, Any] = {
+    found: Status = {
         "schema": STATUS_SCHEMA,
         "cluster": context.options.name,
         "uptime_ms": context.uptime_ms(),
@@ -45,7 +45,9 @@ async def status(context: ClusterContext, request: Request) -> Any:
             "pid": next((one["pid"] for one in servers.values() if one["pid"]), None),
             "members": {} if context.ensemble is None else servers,
         },
-        "controller": {"id": controller[0], "epoch": controller[1]} if controller else {"id": None, "epoch": None},
+        "controller": {"id": controller.broker, "epoch": controller.epoch}
+        if controller
+        else {"id": None, "epoch": None},
         "brokers": _brokers(context, state, fresh),
         "topics": state.topics_json(),
         "replica_moves_due": _replica_moves_due(context, state),
@@ -77,7 +79,7 @@ async def status(context: ClusterContext, request: Request) -> Any:
     return found
 
 
-def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[dict[str, Any]]:
+def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[ScheduledMove]:
     """Return the scheduled moves that will move something.
 
     The controller schedules a check for every broker that joins without replicas, as all brokers of a new cluster do.
@@ -92,22 +94,22 @@ def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[dic
     ]
 
 
-def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[dict[str, Any]]:
+def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[BrokerStatus]:
     local, remote = context.brokers.by_id, context.remote_brokers.seen
     options, users = context.options, state.users()
     found = []
     for broker_id in sorted(local.keys() | state.workers.keys() | remote.keys()):
         broker, registration = local.get(broker_id), state.workers.get(broker_id)
-        worker = registration[0] if registration else remote.get(broker_id)
+        worker = registration.worker if registration else remote.get(broker_id)
         child = None if broker is None else broker.running
         its_state = state_of(broker, registration is not None if fresh else None)
-        entry: dict[str, Any] = {
+        entry: BrokerStatus = {
             "id": broker_id,
             "state": its_state,
             "pid": None if child is None else child.pid,
             "host": worker.host if worker else (options.advertise or options.host),
             "port": worker.port if worker else (broker.port if broker else 0),
-            "epoch": registration[1] if registration else None,
+            "epoch": registration.epoch if registration else None,
             "rack": worker.rack if worker else (broker.options.get("rack", "") if broker else ""),
             "leads": len(users.led_by(broker_id)),
             "follows": 0 if its_state == "dead" else len(users.followed_by(broker_id)),
@@ -132,15 +134,17 @@ def as_served(context: ClusterContext, state: ClusterState, fresh: bool) -> Clus
     return state.led_only_by({broker for broker, found in states.items() if found in ("live", "paused")})
 
 
-def _coordination(server: CoordinationServer) -> dict[str, Any]:
+def _coordination(server: CoordinationServer) -> MemberStatus:
     child = server.running
     if child is None:
         return {"state": "dead", "pid": None}
-    role = {"role": server.role, "epoch": server.epoch} if server.role else {}
-    return {"state": "paused" if child.stopped else "live", "pid": child.pid, **role}
+    member: MemberStatus = {"state": "paused" if child.stopped else "live", "pid": child.pid}
+    if server.role:
+        member |= {"role": server.role, "epoch": server.epoch}
+    return member
 
 
-def state_of(broker: LocalBroker | None, registered: bool | None) -> str:
+def state_of(broker: LocalBroker | None, registered: bool | None) -> BrokerState:
     """`live`, `suspect`, `paused` or `dead`. `registered` is None when the znodes cannot be read now.
 
     A broker is suspect while its process and its registration disagree: it runs and is not registered (it is starting

@@ -19,6 +19,7 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.operations.settings import ANSWER_WITHIN_MS, checked
 from brokerdemo.cluster.operations.status import as_served
+from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopic, RebalanceReply, TopicsReply
 from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.errors import ClusterError, Code
@@ -69,7 +70,7 @@ async def create(
             raise ClusterError(
                 Code.CONFLICT, f"{there} {name} exists already", "", f"brokerdemo topics describe {name}"
             ) from None
-    context.log.emit("topic_created", topic=name, partitions=partitions, rf=rf)
+    context.log.emit({"event": "topic_created", "topic": name, "partitions": partitions, "rf": rf})
 
 
 async def wait_led(context: ClusterContext, name: str, partitions: int, since: int) -> None:
@@ -101,7 +102,7 @@ async def wait_led(context: ClusterContext, name: str, partitions: int, since: i
                 note_leader(record.event["partition"])
 
 
-async def topics_create(context: ClusterContext, request: Request) -> Any:
+async def topics_create(context: ClusterContext, request: Request) -> CreatedTopic:
     name = request.text("name")
     partitions = request.whole("partitions", 6, least=1)
     rf = request.whole("rf", 3, least=1, most=200)
@@ -113,7 +114,7 @@ async def topics_create(context: ClusterContext, request: Request) -> Any:
         await wait_led(context, name, partitions, since)
     state = (await context.coordination.read_or_last_known())[0]
     ms = round((time.monotonic_ns() - began_ns) / 1e6, 3)
-    result = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
+    result: CreatedTopic = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
     if scope.cancelled_caught:
         raise ClusterError(
             Code.TIMED_OUT, f"topic {name} is created, but not all of it is led within {within_ms:.0f} ms",
@@ -122,11 +123,11 @@ async def topics_create(context: ClusterContext, request: Request) -> Any:
     return result
 
 
-async def topics_list(context: ClusterContext, request: Request) -> Any:
+async def topics_list(context: ClusterContext, request: Request) -> TopicsReply:
     return {"topics": as_served(context, await context.coordination.read(), True).topics_json()}
 
 
-async def topics_describe(context: ClusterContext, request: Request) -> Any:
+async def topics_describe(context: ClusterContext, request: Request) -> DescribedTopic:
     name = request.text("name")
     state = await context.coordination.read()
     if name not in state.topics:
@@ -137,7 +138,7 @@ async def topics_describe(context: ClusterContext, request: Request) -> Any:
     return {"name": name, "partitions": partitions, "config": dict(config.config)}
 
 
-async def topics_delete(context: ClusterContext, request: Request) -> Any:
+async def topics_delete(context: ClusterContext, request: Request) -> DeletedTopic:
     """Have the controller delete a topic, and wait until it is gone."""
     name, within_ms = request.text("name"), request.ms("within_ms", ANSWER_WITHIN_MS)
     state = await context.coordination.read()
@@ -168,7 +169,7 @@ def no_topic(name: str, known: list[str]) -> ClusterError:
     )
 
 
-async def topics_rebalance(context: ClusterContext, request: Request) -> Any:
+async def topics_rebalance(context: ClusterContext, request: Request) -> RebalanceReply:
     """Ask the controller for an even spread of replicas and leaders, and wait until every move is complete."""
     within_ms = request.ms("within_ms", REBALANCE_WITHIN_MS)
     before = (await context.coordination.read()).partitions
@@ -191,7 +192,7 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Any:
             "the controller goes on with it", "brokerdemo status --wide",
         )  # fmt: skip
     changed = {
-        partition_name(*key): p.replicas
+        partition_name(*key): list(p.replicas)
         for key, p in sorted(partitions.items())
         if key in before and p.replicas != before[key].replicas
     }

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -26,7 +26,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.child import Child, ForkServer, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import Event, LostBy, ProcessExited
 from brokerdemo.observe.fault_kinds import LOSE_DISK
 
 RETRY_AFTER_S = 0.2
@@ -46,7 +46,7 @@ class _Run:
         self.loss_reported = False
         """A controller has reported `broker_lost` for this process."""
 
-    def lost_by(self) -> str:
+    def lost_by(self) -> LostBy:
         """What ended the session of this process, as far as this host knows."""
         if self.child.told_to_go or self.says_goodbye:
             return "goodbye"
@@ -108,7 +108,13 @@ class LocalBroker(Process):
         self.child = child
         self.registered = False
         self._brokers.log.emit(
-            "process_started", process=self.name, broker=self.broker_id, pid=child.pid, port=self.port
+            {
+                "event": "process_started",
+                "process": self.name,
+                "broker": self.broker_id,
+                "pid": child.pid,
+                "port": self.port,
+            }
         )
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(channel))
         nursery.start_soon(read_lines, stream, partial(self._handle_line, run, nursery))
@@ -148,7 +154,7 @@ class LocalBroker(Process):
         child.close()
         if self.child is child:
             self.registered = False
-        child.report_end(self._brokers.log, self.name, broker=self.broker_id)
+        self._brokers.log.emit(child.exit_event(self.name) | {"broker": self.broker_id})
 
     async def _close_session(self, run: _Run) -> None:
         """Close the session of a dead process with its certificate.
@@ -178,15 +184,17 @@ class LocalBroker(Process):
             if run.child.told_to_go:
                 return  # the broker has closed its session itself, as it does after SIGTERM
         self._brokers.log.emit(
-            "session_closed",
-            t_ns=done_ns,
-            broker=self.broker_id,
-            certainty="proven",
-            outcome=outcome.value,
-            ms=round((done_ns - began_ns) / 1e6, 3),
+            {
+                "event": "session_closed",
+                "t_ns": done_ns,
+                "broker": self.broker_id,
+                "certainty": "proven",
+                "outcome": outcome.value,
+                "ms": round((done_ns - began_ns) / 1e6, 3),
+            }
         )
 
-    def note_loss(self) -> str:
+    def note_loss(self) -> LostBy:
         """Note that a controller has reported this broker as lost; what ended its session."""
         if self.alive and not self.paused and self._previous is not None:
             previous, self._previous = self._previous, None
@@ -212,7 +220,7 @@ class LocalBroker(Process):
                 if not run.child.alive:  # it died before this line was read
                     nursery.start_soon(self._close_session, run)
                 return
-            event: Event = {**message, "event": str(message["event"]), "t_ns": int(message["t_ns"])}
+            event = cast("Event", {**message, "event": str(message["event"]), "t_ns": int(message["t_ns"])})
         except (ValueError, KeyError, TypeError):
             # Its content may be a password.
             print(f"{self.name} sent {len(line)} bytes that are no event", file=sys.stderr)
@@ -325,7 +333,7 @@ def being_changed(broker: LocalBroker) -> ClusterError:
     )
 
 
-def start_failed(broker: LocalBroker, exited: Event) -> ClusterError:
+def start_failed(broker: LocalBroker, exited: ProcessExited) -> ClusterError:
     """The error for a broker that ended while starting, from its `process_exited` event."""
     code, signum = exited.get("code"), exited.get("signal")
     if signum is not None or code == 0:

@@ -16,11 +16,11 @@ from typing import Any
 
 import trio
 
-from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.targets import Target
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.observe.event_types import ProcessExited
 
 FDS_MAX = 8
 
@@ -109,13 +109,18 @@ class Child:
             await self.reaped.wait()
         return self.code
 
-    def report_end(self, log: EventLog, process: str, **fields: Any) -> None:
-        """Emit `process_exited`, after `wait_reaped`. Its fields say how the process ended."""
-        how: dict[str, Any] = {"code": self.code}
+    def exit_event(self, process: str) -> ProcessExited:
+        """Return the event that says how the process ended. Call `wait_reaped` first."""
+        event = ProcessExited(
+            event="process_exited", process=process, pid=self.pid, certainty="proven", expected=self.expected_end
+        )
+        if self.ended_ns is not None:
+            event["t_ns"] = self.ended_ns
         if self.code is not None and self.code < 0:
-            how = {"signal": signal.Signals(-self.code).name}
-        fields |= {"pid": self.pid, "certainty": "proven", "expected": self.expected_end}
-        log.emit("process_exited", t_ns=self.ended_ns, process=process, **fields, **how)
+            event["signal"] = signal.Signals(-self.code).name
+        else:
+            event["code"] = self.code
+        return event
 
     def close(self) -> None:
         if self._pidfd is not None:

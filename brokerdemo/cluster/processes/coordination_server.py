@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, cast
 
 import trio
 
@@ -23,7 +23,7 @@ from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.targets import COORDINATION, Coordination
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import ELECTION_EVENTS, Event
+from brokerdemo.observe.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
 from coordination.ports import check_free
 
 QUORUM_PORTS, ELECTION_PORTS = 100, 200
@@ -215,7 +215,7 @@ class CoordinationServer(Process):
             raise
         finally:
             os.close(ready_write)
-        self._brokers.log.emit("process_started", process=self.name, pid=child.pid, port=self.port)
+        self._brokers.log.emit({"event": "process_started", "process": self.name, "pid": child.pid, "port": self.port})
         if self._brokers.stopping:
             child.send(signal.SIGKILL)  # `stop` may have looked for a child before there was one
         answered = trio.Event()
@@ -236,12 +236,14 @@ class CoordinationServer(Process):
         nursery.start_soon(self._watch_end, child, nursery)
         self._brokers.connect = self.connect
         self._brokers.service_up.set()
-        fields: dict[str, Any] = {"restart": True} if again else {}
-        if self._ensemble is not None:
-            fields["process"] = self.name
-        self._brokers.log.emit(
-            "coordination_started", connect=self.connect, mode="embedded", ms=round(self.ready_ms, 3), **fields
+        started = CoordinationStarted(
+            event="coordination_started", connect=self.connect, mode="embedded", ms=round(self.ready_ms, 3)
         )
+        if again:
+            started["restart"] = True
+        if self._ensemble is not None:
+            started["process"] = self.name
+        self._brokers.log.emit(started)
 
     async def _read(self, fd: int, answered: trio.Event) -> None:
         """Read what the process writes until it ends. `answered` is set when it serves clients, or has ended."""
@@ -264,7 +266,7 @@ class CoordinationServer(Process):
         name = f"coordination_{logged['event']}"
         if self._ensemble is None or name not in ELECTION_EVENTS:
             return
-        event: Event = {"event": name, "t_ns": logged["t_ns"], "source": self.name, "process": self.name}
+        event: dict[str, Any] = {"event": name, "t_ns": logged["t_ns"], "source": self.name, "process": self.name}
         if "leader" in logged:
             event["leader"] = member(logged["leader"])
         if "zxid" in logged:
@@ -272,7 +274,7 @@ class CoordinationServer(Process):
         event |= {field: logged[field] for field in ("epoch", "round", "reason") if field in logged}
         self.role = _ROLES.get(logged["event"], "looking")
         self.epoch = event["epoch"] if self.role != "looking" else self.epoch
-        self._brokers.log.append(event)
+        self._brokers.log.append(cast("ElectionEvent", event))
 
     async def stop(self, *, grace_s: float) -> bool:
         """Stop the process (`Child.stop`) and wait for a start that is under way; whether there was one to stop."""
@@ -298,7 +300,7 @@ class CoordinationServer(Process):
         code = await child.wait_reaped()
         child.close()
         self._disk_failed = code == EXIT_STORAGE
-        child.report_end(self._brokers.log, self.name)
+        self._brokers.log.emit(child.exit_event(self.name))
         return code
 
     async def _restart(self, nursery: trio.Nursery) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from brokerdemo.cluster.targets import Target
-from brokerdemo.observe.events import Event
+from brokerdemo.observe.event_types import FaultInjected
 from coordination.faults import sockets as network
 
 CLIENTS: Final = "clients"
@@ -36,7 +36,7 @@ _Delay: TypeAlias = tuple[float, float]
 _NONE: Final = (0.0, 0.0)
 
 
-def network_rows(faults: Iterable[Event], ports: Mapping[Target, Sequence[int]]) -> dict[Target, Any]:
+def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequence[int]]) -> dict[Target, Any]:
     """The part `network` of the table. `ports` has every broker and coordination server.
 
     A fault is an event `fault_injected` with a `target`, its `peers`, a `direction` and a `delay_ms`; without a delay

@@ -17,13 +17,12 @@ from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
-from brokerdemo.observe.events import Event
-from brokerdemo.prober.producer import WATCHING_PER_S
+from brokerdemo.observe.event_types import Ack, RecordsChecked
+from brokerdemo.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S
 
 TOPIC = PROBER_TOPIC
 TOPIC_CONFIG = {"segment.bytes": "524288", "retention.bytes": "1048576"}
 """At most about 1.5 MiB on the disk for each replica."""
-CHECK_WITHIN_MS = 10_000
 AFTER_FAULT_WITHIN_MS = 1_000
 """A partition may be offline after a fault; `kill` does not wait for the return of its replicas."""
 RESTART_AFTER_S = 0.2
@@ -47,7 +46,7 @@ class ProberProcess(Process):
         self._socket: socket.socket | None = None
         self._checks = 0
         self._asked = 0
-        self._answers: dict[int, list[Any] | None] = {}
+        self._answers: dict[int, list[list[Ack]] | None] = {}
         """Acknowledgements by the number of the request; None until the prober has answered."""
         self._answered = trio.lowlevel.ParkingLot()
 
@@ -74,7 +73,7 @@ class ProberProcess(Process):
             self.child, self._socket = child, channel = await self._brokers.forks.fork_with_socket(
                 "prober", "prober", options, self._log_file
             )
-        self._brokers.log.emit("process_started", process="prober", pid=child.pid)
+        self._brokers.log.emit({"event": "process_started", "process": "prober", "pid": child.pid})
         if self._brokers.stopping:
             child.send(signal.SIGKILL)
         nursery.start_soon(self._run, child, trio.SocketStream(trio.socket.from_stdlib_socket(channel)), nursery)
@@ -107,7 +106,7 @@ class ProberProcess(Process):
         self._ask({"do": "check", "since_ns": since_ns, "within_ms": within_ms, "about": fields})
         return self._checks
 
-    async def check(self, since_ns: int | None = None, within_ms: float = CHECK_WITHIN_MS) -> Event:
+    async def check(self, since_ns: int | None = None, within_ms: float = CHECK_WITHIN_MS) -> RecordsChecked:
         """`read_back`, and wait for the event. ClusterError 4 when the prober does not run."""
         since = self._brokers.log.last_seq
         if self.alive:
@@ -120,7 +119,7 @@ class ProberProcess(Process):
                     break
         raise ClusterError(Code.CONFLICT, "the prober does not run", "the load is 0", "brokerdemo up --load 20/s")
 
-    async def acks(self, since_ns: int) -> list[Any]:
+    async def acks(self, since_ns: int) -> list[list[Ack]]:
         """What was acknowledged since then, a list for each partition (`ScheduledProducer.acks`); empty when the
         prober does not answer within a second."""
         self._asked += 1
@@ -147,9 +146,10 @@ class ProberProcess(Process):
         await child.wait_ended()
         await child.wait_reaped()
         child.close()
-        child.report_end(
-            self._brokers.log, "prober", **{} if child.expected_end else {"reason": log_tail(self._log_file)}
-        )
+        exited = child.exit_event("prober")
+        if not child.expected_end:
+            exited["reason"] = log_tail(self._log_file)
+        self._brokers.log.emit(exited)
         if not child.expected_end and not self._brokers.stopping:
             await trio.sleep(RESTART_AFTER_S)  # one that cannot start must not take all of a processor
             if self.child is child and not self._brokers.stopping:

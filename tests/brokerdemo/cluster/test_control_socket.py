@@ -170,7 +170,7 @@ async def test_a_slow_follower_blocks_nobody_and_is_dropped(tmp_path: Path) -> N
         slow = await trio.open_unix_socket(os.fspath(place.socket_path))
         await slow.send_all(b'{"verb": "events"}\n')
         for n in range(3_000):
-            log.emit("x", n=n, filler="y" * 1_000)  # never waits, whoever reads
+            log.emit({"event": "x", "n": n, "filler": "y" * 1_000})  # never waits, whoever reads
             if n % 100 == 0:
                 assert (await exchange(place, b'{"verb": "ping"}\n'))[0]["ok"] is True
         got = b""

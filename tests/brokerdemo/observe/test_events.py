@@ -54,8 +54,8 @@ def test_a_kind_of_fault_is_complete(name: str) -> None:
     known = kind_of(fault)
     assert known is KINDS[name]
     assert "{" not in fill(" ".join(known.caption), fault, label="gone")
-    verb, arguments = known.request
-    assert set(arguments) <= set(VERBS.get(verb, ()))
+    if known.request:
+        assert set(known.request.arguments) <= set(VERBS[known.request.verb])
     if known.part:
         assert known.part in FAULTS
         for direction in known.sentences:
