@@ -6,7 +6,8 @@
     restarted members that may have lost data     no leader until `log_recovery` has found the most complete log
     no live member                                no leader; the ISR is unchanged and the partition is offline
 
-An unclean election does not wait in the last two cases: the best live replica leads, and records it lacks are lost.
+In the last two cases an unclean election does not wait for dead brokers: the best live replica leads, and the records
+that it lacks are lost.
 
 Invariants:
 
@@ -52,7 +53,8 @@ def is_at_rest(assignment: ReplicaAssignment, state: PartitionState, live: Mappi
     return (
         state.leader == assignment.replicas[0]
         and not assignment.moving
-        and state.broker_epochs.keys() == set(state.isr) <= set(assignment.replicas)
+        and state.broker_epochs.keys() == set(state.isr)
+        and state.broker_epochs.keys() <= set(assignment.replicas)
         and state.broker_epochs.items() <= live.items()
     )
 
@@ -95,52 +97,50 @@ def next_state(
         )
 
     # A broker that is no longer assigned the partition has deleted its log.
-    present = [b for b in state.isr if b in live and b in assignment.replicas]
-    never_left = [b for b in present if state.broker_epochs.get(b, live[b]) == live[b]]
-    came_back = [b for b in assignment.replicas if b in present and b not in never_left]
-    # A restarted broker leads with an ISR of one, and the others catch up with it. A sole replica is always eligible.
-    is_alone = len(assignment.replicas) == 1
-    intact = [b for b in came_back if is_alone or log_recovery.is_intact(b, state.broker_epochs[b], intact_since)]
-    in_sync = [b for b in never_left if b not in stopping] or never_left or intact[:1]
-    if not in_sync:
-        must_compare = bool(came_back) or state.log_ends is not None
-        best = _best_log(assignment, state, live, intact_since, must_compare, unclean=unclean, forced=forced)
-        if best is not None:
-            return changed(best, (best,))
-        if state.leader == NO_LEADER and must_compare == (state.log_ends is not None):
-            return None
-        return changed(NO_LEADER, state.isr, asks_for_log_ends=must_compare)
+    live_members = [b for b in state.isr if b in live and b in assignment.replicas]
+    never_left = [b for b in live_members if state.broker_epochs.get(b, live[b]) == live[b]]
+    restarted = [b for b in assignment.replicas if b in live_members and b not in never_left]
 
-    allowed = _allowed(assignment, in_sync)
-    isr = tuple(b for b in allowed if b in in_sync)
-    leader = state.leader if state.leader in isr else isr[0]
-    if return_to_preferred and assignment.target[0] in isr:
-        leader = assignment.target[0]
-    if leader == state.leader and set(isr) == set(state.isr) and not came_back:
-        return None
-    return changed(leader, isr)
+    # A live member has not restarted.
+    if never_left:
+        in_sync = [b for b in never_left if b not in stopping] or never_left
+        isr = tuple(b for b in _allowed(assignment, in_sync) if b in in_sync)
+        if return_to_preferred and assignment.target[0] in isr:
+            leader = assignment.target[0]
+        else:
+            leader = state.leader if state.leader in isr else isr[0]
+        is_unchanged = leader == state.leader and set(isr) == set(state.isr)
+        return None if is_unchanged else changed(leader, isr)
 
+    # A restarted member provably has its log. So does a sole replica, as far as anyone has it.
+    for broker in restarted:
+        if len(assignment.replicas) == 1 or log_recovery.is_intact(broker, state.broker_epochs[broker], intact_since):
+            return changed(broker, (broker,))
 
-def _best_log(
-    assignment: ReplicaAssignment,
-    state: PartitionState,
-    live: Mapping[int, int],
-    intact_since: Mapping[int, int],
-    must_compare: bool,
-    *,
-    unclean: bool,
-    forced: bool,
-) -> int | None:
-    """Return the replica to elect when no member of the ISR is both live and intact, or None to wait."""
-    if log_ends := log_recovery.current_log_ends(assignment, state, live):
+    # Restarted members may have lost data. Once the logs are being compared, that continues even if they die again.
+    if restarted or state.log_ends is not None:
+        log_ends = log_recovery.current_log_ends(assignment, state, live)
         awaited = log_recovery.awaited(assignment, state, live, intact_since)
-        if forced or not any(broker in live or not unclean for broker in awaited):
-            return log_recovery.most_complete(log_ends)
-    elif forced or (unclean and not must_compare):
-        # Without reports, the best guess is the replica that left the ISR last.
-        candidates = [b for b in assignment.replicas if b in live]
-        return max(candidates, key=lambda b: state.former_isr.get(b, NEVER_A_MEMBER).rank, default=None)
-    return None
+        if unclean:
+            awaited = tuple(b for b in awaited if b in live)
+        if log_ends and (forced or not awaited):
+            best = log_recovery.most_complete(log_ends)
+            return changed(best, (best,))
+        if forced and (guess := _last_in_sync(assignment, state, live)) is not None:
+            return changed(guess, (guess,))
+        is_asking = state.leader == NO_LEADER and state.log_ends is not None
+        return None if is_asking else changed(NO_LEADER, state.isr, asks_for_log_ends=True)
+
+    # No member is live.
+    if (unclean or forced) and (guess := _last_in_sync(assignment, state, live)) is not None:
+        return changed(guess, (guess,))
+    return None if state.leader == NO_LEADER else changed(NO_LEADER, state.isr)
+
+
+def _last_in_sync(assignment: ReplicaAssignment, state: PartitionState, live: Mapping[int, int]) -> int | None:
+    """Return the live replica that left the ISR last: the best guess when no replica has reported its log end."""
+    candidates = [b for b in assignment.replicas if b in live]
+    return max(candidates, key=lambda b: state.former_isr.get(b, NEVER_A_MEMBER).rank, default=None)
 
 
 def _allowed(assignment: ReplicaAssignment, in_sync: list[int]) -> tuple[int, ...]:
