@@ -231,9 +231,10 @@ class Broker:
 
     def _wire(self, data_dir: str, request_log: RequestLog | None, nursery: trio.Nursery) -> None:
         """Create the components that serve clients and live as long as the process."""
-        self.replicas = ReplicaManager(self._id, data_dir, self._channel, self.metadata, self._live, nursery)
+        self.replicas = ReplicaManager(
+            self._id, data_dir, self._channel, self.metadata, self._live, nursery, may_serve=self.may_serve
+        )
         self.replicas.disk_failed = self._on_disk_failure
-        self.replicas.may_serve = self.may_serve
         shared = self.replicas, self._timers, nursery
         brokers = BrokerRequests(self._id, self.metadata, nursery)
         transactions = TransactionCoordinatorService(*shared, brokers, self._topics)

@@ -54,6 +54,8 @@ class ReplicaManager:
         metadata: MetadataCache,
         live: LiveSettings,
         nursery: trio.Nursery,
+        *,
+        may_serve: Callable[[], bool],
     ) -> None:
         self.broker_id = broker_id
         self.broker_epoch = -1
@@ -73,7 +75,7 @@ class ReplicaManager:
         """Callbacks for when a replica changes its role or is removed. The coordinators register here."""
         self.disk_failed: Callable[[str], None] = lambda reason: None
         """Called with the reason whenever a disk read or write fails."""
-        self.may_serve: Callable[[], bool] = lambda: True
+        self.may_serve = may_serve
         """Returns False while the broker is fenced. Checked before each append and each acknowledgement."""
         self.data_dir = data_dir
         self._live = live

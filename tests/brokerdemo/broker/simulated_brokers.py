@@ -198,7 +198,9 @@ class Node:
         data_dir = directory / str(number)
         data_dir.mkdir()
         live, clock = LiveSettings({}, number), timers.Timers()
-        self.replicas = ReplicaManager(number, str(data_dir), Channel(number), self.metadata, live, nursery)
+        self.replicas = ReplicaManager(
+            number, str(data_dir), Channel(number), self.metadata, live, nursery, may_serve=lambda: True
+        )
         self.replicas.registered(BROKER_EPOCH)
         shared = self.replicas, clock, nursery
         topics = CurrentTopics(self.metadata)

@@ -79,7 +79,9 @@ def apis(tmp_path: Path, nursery: trio.Nursery) -> Any:
     """Broker 1 leads two partitions."""
     metadata = MetadataCache()
     metadata.put_topic("t", TOPIC_ID, {number: ReplicaAssignment((1, 2)) for number in (0, 1)})
-    manager = ReplicaManager(1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery)
+    manager = ReplicaManager(
+        1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
+    )
     manager.broker_epoch = 10
     for number in (0, 1):
         manager.become_leader_or_follower("t", TOPIC_ID, number, ReplicaAssignment((1, 2)), state(), 0)

@@ -46,7 +46,9 @@ class Broker:
         live = LiveSettings({}, 1)
         live.put(znodes.topic_config_path(OFFSETS_TOPIC), {"segment.bytes": SEGMENT_BYTES})
         self.metadata = MetadataCache()
-        self.replicas = ReplicaManager(1, str(data_dir), Channel(1), self.metadata, live, nursery)
+        self.replicas = ReplicaManager(
+            1, str(data_dir), Channel(1), self.metadata, live, nursery, may_serve=lambda: True
+        )
         self.replicas.broker_epoch = 100
         topics = CurrentTopics(self.metadata)
         self.groups = GroupCoordinatorService(self.replicas, Timers(), nursery, live, topics)

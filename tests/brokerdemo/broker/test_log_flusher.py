@@ -25,7 +25,9 @@ class Broker:
 
     def __init__(self, data_dir: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
         self.live = LiveSettings({}, 1)
-        self.manager = ReplicaManager(1, str(data_dir), Channel(1), MetadataCache(), self.live, nursery)
+        self.manager = ReplicaManager(
+            1, str(data_dir), Channel(1), MetadataCache(), self.live, nursery, may_serve=lambda: True
+        )
         self.manager.registered(100)
         self.failures: list[str] = []
         self.manager.disk_failed = self.failures.append

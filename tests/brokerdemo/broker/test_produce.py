@@ -64,7 +64,9 @@ async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_firs
     metadata.put_topic("t", b"x" * 16, {0: ReplicaAssignment((2, 3))})
     metadata.put_state("t", 0, PartitionState(2, 0, (2, 3), 1))
     leader = LiveBroker(7, Worker("127.0.0.1", 9092, "", "owner", "first"))
-    manager = ReplicaManager(1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery)
+    manager = ReplicaManager(
+        1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
+    )
     if why == "this broker stood still":
         metadata.put_broker(2, leader)
         manager.may_serve = lambda: False
@@ -142,7 +144,9 @@ async def test_a_producer_sends_again_what_was_rejected_before_and_behind(
     metadata.put_topic("t", b"x" * 16, {0: ReplicaAssignment((1,))})
     state = PartitionState(1, 0, (1,), 1, {1: 10})
     metadata.put_state("t", 0, state)
-    manager = ReplicaManager(1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery)
+    manager = ReplicaManager(
+        1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
+    )
     manager.registered(10)
     manager.become_leader_or_follower("t", b"x" * 16, 0, ReplicaAssignment((1,)), state, 0)
     apis = apis_of(manager, nursery)

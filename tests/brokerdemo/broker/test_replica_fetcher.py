@@ -41,7 +41,9 @@ def follow(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Awaitable[Rep
         nursery.start_soon(trio.serve_listeners, serve, listeners)
         metadata = MetadataCache()
         metadata.put_broker(2, LiveBroker(20, Worker("127.0.0.1", listeners[0].socket.getsockname()[1], "", "o", "i")))
-        replicas = ReplicaManager(1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery)
+        replicas = ReplicaManager(
+            1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
+        )
         state, assignment = PartitionState(2, 3, (2,), 1, {2: 20}), ReplicaAssignment((1, 2))
         for number in range(partitions):
             replicas.become_leader_or_follower("t", TOPIC_ID, number, assignment, state, 0)

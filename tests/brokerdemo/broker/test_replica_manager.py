@@ -26,7 +26,9 @@ class Broker:
         channel = Channel(1)
         channel.listeners.append(lambda one: self.said.append((one["event"], one["leader_epoch"])))
         self.live = LiveSettings({}, 1)
-        self.replicas = ReplicaManager(1, str(data_dir), channel, MetadataCache(), self.live, nursery)
+        self.replicas = ReplicaManager(
+            1, str(data_dir), channel, MetadataCache(), self.live, nursery, may_serve=lambda: True
+        )
         self.replicas.registered(100)
 
     def reads(self, leader: int, epoch: int, *, isr_epoch: int = 100, topic_id: bytes = TOPIC_ID) -> None:
