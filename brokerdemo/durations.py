@@ -1,8 +1,14 @@
-"""Parsing and formatting of durations such as `1500ms` and `2s`."""
+"""Time constants, and the parsing and formatting of durations such as `1500ms` and `2s`."""
 
 from coordination.durations import parse_ms
 
-__all__ = ["clock", "format_ms", "parse_ms"]
+__all__ = ["NEVER_MS", "NEVER_NS", "NS_PER_MS", "NS_PER_S", "clock", "format_ms", "parse_ms"]
+
+NS_PER_MS = 1_000_000
+NS_PER_S = 1_000_000_000
+# Deadlines that no clock reaches.
+NEVER_MS = 1 << 62
+NEVER_NS = 1 << 63
 
 
 def format_ms(ms: float) -> str:

@@ -20,9 +20,10 @@ from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timer, Timers, monotonic_ms
 from brokerdemo.coordinator.records import StoredState
 from brokerdemo.internal_topics import partition_of
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, TxnMarker, batches, build
-from brokerdemo.replication.partition import ACKS_ALL, Acknowledge, Role
+from brokerdemo.replication.partition import Acknowledge, Role
 from brokerdemo.storage.partition_log import Appended
 
 # How much is read or written before yielding to other tasks.

@@ -17,11 +17,12 @@ from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.coordinator.group.consumer_state import GroupTiming
-from brokerdemo.coordinator.group.group import NEVER_MS, Write
+from brokerdemo.coordinator.group.group import Write
 from brokerdemo.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.coordinator.group.mixed_group import MixedGroup
 from brokerdemo.coordinator.group.records import GroupKey, GroupValue, Key, OffsetValue, read, records_of
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
+from brokerdemo.durations import NEVER_MS
 from brokerdemo.internal_topics import OFFSETS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, TxnMarker

@@ -30,6 +30,7 @@ from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.producer_state_manager import RejectedBatches
 
+ELECTION_WAIT_S = 0.5  # how long a request waits for the replacement of a dead leader
 KNOWN_WITHIN_S = 0.5  # how long a request waits for a starting or fenced broker to get current metadata
 
 

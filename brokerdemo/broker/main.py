@@ -51,6 +51,7 @@ from brokerdemo.broker.transaction_coordinator_service import (
     TransactionCoordinatorService,
     TransactionVerifier,
 )
+from brokerdemo.errors import Code
 from brokerdemo.migrations import migrate
 from brokerdemo.observe import logs
 from brokerdemo.settings.definitions import BROKER_RACK, LOG_LEVEL, SESSION_TIMEOUT_MS, start_values
@@ -68,10 +69,6 @@ from coordination.storage.errors import DirectoryLockedError, StorageError
 SWITCH_INTERVAL_S = 0.0005
 # With CPython's default of 700, garbage collection took a quarter of the CPU time to open 10,000 replicas.
 GC_THRESHOLD = 10_000
-
-EXIT_STOPPED = 0
-EXIT_CONFLICT = 4
-EXIT_ENVIRONMENT = 7
 
 OWNER_FILE = "owner"
 LOCK_FILE = ".lock"
@@ -101,7 +98,7 @@ def run(start: StartSettings, log_level: str | None = None) -> int:
             migrate(Path(start.data_dir))
         code = trio.run(_process, start, channel)
     except* StorageError as group:
-        code = EXIT_CONFLICT if group.subgroup(DirectoryLockedError) else EXIT_ENVIRONMENT
+        code = Code.CONFLICT if group.subgroup(DirectoryLockedError) else Code.ENVIRONMENT
         _give_up(channel, code, f"broker {start.broker_id} cannot start: {first_leaf(group)}")
     finally:
         channel.flush_log()
@@ -110,7 +107,7 @@ def run(start: StartSettings, log_level: str | None = None) -> int:
 
 async def _process(start: StartSettings, channel: Channel) -> int:
     stop = trio.Event()
-    code = EXIT_STOPPED
+    code: int = Code.OK
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(channel.drain)
@@ -149,7 +146,7 @@ def owner_of(start: StartSettings) -> str:
 
 
 def _give_up(channel: Channel, code: int, message: str) -> int:
-    channel.log("error", "broker_gives_up", reason=message, exit_code=code)
+    channel.log("error", "broker_gives_up", reason=message, exit_code=int(code))
     print(f"error: {message}", file=sys.stderr)
     return code
 
@@ -193,7 +190,7 @@ class Broker:
         except OSError as error:
             return _give_up(
                 self._channel,
-                EXIT_CONFLICT if error.errno == errno.EADDRINUSE else EXIT_ENVIRONMENT,
+                Code.CONFLICT if error.errno == errno.EADDRINUSE else Code.ENVIRONMENT,
                 f"broker {self._id} cannot start: {error.filename or data_dir}: {error.strerror}",
             )
         port, secure_port = (listener.port_of(found) if found else 0 for found in (listeners, secure_listeners))
@@ -203,7 +200,7 @@ class Broker:
             start.advertised_host or start.host, port, start.rack, self._owner, self._incarnation, secure_port
         )
         self._directory = DataDirectory(Path(data_dir), self._id, self._incarnation)
-        code = EXIT_STOPPED
+        code: int = Code.OK
         async with trio.open_nursery() as nursery:
             self._wire(data_dir, request_log, nursery)
             nursery.start_soon(self._timers.run)
@@ -219,10 +216,10 @@ class Broker:
         if self._disk_failure:
             return _give_up(
                 self._channel,
-                EXIT_ENVIRONMENT,
+                Code.ENVIRONMENT,
                 f"broker {self._id} stops: {self._disk_failure}. Free space or replace the disk, then start it again",
             )
-        if code == EXIT_STOPPED and start.data_dir is not None:
+        if code == Code.OK and start.data_dir is not None:
             try:
                 await trio.to_thread.run_sync(self._directory.close)
             except OSError as error:
@@ -282,11 +279,11 @@ class Broker:
                 self._fence.fence("the session expired")
                 self._channel.emit("session_expired")
             except* (IdTakenError, OtherClusterError) as group:
-                code = _give_up(self._channel, EXIT_CONFLICT, str(first_leaf(group)))
+                code = _give_up(self._channel, Code.CONFLICT, str(first_leaf(group)))
             except* (coordination.AuthFailedError, coordination.NoAuthError, coordination.RemoteProtocolError) as group:
                 code = _give_up(
                     self._channel,
-                    EXIT_ENVIRONMENT,
+                    Code.ENVIRONMENT,
                     f"broker {self._id} cannot use the coordination service at {self._start.connect}: "
                     f"{first_leaf(group)}. Check the address and what runs there",
                 )

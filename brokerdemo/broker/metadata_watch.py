@@ -20,6 +20,7 @@ import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.controller_context import in_batches
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.znodes import Master, PartitionState, Topic, Worker, ZnodeValueError
@@ -265,7 +266,7 @@ class MetadataWatch:
             try:
                 value, stat = await self._zk.get(path)
                 self._cache.put_broker(broker_id, LiveBroker(stat.czxid, Worker.decode(value, path)))
-            except (coordination.ConnectionLossError, coordination.OperationTimeoutError):
+            except OUTCOME_UNKNOWN:
                 # The watch does not fire after a reconnect, so retry here.
                 await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
                 continue

@@ -23,12 +23,11 @@ from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.kafka.api.fetch import FetchRequest, FetchResponse
 from brokerdemo.kafka.api.group_membership import TRANSACTION, FindCoordinatorRequest, MemberIdentity
 from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
-from brokerdemo.kafka.api.produce import ProduceRequest, ProduceResponse, TopicProduceData
+from brokerdemo.kafka.api.produce import ACKS_ALL, ProduceRequest, ProduceResponse, TopicProduceData
 from brokerdemo.kafka.error_responses import error_response, rejected_topics
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Action, Point, RequestFacts, Rule, unmet_condition
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.partition import ACKS_ALL
 
 Serve = Callable[[], None]
 """Calls the ordinary handler of the request."""

@@ -24,7 +24,6 @@ from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.client.connection import Connection, ConnectionEnded
 from brokerdemo.coordinator.transaction import (
-    NEVER_MS,
     Producer,
     State,
     Stored,
@@ -34,6 +33,7 @@ from brokerdemo.coordinator.transaction import (
     by_topic,
     transaction_record,
 )
+from brokerdemo.durations import NEVER_MS
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.produce import ProduceRequest

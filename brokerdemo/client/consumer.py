@@ -12,8 +12,16 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from brokerdemo.client.partitions import AskMetadata, Leader, leaders_of, topic_in
+from brokerdemo.durations import NEVER_NS, NS_PER_MS
 from brokerdemo.kafka import record_batch
-from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData
+from brokerdemo.kafka.api.fetch import (
+    READ_COMMITTED,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchTopic,
+    PartitionData,
+)
 from brokerdemo.kafka.api.list_offsets import (
     EARLIEST,
     LATEST,
@@ -27,15 +35,12 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import NO_LEADER_EPOCH, Record
 from brokerdemo.kafka.schema import NO_UUID
 
-NS_PER_MS = 1_000_000
 RETRY_NS = 50 * NS_PER_MS
 FETCH_WAIT_MS = 500
 # A broker that takes longer is presumed to hang, and its partitions may have new leaders.
 SUSPECT_AFTER_NS = (FETCH_WAIT_MS + 250) * NS_PER_MS
 FETCH_BYTES_MAX = 16 << 20
 PARTITION_BYTES_MAX = 1 << 20
-READ_COMMITTED = 1
-NEVER_NS = 1 << 63
 
 
 class Place(Enum):

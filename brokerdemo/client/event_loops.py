@@ -9,18 +9,17 @@ from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.client.consumer import AskOffsets, Consumer, Fetch
 from brokerdemo.client.partitions import AskMetadata
 from brokerdemo.client.producer import AskProducerId, Producer, Report, Send
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS
-from brokerdemo.kafka.api.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from brokerdemo.kafka.api.produce import ACKS_ALL, PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.schema import NO_UUID
 
 PRODUCE_TIMEOUT_MS = 30_000
-ACKS_ALL = -1
 FETCH_BY_NAME = 12  # later versions name topics by their id
-NS_PER_S = 1_000_000_000
 
 Deliver = Callable[[int, Iterator[tuple[int, Record]]], None]
 """A callback that receives a broker id and the (partition, record) pairs fetched from that broker."""

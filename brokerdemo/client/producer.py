@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from brokerdemo.client.partitions import AskMetadata, Leader, leaders_of, topic_in
+from brokerdemo.durations import NEVER_NS, NS_PER_MS
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.metadata import MetadataResponse
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
@@ -20,7 +21,6 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.schema import NO_UUID
 
-NS_PER_MS = 1_000_000
 RETRY_SHARE = 20
 RETRY_MIN_NS = 5 * NS_PER_MS
 RETRY_MAX_NS = 250 * NS_PER_MS
@@ -29,7 +29,6 @@ SUSPECT_AFTER_NS = 30 * NS_PER_MS
 BATCH_RECORDS_MAX = 5000
 BATCH_BYTES_MAX = 500_000  # brokers accept 1 MiB by default; a batch that is too large is split
 RECORD_OVERHEAD_BYTES = 50  # lengths, timestamp and offset, at most
-NEVER_NS = 1 << 63
 
 
 class Due(NamedTuple):

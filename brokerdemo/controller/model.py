@@ -156,7 +156,7 @@ class Set:
 @dataclass(frozen=True, slots=True)
 class Delete:
     path: str
-    version: int = -1
+    version: int = ANY_VERSION
 
 
 Operation = Check | Create | Set | Delete

@@ -26,6 +26,7 @@ from functools import partial
 from typing import NamedTuple
 
 from brokerdemo.coordinator.records import RecordFormat, RecordType, StoredState
+from brokerdemo.durations import NEVER_MS
 from brokerdemo.internal_topics import TRANSACTIONS_TOPIC
 from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record
@@ -39,7 +40,6 @@ EPOCH_MAX = 2**15 - 1
 WAIT_MS = 500
 # The retry delay for a failed write that no client will repeat.
 RETRY_MS = 100
-NEVER_MS = 1 << 62
 
 
 class State(enum.IntEnum):

@@ -13,6 +13,8 @@ from collections.abc import Iterator
 
 from brokerdemo.kafka.compression import Compression, decompress
 from brokerdemo.kafka.record_batch import (
+    COMPRESSION_MASK,
+    LOG_APPEND_TIME,
     NO_TIMESTAMP_MS,
     CorruptBatchError,
     Record,
@@ -34,8 +36,6 @@ _ENTRY = struct.Struct(">qi")
 _HEAD = struct.Struct(">Ibb")
 _TIMESTAMP = struct.Struct(">q")
 _LENGTH = struct.Struct(">i")
-_COMPRESSION_MASK = 0b111
-_LOG_APPEND_TIME = 1 << 3
 
 
 def to_batch(message_set: memoryview) -> memoryview:
@@ -44,7 +44,7 @@ def to_batch(message_set: memoryview) -> memoryview:
         codec = Compression.NONE
         found = []
         for attributes, record in _messages(message_set):
-            codec = Compression(attributes & _COMPRESSION_MASK)
+            codec = Compression(attributes & COMPRESSION_MASK)
             found += [record] if codec is Compression.NONE else [one for _, one in _messages(_unpacked(codec, record))]
         batch = memoryview(build(found))
     except (ValueError, struct.error) as error:
@@ -101,7 +101,7 @@ def from_batches(stored: bytes, magic: int, from_offset: int) -> bytes:
     for header, batch in batches(stored):
         if header.is_control:
             continue
-        attributes = _LOG_APPEND_TIME if magic and header.has_log_append_time else 0
+        attributes = LOG_APPEND_TIME if magic and header.has_log_append_time else 0
         for record in records(batch):
             if record.offset < from_offset:
                 continue

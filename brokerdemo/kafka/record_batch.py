@@ -39,8 +39,8 @@ _CRC_AT = 17
 _CRC_COVERS_FROM = 21
 _ATTRIBUTES_AT = 22  # the lower byte
 
-_COMPRESSION_MASK = 0b111
-_LOG_APPEND_TIME = 1 << 3
+COMPRESSION_MASK = 0b111
+LOG_APPEND_TIME = 1 << 3
 _TRANSACTIONAL = 1 << 4
 _CONTROL = 1 << 5
 _DELETE_HORIZON = 1 << 6
@@ -82,7 +82,7 @@ class BatchHeader(NamedTuple):
     @property
     def compression(self) -> int:
         """The batch's compression codec: a `Compression` value, or an invalid number from 5 to 7."""
-        return self.attributes & _COMPRESSION_MASK
+        return self.attributes & COMPRESSION_MASK
 
     @property
     def is_transactional(self) -> bool:
@@ -95,7 +95,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def has_log_append_time(self) -> bool:
-        return bool(self.attributes & _LOG_APPEND_TIME)
+        return bool(self.attributes & LOG_APPEND_TIME)
 
     @property
     def delete_horizon_ms(self) -> int | None:
@@ -171,13 +171,13 @@ def stored_as(header: BatchHeader, batch: memoryview, base_offset: int, leader_e
 
 def with_append_time(header: BatchHeader, batch: memoryview, now_ms: int) -> bytes:
     """Return the batch with `now_ms` as the timestamp of all records, for `message.timestamp.type=LogAppendTime`."""
-    attributes = header.attributes | _LOG_APPEND_TIME
+    attributes = header.attributes | LOG_APPEND_TIME
     return _sealed(header._replace(attributes=attributes, max_timestamp_ms=now_ms), batch[HEADER_BYTES:])
 
 
 def with_compression(header: BatchHeader, batch: memoryview, compression: int, level: int | None) -> bytes:
     """Return the batch recompressed with a different codec, for a topic that sets `compression.type`."""
-    attributes = header.attributes & ~_COMPRESSION_MASK | compression
+    attributes = header.attributes & ~COMPRESSION_MASK | compression
     return _sealed(header._replace(attributes=attributes), compress(compression, body_of(header, batch), level))
 
 
@@ -344,7 +344,7 @@ def with_records(
     # With LogAppendTime, max_timestamp is the timestamp of every record and must not change.
     own_times = kept and not header.has_log_append_time
     packed = compress(header.compression, plain) if kept else b""
-    attributes = header.attributes if kept else header.attributes & ~_COMPRESSION_MASK
+    attributes = header.attributes if kept else header.attributes & ~COMPRESSION_MASK
     if delete_horizon_ms is not None:
         attributes |= _DELETE_HORIZON
     highest_ms = max(record.timestamp_ms for record in kept) if own_times else header.max_timestamp_ms

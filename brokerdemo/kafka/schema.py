@@ -25,6 +25,8 @@ Int32 = Annotated[int, "i"]
 Int64 = Annotated[int, "q"]
 Uuid = Annotated[bytes, "16s"]
 NO_UUID = bytes(16)
+INT32_MAX = 2**31 - 1
+INT64_MAX = 2**63 - 1
 
 # Record batches are never copied: reading gives a view into the frame. A writer also takes an object that has only a
 # length, such as a slice of a log file; the connection passes it on between the bytes around it, for `sendfile`.

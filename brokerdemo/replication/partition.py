@@ -29,11 +29,11 @@ from dataclasses import dataclass, field, replace
 from heapq import heappop, heappush
 from itertools import count
 
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment
 
 UNKNOWN = -1
-ACKS_ALL = -1
 FIRST_FETCH_GRACE = 5  # times replica.lag.time.max.ms
 NOT_ASSIGNED = ReplicaAssignment(())
 

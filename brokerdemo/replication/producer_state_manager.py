@@ -30,13 +30,13 @@ from brokerdemo.kafka.record_batch import (
     TxnMarker,
     read_header,
 )
+from brokerdemo.replication.leader_epochs import NO_OFFSET
 
 # The most requests that an idempotent producer keeps in flight (max.in.flight.requests.per.connection).
 BATCHES_KEPT = 5
 SEQUENCES = 2**31  # sequence numbers wrap around to 0
 # How long a rejected batch is remembered. After that, the producer is assumed to have given it up.
 KEPT_MS = 5_000
-_NO_OFFSET = -1
 
 
 class StoredBatch(NamedTuple):
@@ -69,11 +69,11 @@ class Producer:
     batches: deque[StoredBatch] = field(default_factory=lambda: deque(maxlen=BATCHES_KEPT))
     last_timestamp_ms: int = -1
     # The offset at which the producer's open transaction began, or -1.
-    transaction_offset: int = _NO_OFFSET
+    transaction_offset: int = NO_OFFSET
     # The coordinator epoch of the last marker. A delayed marker with a lower one must not end the next transaction.
     coordinator_epoch: int = -1
     # The offset of that marker, if this process has seen it.
-    marker_offset: int = field(default=_NO_OFFSET, compare=False)
+    marker_offset: int = field(default=NO_OFFSET, compare=False)
 
 
 @dataclass(slots=True)
@@ -87,13 +87,13 @@ class ProducerStateManager:
 
     def __post_init__(self) -> None:
         begun = sorted(producer.transaction_offset for producer in self.producers.values())
-        self._transactions = {first: _NO_OFFSET for first in begun if first != _NO_OFFSET}
+        self._transactions = {first: NO_OFFSET for first in begun if first != NO_OFFSET}
 
     def first_unstable_offset(self, high_watermark: int) -> int | None:
         """Return the first offset of the oldest transaction that is open or has an uncommitted marker, or None."""
         while self._transactions:
             first, marker = next(iter(self._transactions.items()))
-            if marker == _NO_OFFSET or marker >= high_watermark:
+            if marker == NO_OFFSET or marker >= high_watermark:
                 return first
             del self._transactions[first]
         return None
@@ -126,7 +126,7 @@ class ProducerStateManager:
             raise _replaced(header, producer)
         if first == NO_SEQUENCE or producer is None:
             return None  # batches that a group coordinator writes for a producer have no sequence number
-        if producer.transaction_offset != _NO_OFFSET and not header.is_transactional:
+        if producer.transaction_offset != NO_OFFSET and not header.is_transactional:
             raise KafkaError(
                 ErrorCode.INVALID_TXN_STATE,
                 f"producer {header.producer_id} has a transaction open, and wrote outside it",
@@ -167,18 +167,18 @@ class ProducerStateManager:
         producer.last_timestamp_ms = header.max_timestamp_ms
         if marker is not None:
             producer.coordinator_epoch, producer.marker_offset = marker.coordinator_epoch, header.base_offset
-            first, producer.transaction_offset = producer.transaction_offset, _NO_OFFSET
-            if first == _NO_OFFSET:
+            first, producer.transaction_offset = producer.transaction_offset, NO_OFFSET
+            if first == NO_OFFSET:
                 return None  # the transaction has no records in this log
             self._transactions[first] = header.base_offset
             if marker.committed:
                 return None
-            still_open = (begin for begin, end in self._transactions.items() if end == _NO_OFFSET)
+            still_open = (begin for begin, end in self._transactions.items() if end == NO_OFFSET)
             stable = next(still_open, header.base_offset + 1)
             return AbortedTransaction(producer_id, first, header.base_offset, stable)
-        if header.is_transactional and producer.transaction_offset == _NO_OFFSET:
+        if header.is_transactional and producer.transaction_offset == NO_OFFSET:
             producer.transaction_offset = header.base_offset
-            self._transactions[header.base_offset] = _NO_OFFSET
+            self._transactions[header.base_offset] = NO_OFFSET
         if header.base_sequence == NO_SEQUENCE:
             return None
         producer.batches.append(
@@ -197,7 +197,7 @@ class ProducerStateManager:
         old = [
             producer_id
             for producer_id, producer in self.producers.items()
-            if producer.last_timestamp_ms < before_ms and producer.transaction_offset == _NO_OFFSET
+            if producer.last_timestamp_ms < before_ms and producer.transaction_offset == NO_OFFSET
         ]
         for producer_id in old:
             del self.producers[producer_id]

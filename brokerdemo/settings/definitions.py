@@ -17,13 +17,13 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
+from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
 from brokerdemo.observe.events import UNCLEAN_ELECTIONS
 from brokerdemo.replication.partition import ReplicationSettings
 from brokerdemo.settings.model import (
     BROKER,
     CLUSTER,
     GROUP,
-    INT32_MAX,
     TOPIC,
     ConfigDef,
     Settings,
@@ -49,7 +49,6 @@ from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.znodes import PARTITIONS_MAX
 
 DAY_MS = 86_400_000
-INT64_MAX = 2**63 - 1
 RACK_LENGTH_MAX = 249
 # Kept small, because a new coordinator must read its partition's whole log before it can serve.
 INTERNAL_SEGMENT_BYTES_MAX = 1 << 20

@@ -18,6 +18,7 @@ from typing import Any, Generic, TypeVar
 from brokerdemo import znodes
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.configs import ConfigType
+from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
 
 T = TypeVar("T")
 N = TypeVar("N", int, float)
@@ -26,7 +27,6 @@ Values = Mapping[str, Value]
 """Validated values, by setting name."""
 
 CLUSTER, BROKER, TOPIC, GROUP = "cluster", "broker", "topic", "group"
-INT32_MAX = 2**31 - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,7 +250,7 @@ def only(value: T, missing: str = "other values") -> Validator[T]:
             raise ValueError(f"{missing} are not supported; leave this setting at its default")
         return value
 
-    types = {bool: ConfigType.BOOLEAN, int: ConfigType.LONG if value == 2**63 - 1 else ConfigType.INT}
+    types = {bool: ConfigType.BOOLEAN, int: ConfigType.LONG if value == INT64_MAX else ConfigType.INT}
     return Validator(parse, types.get(type(value), ConfigType.STRING))
 
 

@@ -25,6 +25,7 @@ from brokerdemo.kafka.record_batch import (
     with_append_time,
     with_compression,
 )
+from brokerdemo.kafka.schema import INT64_MAX
 
 # Limits of validation: how many records have their length checked, how many have all fields checked, and up to which
 # compressed and uncompressed sizes a batch is decompressed.
@@ -33,7 +34,7 @@ RECORDS_IN_FULL = 3
 PACKED_BYTES_MAX = 32 * 1024
 PLAIN_BYTES_MAX = 64 * 1024
 
-NO_LIMIT_MS = (1 << 63) - 1
+NO_LIMIT_MS = INT64_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,14 +51,14 @@ class LogSettings:
     delete_retention_ms: int = 24 * 3600 * 1000
     min_cleanable_dirty_ratio: float = 0.5
     min_compaction_lag_ms: int = 0
-    max_compaction_lag_ms: int = (1 << 63) - 1
+    max_compaction_lag_ms: int = NO_LIMIT_MS
     log_append_time: bool = False
-    timestamp_before_max_ms: int = (1 << 63) - 1
-    timestamp_after_max_ms: int = (1 << 63) - 1
+    timestamp_before_max_ms: int = NO_LIMIT_MS
+    timestamp_after_max_ms: int = NO_LIMIT_MS
     compression: int | None = None
     """The codec to store batches with, or None to keep the producer's."""
     compression_level: int | None = None
-    flush_messages: int = (1 << 63) - 1
+    flush_messages: int = INT64_MAX
     flush_ms: int = NO_LIMIT_MS
 
 

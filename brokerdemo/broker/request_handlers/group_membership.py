@@ -3,7 +3,7 @@
 import uuid
 
 from brokerdemo.broker.connection import PendingResponse, handles
-from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.metadata_cache import PartitionMetadata
 from brokerdemo.broker.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.timers import monotonic_ms
@@ -38,7 +38,6 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.settings.definitions import GROUP_INITIAL_REBALANCE_DELAY_MS
 
-ELECTION_WAIT_S = 0.5
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
 
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Iterator
 
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
-from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.metadata_cache import PartitionMetadata, TopicMetadata
 from brokerdemo.broker.request_handlers.topics import check_topic, create_topic
 from brokerdemo.internal_topics import OWN_TOPICS
@@ -48,7 +48,6 @@ from brokerdemo.kafka.server_connection import Request
 from brokerdemo.settings.definitions import AUTO_CREATE_TOPICS
 from brokerdemo.znodes import NO_LEADER
 
-ELECTION_WAIT_S = 0.5
 LIBRDKAFKA = re.compile("rdkafka|confluent-kafka")
 
 

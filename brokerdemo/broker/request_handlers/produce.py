@@ -9,11 +9,14 @@ from functools import partial
 import trio
 
 from brokerdemo.broker.connection import PendingResponse, handles
-from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.timers import Timer, wall_ms
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.metadata import NodeEndpoint
 from brokerdemo.kafka.api.produce import (
+    ACKS_ALL,
+    ACKS_LEADER,
+    ACKS_NONE,
     PRODUCE,
     BatchIndexAndErrorMessage,
     PartitionProduceData,
@@ -26,12 +29,9 @@ from brokerdemo.kafka.errors import ErrorCode, InvalidRecordsError, KafkaError
 from brokerdemo.kafka.message_set import to_batch
 from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, is_transactional
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.partition import ACKS_ALL, Role
+from brokerdemo.replication.partition import Role
 from brokerdemo.replication.producer_state_manager import ProducerStateManager
 
-ELECTION_WAIT_S = 0.5
-
-ACKS_NONE, ACKS_LEADER = 0, 1
 BATCHES_SINCE = 3  # the first Produce version with record batches instead of message sets
 
 

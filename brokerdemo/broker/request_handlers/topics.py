@@ -47,6 +47,7 @@ from brokerdemo.kafka.api.topics import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.observe.events import some
+from brokerdemo.replication.leader_epochs import NO_OFFSET
 from brokerdemo.replication.partition import Role
 from brokerdemo.settings.definitions import (
     CLEANUP_POLICY,
@@ -67,7 +68,6 @@ INTERNAL_NUM_PARTITIONS = {
 CREATE_TIMEOUT_S = 3.0
 NO_CONFIG: Mapping[str, str] = {}
 ALL_COMMITTED = -1  # in DeleteRecords, stands for the high watermark
-NO_OFFSET = -1
 
 
 def check_new_name(name: str, others: Iterable[str], data_dir: str | os.PathLike[str]) -> None:

@@ -17,6 +17,7 @@ from brokerdemo.coordinator.transaction import (
     by_topic,
 )
 from brokerdemo.internal_topics import OFFSETS_TOPIC
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.api.transactions import (
     ADD_OFFSETS_TO_TXN,
     ADD_PARTITIONS_TO_TXN,
@@ -54,7 +55,7 @@ from brokerdemo.kafka.api.transactions import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
-from brokerdemo.replication.partition import ACKS_ALL, Acknowledge
+from brokerdemo.replication.partition import Acknowledge
 
 # The first versions with PRODUCER_FENCED, for InitProducerId and the other APIs. Earlier: INVALID_PRODUCER_EPOCH.
 INIT_FENCED_SINCE, PRODUCER_FENCED_SINCE = 4, 2

@@ -18,7 +18,6 @@ from functools import partial
 
 from brokerdemo.coordinator.group.group import (
     MEMBER_ID_REQUIRED_SINCE,
-    NEVER_MS,
     SESSION_TIMEOUT_MS_MAX,
     Answer,
     Group,
@@ -29,6 +28,7 @@ from brokerdemo.coordinator.group.group import (
 )
 from brokerdemo.coordinator.group.members import ClassicMember
 from brokerdemo.coordinator.group.records import Changes, GroupKey, GroupValue, Key
+from brokerdemo.durations import NEVER_MS
 from brokerdemo.kafka.api.group_membership import (
     HeartbeatRequest,
     JoinGroupRequest,

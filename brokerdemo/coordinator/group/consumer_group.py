@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from brokerdemo.coordinator.group.assignors import ASSIGNORS
 from brokerdemo.coordinator.group.consumer_state import ConsumerState
-from brokerdemo.coordinator.group.group import NEVER_MS, Respond
+from brokerdemo.coordinator.group.group import Respond
 from brokerdemo.coordinator.group.members import (
     NO_PARTITIONS,
     ConsumerMember,
@@ -22,6 +22,7 @@ from brokerdemo.coordinator.group.members import (
     partitions_of,
 )
 from brokerdemo.coordinator.group.topic_pattern import PatternError, TopicPattern
+from brokerdemo.durations import NEVER_MS
 from brokerdemo.kafka.api.group_membership import (
     JOIN,
     LEAVE,

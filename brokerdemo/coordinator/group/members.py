@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import groupby, repeat
 
-from brokerdemo.coordinator.group.group import NEVER_MS, Join, Respond
+from brokerdemo.coordinator.group.group import Join, Respond
 from brokerdemo.coordinator.group.records import (
     ClassicMemberMetadata,
     ConsumerGroupCurrentMemberAssignmentValue,
@@ -20,6 +20,7 @@ from brokerdemo.coordinator.group.records import (
     MemberValue,
     OwnedPartitions,
 )
+from brokerdemo.durations import NEVER_MS
 from brokerdemo.kafka.api.group_membership import (
     JOIN,
     JoinGroupResponseMember,

@@ -9,6 +9,8 @@ from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.schema import Int16, Int32, Int64, Records, message, since, tagged
 
+ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
+
 
 @message
 class PartitionProduceData:
