@@ -262,7 +262,10 @@ class ControllerContext:
     def state_read(self, name: str, partition: int, state: PartitionState, version: int) -> bool:
         """Cache a partition state read by the broker's metadata watch. Return False if it is unknown or not newer."""
         topic = self._topics.get(name)
-        if topic is None or partition not in topic.states or version <= topic.states[partition][1]:
+        if topic is None or partition not in topic.states:
+            return False
+        _, known_version = topic.states[partition]
+        if version <= known_version:
             return False
         topic.states[partition] = (state, version)
         return True

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 
@@ -43,6 +43,13 @@ PAUSE_MAX_S = 5.0
 # Planning visits every partition, so ISR changes made by leaders are batched for this long per partition in the
 # cluster. That keeps planning cheap while thousands of changes arrive.
 ISR_CHANGES_DELAY_S = 0.0001
+
+
+class _Epoch(NamedTuple):
+    """A controller epoch, and the data version of /master_epoch that holds it."""
+
+    epoch: int
+    version: int
 
 
 class ControllerLoop:
@@ -96,23 +103,23 @@ class ControllerLoop:
 
     # --- the election
 
-    async def _elect(self) -> tuple[int, int]:
+    async def _elect(self) -> _Epoch:
         """Wait until this broker is elected. Return its controller epoch and the version of /master_epoch."""
-        present = await self._epoch()
+        current = await self._epoch()
         first = True
         async with self._zk.watch_exists(znodes.MASTER) as changes:
             async for stat in changes:
                 self._vacant_since_ns = time.monotonic_ns() if stat is None else None
-                standing = True
-                while standing:
+                should_try = True
+                while should_try:
                     stale = None
                     if stat is not None:
                         if not first and stat.ephemeral_owner != self._zk.session_id:
                             # Another broker won, so its multi has incremented the epoch. Assuming so saves a read
                             # during
                             # a failover. If the guess is wrong, the next attempt fails and the epoch is read again.
-                            present = (present[0] + 1, present[1] + 1)
-                            self._last_epoch = max(self._last_epoch, present[0])
+                            current = _Epoch(current.epoch + 1, current.version + 1)
+                            self._last_epoch = max(self._last_epoch, current.epoch)
                             break
                         first = False
                         try:
@@ -120,27 +127,27 @@ class ControllerLoop:
                         except coordination.NoNodeError:
                             stat = None
                             continue
-                        present = await self._epoch()
+                        current = await self._epoch()
                         if stat.ephemeral_owner == self._zk.session_id:
-                            return present  # an earlier attempt succeeded, and its reply was lost
+                            return current  # an earlier attempt succeeded, and its reply was lost
                         if self._owner_of(value) != self._worker.owner:
                             break  # another broker is the controller
                         stale = stat.version  # left by this broker's previous session, which has not expired yet
                     first = False
-                    won, standing = await self._try(present, stale)
+                    won, should_try = await self._try(current, stale)
                     if won is not None:
                         return won
-                    if standing:
-                        present = await self._epoch()
+                    if should_try:
+                        current = await self._epoch()
                         stat = await self._zk.exists(znodes.MASTER)
         raise AssertionError("a watch ends only by an exception")
 
-    async def _try(self, present: tuple[int, int], stale: int | None) -> tuple[tuple[int, int] | None, bool]:
+    async def _try(self, current: _Epoch, stale: int | None) -> tuple[_Epoch | None, bool]:
         """Make one attempt to become the controller.
 
         Return the new epoch and znode version (None if not elected), and whether to retry immediately.
         """
-        epoch, version = present[0] + 1, present[1]
+        epoch, version = current.epoch + 1, current.version
         me = self._worker
         master = Master(self._broker_id, epoch, me.owner, me.incarnation, me.host, me.port)
         operations: list[coordination.Create | coordination.Set | coordination.Delete | coordination.Check] = [
@@ -160,9 +167,9 @@ class ControllerLoop:
         written = results[-1]
         assert isinstance(written, coordination.Stat), "a set answers with a stat"
         self._last_epoch = epoch
-        return (epoch, written.version), False
+        return _Epoch(epoch, written.version), False
 
-    async def _epoch(self) -> tuple[int, int]:
+    async def _epoch(self) -> _Epoch:
         """Return the controller epoch and the version of /master_epoch, repairing the znode if necessary.
 
         Block for as long as the znode holds a value in the format of a later release.
@@ -171,30 +178,32 @@ class ControllerLoop:
             async with self._zk.watch_data(znodes.MASTER_EPOCH) as changes:
                 async for item in changes:
                     with suppress(ZnodeValueError):
-                        if (present := await self._check_epoch(item)) is not None:
-                            return present
+                        if (current := await self._check_epoch(item)) is not None:
+                            return current
                         break
 
-    async def _check_epoch(self, item: tuple[bytes, coordination.Stat] | None) -> tuple[int, int] | None:
+    async def _check_epoch(self, item: tuple[bytes, coordination.Stat] | None) -> _Epoch | None:
         """Validate the data and stat of /master_epoch, and return its epoch and version.
 
         Each election increments both. If they differ, someone has overwritten or deleted the znode, so the epoch is
         checked against the other znodes. If it is missing or too low, try to repair it and return None. Raise
         `ZnodeValueError` for the format of a later release.
         """
-        epoch, version = -1, None if item is None else item[1].version
-        try:
-            if item is not None:
-                epoch = MasterEpoch.decode(item[0]).epoch
-        except ZnodeValueError as error:
-            self._rejected(error)
-            if error.of_later_release:
-                raise
-        is_sure = epoch == version != 0 and epoch >= self._last_epoch
+        epoch, version = -1, None
+        if item is not None:
+            value, stat = item
+            version = stat.version
+            try:
+                epoch = MasterEpoch.decode(value).epoch
+            except ZnodeValueError as error:
+                self._rejected(error)
+                if error.of_later_release:
+                    raise
+        is_sure = epoch > 0 and epoch == version and epoch >= self._last_epoch
         last = epoch if is_sure else await self._find_last_epoch(version)
         if version is not None and epoch >= last:
             self._last_epoch = epoch
-            return epoch, version
+            return _Epoch(epoch, version)
         await self._write_epoch(last, version)
         return None
 

@@ -18,6 +18,7 @@ import trio
 from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_manager import ReplicaManager
 from brokerdemo.broker.timers import Timer, Timers, monotonic_ms
+from brokerdemo.controller.model import TopicPartition
 from brokerdemo.coordinator.records import StoredState
 from brokerdemo.internal_topics import partition_of
 from brokerdemo.kafka.api.produce import ACKS_ALL
@@ -226,7 +227,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
         self._timers = timers
         self._nursery = nursery
         self._logs: dict[int, StateLog[State]] = {}
-        self._ticks: dict[tuple[int, str], tuple[int, Timer]] = {}
+        self._ticks: dict[tuple[int, str], Timer] = {}
         self._waiting: dict[int, list[Callable[[State | ErrorCode], None]]] = {}
         replicas.role_listeners.append(self._role_changed)
 
@@ -268,25 +269,27 @@ class CoordinatorRuntime(ABC, Generic[State]):
             log.state.loaded = True
             self._metadata.notify()
 
-    def partition_of(self, name: str) -> tuple[str, int] | None:
+    def partition_of(self, name: str) -> TopicPartition | None:
         """Return the (topic, partition) that stores a group or transactional id, or None if the topic is missing."""
         topic = self._metadata.topics.get(self._topic)
         if topic is None or not topic.partitions:
             return None
-        return self._topic, partition_of(name, topic.hashed_partitions or len(topic.partitions))
+        return TopicPartition(self._topic, partition_of(name, topic.hashed_partitions or len(topic.partitions)))
 
     # --- requests
 
     def now(self, name: str) -> State | ErrorCode:
         """Return the shard of a group or transactional id, or the reason why this broker cannot serve it right now."""
         where = self.partition_of(name)
-        return ErrorCode.NOT_COORDINATOR if where is None else self._find(where[1]) or self._rejection(where[1])
+        if where is None:
+            return ErrorCode.NOT_COORDINATOR
+        return self._find(where.partition) or self._rejection(where.partition)
 
     async def ready(self, name: str) -> State | ErrorCode:
         """Return the shard of a group or transactional id, or an error. Wait briefly for an election or for loading."""
         where = self.partition_of(name)
         if where is not None:
-            await self._metadata.until(lambda: self._find(where[1]) is not None, READY_WAIT_S)
+            await self._metadata.until(lambda: self._find(where.partition) is not None, READY_WAIT_S)
         return self.now(name)
 
     def when_ready(self, name: str, serve: Callable[[State], None], reject: Callable[[ErrorCode], None]) -> None:
@@ -298,7 +301,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
         if where is None:
             reject(ErrorCode.NOT_COORDINATOR)
         else:
-            self.when_partition_ready(where[1], serve, reject)
+            self.when_partition_ready(where.partition, serve, reject)
 
     def when_partition_ready(
         self, number: int, serve: Callable[[State], None], reject: Callable[[ErrorCode], None]
@@ -348,14 +351,14 @@ class CoordinatorRuntime(ABC, Generic[State]):
         """Schedule `_time_passed` for `name` at `due_ms`, unless an earlier call is already scheduled."""
         where = state.number, name
         earlier = self._ticks.get(where)
-        if earlier is not None and earlier[0] <= due_ms:
+        if earlier is not None and earlier.when_s <= due_ms / 1000:
             return  # heartbeats usually postpone a deadline before it expires
         if earlier is not None:
-            earlier[1].cancel()
-        self._look_at(due_ms, where)
+            earlier.cancel()
+        self._schedule_tick(due_ms, where)
 
-    def _look_at(self, due_ms: int, where: tuple[int, str]) -> None:
-        self._ticks[where] = due_ms, self._timers.call_at(due_ms / 1000, partial(self._tick, where))
+    def _schedule_tick(self, due_ms: int, where: tuple[int, str]) -> None:
+        self._ticks[where] = self._timers.call_at(due_ms / 1000, partial(self._tick, where))
 
     def _tick(self, where: tuple[int, str]) -> None:
         del self._ticks[where]
@@ -366,7 +369,7 @@ class CoordinatorRuntime(ABC, Generic[State]):
         if self._replicas.may_serve():
             self._time_passed(log.state, name)
         else:
-            self._look_at(monotonic_ms() + FENCED_PAUSE_MS, where)
+            self._schedule_tick(monotonic_ms() + FENCED_PAUSE_MS, where)
 
     # --- writes
 

@@ -120,7 +120,7 @@ class MetadataCache:
         response names their new leaders. Producing to them then resumes only at its next refresh, a second later.
         """
         now_s = trio.current_time()
-        self._departed = {b: gone for b, gone in self._departed.items() if gone[1] > now_s}
+        self._departed = {b: (gone, until_s) for b, (gone, until_s) in self._departed.items() if until_s > now_s}
         return sorted(
             [(b, live.worker) for b, live in self.brokers.items()]
             + [(b, gone.worker) for b, (gone, _) in self._departed.items() if with_departed]
@@ -210,7 +210,7 @@ class MetadataCache:
 
 
 @dataclass(slots=True)
-class _Question:
+class _Lookup:
     """One batched topic lookup, shared by all waiting requests."""
 
     names: set[str] = field(default_factory=set)
@@ -231,7 +231,7 @@ class CurrentTopics:
     def __init__(self, metadata: MetadataCache) -> None:
         self._metadata = metadata
         self.session: coordination.Client | None = None
-        self._next = _Question()
+        self._next = _Lookup()
         self._one_at_a_time = trio.Lock()
 
     async def learn(self, names: Collection[str]) -> bool:
@@ -241,13 +241,13 @@ class CurrentTopics:
         """
         if not names:
             return True
-        question = self._next
-        question.names.update(names)
+        lookup = self._next
+        lookup.names.update(names)
         async with self._one_at_a_time:
-            if question is self._next:
-                self._next = _Question()
-                question.answered = await self._ask(question.names)
-        return question.answered
+            if lookup is self._next:
+                self._next = _Lookup()
+                lookup.answered = await self._ask(lookup.names)
+        return lookup.answered
 
     async def _ask(self, names: Collection[str]) -> bool:
         zk = self.session
@@ -269,7 +269,8 @@ class CurrentTopics:
         known = self._metadata.topics.get(name)
         if topic is None or known is None:
             return topic is None and known is None
-        return known.topic_id == topic[0] and known.version >= topic[1]
+        topic_id, version = topic
+        return known.topic_id == topic_id and known.version >= version
 
 
 async def _read(zk: "coordination.Client", name: str) -> tuple[bytes, int] | None:

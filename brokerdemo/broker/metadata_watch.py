@@ -120,8 +120,9 @@ class MetadataWatch:
                 async for item in changes:
                     if item is None:
                         continue  # the watch on /topics will cancel this task
+                    value, stat = item
                     try:
-                        topic = Topic.decode(item[0], path)
+                        topic = Topic.decode(value, path)
                     except ZnodeValueError as error:
                         self._rejected(error)
                         self._was_read(name)
@@ -131,7 +132,7 @@ class MetadataWatch:
                         await self._forget(name)
                         before = UNREAD
                     self._cache.put_topic(
-                        name, topic_id_bytes(topic.topic_id), topic.partitions, item[1].version,
+                        name, topic_id_bytes(topic.topic_id), topic.partitions, stat.version,
                         topic.first_leader_epoch, topic.hashed_partitions,
                     )  # fmt: skip
                     self._watch_states(name, topic.partitions.keys() - before.partitions.keys(), watches, nursery)
@@ -202,15 +203,16 @@ class MetadataWatch:
         if item is None:
             self._cache.put_state(topic, number, None)
         elif self._cache.partition(topic, number) is not None:
+            value, stat = item
             try:
-                state = PartitionState.decode(item[0], znodes.state_path(topic, number))
+                state = PartitionState.decode(value, znodes.state_path(topic, number))
             except ZnodeValueError as error:
                 self._rejected(error)
             else:
-                self._states[topic, number] = (state, item[1].version)
+                self._states[topic, number] = (state, stat.version)
                 self._lead_or_follow(topic, number)
                 self._cache.put_state(topic, number, state)
-                self._state_read(topic, number, state, item[1].version)
+                self._state_read(topic, number, state, stat.version)
         self._was_read(topic, number)
 
     def _lead_or_follow(self, topic: str, number: int) -> None:

@@ -1,7 +1,7 @@
 """A replica hosted by this broker, and the writer that persists its ISR changes."""
 
 from collections import deque
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import trio
 
@@ -19,6 +19,13 @@ from brokerdemo.znodes import PartitionState, ReplicaAssignment
 ASSIGNMENT_READ_S = 1.0
 # A restarted broker joins thousands of ISRs at once. The session's other requests must not queue behind them all.
 WRITES_IN_FLIGHT = 64
+
+
+class FlushWaiter(NamedTuple):
+    """An append with acks=1 that is acknowledged once the log is synced up to `end_offset`."""
+
+    end_offset: int
+    acknowledge: Acknowledge
 
 
 class Replica:
@@ -46,8 +53,7 @@ class Replica:
         self.follower_starts: dict[int, int] = {}
         """Log start offset of each follower, as of its last fetch."""
         self.notified_high_watermark = partition.high_watermark
-        self.flush_waiters: deque[tuple[int, Acknowledge]] = deque()
-        """Appends with acks=1 that wait until the log is synced up to their end offset."""
+        self.flush_waiters: deque[FlushWaiter] = deque()
 
     def answer_waiting_consumers(self) -> None:
         for fetch in tuple(self.consumers):

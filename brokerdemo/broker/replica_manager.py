@@ -167,10 +167,12 @@ class ReplicaManager:
 
     def _settings_of(self, topic: str) -> tuple[LogSettings, ReplicationSettings]:
         """Return a topic's log and replication settings, which its partitions share."""
-        present = self._live.present
-        if self._settings[0] is not present or self._settings[1] != topic:
-            self._settings = present, topic, log_settings(present, topic), replication_settings(present, topic)
-        return self._settings[2:]
+        current = self._live.present
+        source, cached_topic, log, replication = self._settings
+        if source is not current or cached_topic != topic:
+            log, replication = log_settings(current, topic), replication_settings(current, topic)
+            self._settings = current, topic, log, replication
+        return log, replication
 
     def _is_shared(self, topic: str, number: int) -> bool:
         """Return True if the log directory belongs to a topic whose name differs only in case (as on macOS)."""
@@ -202,7 +204,7 @@ class ReplicaManager:
 
     def _notify_role(self, replica: Replica) -> None:
         while replica.flush_waiters and replica.partition.role is not Role.LEADER:
-            replica.flush_waiters.popleft()[1](ErrorCode.NOT_LEADER_OR_FOLLOWER)
+            replica.flush_waiters.popleft().acknowledge(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         for listener in self.role_listeners:
             listener(replica)
         self.notify_followers(replica)
@@ -297,8 +299,8 @@ class ReplicaManager:
     def _on_flushed(self, replica: Replica) -> None:
         """Resume the acknowledgements and fetches that waited for a sync. Also called when settings change."""
         self._apply_flush_settings(replica)
-        while replica.flush_waiters and replica.flush_waiters[0][0] <= replica.log.flushed_offset:
-            replica.partition.acknowledgements.append((replica.flush_waiters.popleft()[1], ErrorCode.NONE))
+        while replica.flush_waiters and replica.flush_waiters[0].end_offset <= replica.log.flushed_offset:
+            replica.partition.acknowledgements.append((replica.flush_waiters.popleft().acknowledge, ErrorCode.NONE))
         if (fetcher := self._fetchers.get(replica.partition.leader)) is not None:
             fetcher.flushed(replica)
         self._acknowledge_and_notify(replica)

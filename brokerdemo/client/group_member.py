@@ -218,13 +218,13 @@ class GroupMember:
         positions = {(consumer.topic_id, number): position for number, position in consumer.positions.items()}
         changed = [
             OffsetCommitRequestPartition(
-                partition_index=where[1],
+                partition_index=number,
                 committed_offset=position.offset,
                 committed_leader_epoch=position.leader_epoch,
                 committed_metadata="",
             )
-            for where, position in positions.items()
-            if committed.get(where) != position
+            for (topic_id, number), position in positions.items()
+            if committed.get((topic_id, number)) != position
         ]
         if changed:
             request = OffsetCommitRequest(

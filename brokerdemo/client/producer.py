@@ -287,8 +287,9 @@ class Producer:
             if records and size > partition.bytes_max:
                 break
             records.append(due.popleft().record)
+        producer_id, epoch = producer
         data = record_batch.build(
-            records, producer_id=producer[0], producer_epoch=producer[1], base_sequence=partition.sequence
+            records, producer_id=producer_id, producer_epoch=epoch, base_sequence=partition.sequence
         )
         partition.sequence = (partition.sequence + len(records)) & 0x7FFFFFFF
         return Batch(partition.number, data, record_batch.read_header(data).crc, len(records), since_ns)

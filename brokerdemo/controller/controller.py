@@ -17,6 +17,7 @@ Kafka counterpart: KafkaController.
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
+from typing import NamedTuple
 
 from brokerdemo import znodes
 from brokerdemo.controller import elections, placement, replica_moves
@@ -39,6 +40,16 @@ from brokerdemo.controller.replica_moves import ReplicaMoves, targets_of
 from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment
 
 STEPS_MAX = 2000
+
+
+class _Unsettled(NamedTuple):
+    """A partition that may need an election. `version` is the data version of its state znode."""
+
+    topic: str
+    partition: int
+    assignment: ReplicaAssignment
+    state: PartitionState
+    version: int
 
 
 class Controller:
@@ -127,16 +138,16 @@ class Controller:
         self._leader_return_ms = None
         request = view.elections or ElectionRequest(frozenset())
         live, intact_since, is_on_loopback = view.live, view.intact_since, view.is_on_loopback
-        unsettled = [
-            (name, partition, assignment, *topic.states[partition])
-            for name, topic in topics.items()
-            for partition, assignment in topic.topic.partitions.items()
-            if partition in topic.states
-            and (view.stopping or not elections.is_at_rest(assignment, topic.states[partition][0], live))
-        ]
+        unsettled: list[_Unsettled] = []
+        for name, topic in topics.items():
+            for partition, assignment in topic.topic.partitions.items():
+                if partition in topic.states:
+                    state, version = topic.states[partition]
+                    if view.stopping or not elections.is_at_rest(assignment, state, live):
+                        unsettled.append(_Unsettled(name, partition, assignment, state, version))
         if len(unsettled) > STEPS_MAX:
             # Small topics, such as those of the coordinators, come first, and then partitions without a live leader.
-            unsettled.sort(key=lambda one: (len(topics[one[0]].states), one[3].leader in live))
+            unsettled.sort(key=lambda each: (len(topics[each.topic].states), each.state.leader in live))
         for name, partition, assignment, state, version in unsettled:
             is_asked = (name, partition) in request.partitions
             new = elections.next_state(

@@ -199,7 +199,8 @@ class Step:
 
     @property
     def partitions(self) -> set[tuple[str, int]]:
-        return {change[:2] for change in self.changes} | {one[:2] for one in self.replicas}
+        changed = {(topic, partition) for topic, partition, _leader, _epoch in self.changes}
+        return changed | {(topic, partition) for topic, partition, _replicas in self.replicas}
 
 
 def bundle(steps: Iterable[Step], *, controller_epoch: int, master_epoch_version: int) -> tuple[Multi, ...]:

@@ -290,21 +290,19 @@ class _Spread:
         """Move partition i's replicas out of crowded racks for as long as that improves its rack spread."""
         while True:
             better = [
-                (a, b)
-                for a in sorted(self._held[i])
-                for b in sorted(self._allowed[i] - self._held[i] - self._kept[i])
+                (
+                    self._in_rack(i, self._racks[b]) - self._in_rack(i, self._racks[a]),
+                    self._marginal(b, self._load[b]) - self._marginal(a, self._load[a] - 1),
+                    a,
+                    b,
+                )
+                for a in self._held[i]
+                for b in self._allowed[i] - self._held[i] - self._kept[i]
                 if self._in_rack(i, self._racks[b]) + 1 < self._in_rack(i, self._racks[a])
             ]
             if not better:
                 return
-            a, b = min(
-                better,
-                key=lambda ab: (
-                    self._in_rack(i, self._racks[ab[1]]) - self._in_rack(i, self._racks[ab[0]]),
-                    self._marginal(ab[1], self._load[ab[1]]) - self._marginal(ab[0], self._load[ab[0]] - 1),
-                    ab,
-                ),
-            )
+            _crowding, _cost, a, b = min(better)
             self._unplace(i, a)
             self._place(i, b)
 

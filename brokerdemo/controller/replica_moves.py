@@ -278,7 +278,7 @@ def spread_evenly(targets: Targets, racks: Mapping[int, str], gone: frozenset[in
     """
     plans = []
     for internal in (False, True):
-        group = {where: replicas for where, replicas in targets.items() if (where[0] in OWN_TOPICS) == internal}
+        group = {(t, p): replicas for (t, p), replicas in targets.items() if (t in OWN_TOPICS) == internal}
         plans.append(placement.plan_moves(group, racks, gone=gone, rebalance=True))
     users, others = plans
     assignments = {**users.assignments, **others.assignments}
@@ -303,7 +303,7 @@ def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets
         changed: dict[int, ReplicaAssignment] = {}
         finished: list[tuple[str, int]] = []
         for partition, assignment in topic.topic.partitions.items():
-            state = topic.states[partition][0] if partition in topic.states else None
+            state, _ = topic.states.get(partition, (None, None))
             if (name, partition) in wished:
                 changed[partition] = begin(assignment, wished[name, partition])
             elif (done := finish(assignment, state, live)) is not None:

@@ -148,9 +148,10 @@ class FetchSessionHandler:
         for topic in response.responses:
             for data in topic.partitions:
                 key = (topic.topic_id, data.partition_index)
-                last = self._asked.get(key)
-                if last is not None and last[0] <= self._answered:
-                    yield key, last[1], data
+                if key in self._asked:
+                    request_number, asked = self._asked[key]
+                    if request_number <= self._answered:
+                        yield key, asked, data
 
 
 def next_epoch(epoch: int) -> int:

@@ -19,18 +19,25 @@ NO_EPOCH = -1
 NO_OFFSET = -1
 
 
+class EpochStart(NamedTuple):
+    """A leader epoch and the offset of its first record."""
+
+    epoch: int
+    start_offset: int
+
+
 class LeaderEpochs:
     """A log's leader epoch cache: (epoch, start offset) pairs, strictly increasing in both."""
 
     def __init__(self, entries: Iterable[tuple[int, int]] = ()) -> None:
-        self.entries: list[tuple[int, int]] = []
+        self.entries: list[EpochStart] = []
         for epoch, start_offset in entries:
             self.assign(epoch, start_offset)
 
     @property
     def latest(self) -> int:
         """The epoch of the last entry, or -1."""
-        return self.entries[-1][0] if self.entries else NO_EPOCH
+        return self.entries[-1].epoch if self.entries else NO_EPOCH
 
     def assign(self, epoch: int, start_offset: int) -> None:
         """Record that `epoch` starts at `start_offset`. Do nothing if it is already the latest epoch."""
@@ -38,7 +45,7 @@ class LeaderEpochs:
             assert epoch == self.latest, f"leader epoch {epoch} follows {self.latest}"
             return
         self.truncate_to(start_offset)
-        self.entries.append((epoch, start_offset))
+        self.entries.append(EpochStart(epoch, start_offset))
 
     def end_offset_for(self, epoch: int, log_end_offset: int) -> tuple[int, int]:
         """Return the largest known epoch up to `epoch` and its end offset, as OffsetForLeaderEpoch does.
@@ -48,23 +55,23 @@ class LeaderEpochs:
         """
         if epoch == NO_EPOCH or epoch > self.latest:
             return NO_EPOCH, NO_OFFSET
-        place = bisect_right(self.entries, epoch, key=lambda entry: entry[0])
-        end_offset = self.entries[place][1] if place < len(self.entries) else log_end_offset
-        return (self.entries[place - 1][0] if place else epoch), end_offset
+        place = bisect_right(self.entries, epoch, key=lambda entry: entry.epoch)
+        end_offset = self.entries[place].start_offset if place < len(self.entries) else log_end_offset
+        return (self.entries[place - 1].epoch if place else epoch), end_offset
 
     def truncate_to(self, end_offset: int) -> bool:
         """Remove the epochs that start at or after `end_offset`. Return True if there were any."""
         before = len(self.entries)
-        while self.entries and self.entries[-1][1] >= end_offset:
+        while self.entries and self.entries[-1].start_offset >= end_offset:
             self.entries.pop()
         return len(self.entries) < before
 
     def advance_start_to(self, log_start_offset: int) -> bool:
         """Drop the epochs of the deleted records before `log_start_offset`. Return True if an entry changed."""
-        place = bisect_right(self.entries, log_start_offset, key=lambda entry: entry[1])
-        if place == 0 or (place == 1 and self.entries[0][1] == log_start_offset):
+        place = bisect_right(self.entries, log_start_offset, key=lambda entry: entry.start_offset)
+        if place == 0 or (place == 1 and self.entries[0].start_offset == log_start_offset):
             return False
-        self.entries[:place] = [(self.entries[place - 1][0], log_start_offset)]
+        self.entries[:place] = [EpochStart(self.entries[place - 1].epoch, log_start_offset)]
         return True
 
 

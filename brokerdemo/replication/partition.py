@@ -249,7 +249,7 @@ class Partition:
             return  # not a known replica, or an earlier incarnation of that broker (KIP-903)
         if offset >= self.log_end_offset:
             remote.caught_up_ms = now_ms
-        elif offset >= remote.leader_end_offset != UNKNOWN:
+        elif remote.leader_end_offset != UNKNOWN and offset >= remote.leader_end_offset:
             # It has reached the log end as of its previous fetch. Under steady load it never reaches the current end.
             remote.caught_up_ms = max(remote.caught_up_ms, remote.fetched_ms)
         remote.broker_epoch, remote.log_end_offset = broker_epoch, offset
@@ -313,8 +313,12 @@ class Partition:
         self._acknowledge(lowest, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
 
     def _acknowledge(self, up_to_offset: int, error: ErrorCode = ErrorCode.NONE) -> None:
-        while self._unacknowledged and self._unacknowledged[0][0] <= up_to_offset:
-            self.acknowledgements.append((heappop(self._unacknowledged)[2], error))
+        while self._unacknowledged:
+            end_offset, _, acknowledge = self._unacknowledged[0]
+            if end_offset > up_to_offset:
+                return
+            heappop(self._unacknowledged)
+            self.acknowledgements.append((acknowledge, error))
 
     def fail_unacknowledged(self, behind_offset: int = -1) -> None:
         """Fail the pending acknowledgements of the appends that end after `behind_offset`; by default, all of them."""
@@ -386,7 +390,8 @@ class Partition:
         return (
             replica not in self.assignment.removing
             and remote.log_end_offset >= max(self.high_watermark, self.epoch_start_offset)
-            and self.live.get(replica, UNKNOWN) == remote.broker_epoch != UNKNOWN
+            and remote.broker_epoch != UNKNOWN
+            and remote.broker_epoch == self.live.get(replica)
         )
 
     def isr_written(self, version: int) -> None:

@@ -224,8 +224,17 @@ def _out_of_order(header: BatchHeader, expected: int) -> KafkaError:
     )
 
 
-_PartitionProducer = tuple[str, int, int, int]
-"""Topic, partition, producer id and epoch."""
+class _PartitionProducer(NamedTuple):
+    topic: str
+    partition: int
+    id: int
+    epoch: int
+
+
+class _Expiry(NamedTuple):
+    due_ms: int
+    producer: _PartitionProducer
+    sequence: int
 
 
 class RejectedBatch(NamedTuple):
@@ -255,7 +264,7 @@ class RejectedBatches:
         self._now_ms = now_ms
         self._rejected: dict[_PartitionProducer, dict[int, RejectedBatch]] = {}
         """The rejected batches of each producer and partition, by first sequence number."""
-        self._due: deque[tuple[int, _PartitionProducer, int]] = deque()
+        self._due: deque[_Expiry] = deque()
 
     def note(self, topic: str, number: int, records: Buffer, error: ErrorCode, stored: ProducerStateManager) -> None:
         """Remember a rejected batch, if its error makes the producer retry it unchanged."""
@@ -263,18 +272,20 @@ class RejectedBatches:
         if found is not None and error.retriable and error is not ErrorCode.CORRUPT_MESSAGE:
             producer, sequence = found
             due_ms = self._now_ms() + KEPT_MS
-            rejected = RejectedBatch(error, stored.last_sequence(*producer[2:]), due_ms)
+            rejected = RejectedBatch(error, stored.last_sequence(producer.id, producer.epoch), due_ms)
             self._rejected.setdefault(producer, {})[sequence] = rejected
-            self._due.append((due_ms, producer, sequence))
+            self._due.append(_Expiry(due_ms, producer, sequence))
 
     def check(self, topic: str, number: int, records: Buffer, stored: ProducerStateManager) -> None:
         """Raise the `KafkaError` of an earlier batch of this producer that was rejected and has not been retried."""
         self._forget()
         found = _producer(topic, number, records) if self._rejected else None
-        if found is not None and found[0] in self._rejected:
-            producer, sequence = found
+        if found is None:
+            return
+        producer, sequence = found
+        if producer in self._rejected:
             self._rejected[producer].pop(sequence, None)
-            last = stored.last_sequence(*producer[2:])
+            last = stored.last_sequence(producer.id, producer.epoch)
             for before, rejected in self._rejected[producer].items():
                 # If the producer's sequence has advanced, another leader accepted the batch. If this broker was not the
                 # leader, the leader may also have acknowledged it as a duplicate, without advancing the sequence.
@@ -283,7 +294,7 @@ class RejectedBatches:
                     raise KafkaError(rejected.error)
 
     def _forget(self) -> None:
-        while self._due and self._due[0][0] <= self._now_ms():
+        while self._due and self._due[0].due_ms <= self._now_ms():
             due_ms, producer, sequence = self._due.popleft()
             rejected = self._rejected.get(producer, {})
             if sequence in rejected and rejected[sequence].due_ms == due_ms:  # it was not rejected again since
@@ -302,4 +313,4 @@ def _producer(topic: str, number: int, records: Buffer) -> tuple[_PartitionProdu
         return None
     if header.producer_id == NO_PRODUCER_ID:
         return None
-    return (topic, number, header.producer_id, header.producer_epoch), header.base_sequence
+    return _PartitionProducer(topic, number, header.producer_id, header.producer_epoch), header.base_sequence

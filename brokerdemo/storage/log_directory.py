@@ -25,6 +25,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.replication.leader_epochs import EpochStart
 from coordination.durable_file import replace_file
 from coordination.storage.errors import check_version
 
@@ -60,7 +61,7 @@ class LogDirectory:
         os.makedirs(self.path, exist_ok=True)
         write_topic_id(self.metadata_path, self.topic_id)
 
-    def write_epochs(self, entries: list[tuple[int, int]]) -> None:
+    def write_epochs(self, entries: list[EpochStart]) -> None:
         """Write the leader epoch checkpoint if it has changed. Create the directory first if it is missing."""
         if entries == self.written_epochs:
             return

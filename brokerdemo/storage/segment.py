@@ -394,7 +394,7 @@ class Segment:
         last, begin = self._offset_index.last
         try:
             for position, header in self.headers(begin, self.size_bytes):
-                if position == begin > 0 and header.last_offset != self.base_offset + last:
+                if begin > 0 and position == begin and header.last_offset != self.base_offset + last:
                     return False
                 if position - begin > INDEX_INTERVAL_BYTES:
                     return False

@@ -215,7 +215,7 @@ def _fetch(
         error = shard
     else:
         offsets = shard.offsets.get(group.group_id, {})
-        stored = {where: one for where, one in offsets.items() if not apis.groups.is_lost(where[0], one)}
+        stored = {(t, p): offset for (t, p), offset in offsets.items() if not apis.groups.is_lost(t, offset)}
         unstable = shard.unstable(group.group_id) if request.body.require_stable else set()
         error = shard.known_group(group.group_id).fetch_error(group.member_id, group.member_epoch)
     wanted: dict[str, list[int]] = {}

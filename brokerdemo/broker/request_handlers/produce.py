@@ -10,6 +10,7 @@ import trio
 
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import ELECTION_WAIT_S, KafkaApis
+from brokerdemo.broker.replica import FlushWaiter
 from brokerdemo.broker.timers import Timer, wall_ms
 from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.metadata import NodeEndpoint
@@ -141,7 +142,7 @@ class _Produce:
             acknowledge = partial(self._acknowledge, number)
         elif self._body.acks == ACKS_LEADER and log.is_flush_due:
             self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
-            replica.flush_waiters.append((log.log_end_offset, partial(self._acknowledge, number)))
+            replica.flush_waiters.append(FlushWaiter(log.log_end_offset, partial(self._acknowledge, number)))
         manager.appended(replica, written, acknowledge)
         return answer
 

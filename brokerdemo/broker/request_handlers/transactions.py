@@ -91,13 +91,13 @@ def add_partitions_to_txn(apis: KafkaApis, request: Request, pending: PendingRes
     unknown = {where for where in partitions if apis.metadata.partition(*where) is None}
 
     def answer(error: ErrorCode, _producer: Producer = NO_PRODUCER) -> None:
-        def result(where: tuple[str, int]) -> AddPartitionsToTxnPartitionResult:
-            code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if where in unknown else error
-            return AddPartitionsToTxnPartitionResult(partition_index=where[1], partition_error_code=code)
+        def result(topic: str, number: int) -> AddPartitionsToTxnPartitionResult:
+            code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if (topic, number) in unknown else error
+            return AddPartitionsToTxnPartitionResult(partition_index=number, partition_error_code=code)
 
         topics = [
             AddPartitionsToTxnTopicResult(
-                name=topic.name, results_by_partition=[result((topic.name, number)) for number in topic.partitions]
+                name=topic.name, results_by_partition=[result(topic.name, number) for number in topic.partitions]
             )
             for topic in body.topics
         ]
