@@ -288,8 +288,7 @@ class ReplicaAssignment:
     """The replicas of one partition, in order of preference.
 
     During a reassignment, `replicas` includes both `adding` and `removing` (KIP-455), and `before` holds the replicas
-    to
-    restore if it is cancelled.
+    to restore if it is cancelled.
     """
 
     replicas: tuple[int, ...]

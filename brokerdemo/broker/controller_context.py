@@ -336,9 +336,8 @@ class LostBrokers:
 
     The controller creates /admin/lost_brokers/<id> when a broker that has replicas goes down, and deletes it when the
     broker returns or its replicas have moved. The znode's ctime is compared with the time of the last controller
-    election.
-    The coordination service stamps both, so the brokers' clocks do not matter. `version` is the data version of
-    /master_epoch, which fences the writes of a deposed controller.
+    election. The coordination service stamps both, so the brokers' clocks do not matter. `version` is the data version
+    of /master_epoch, which fences the writes of a deposed controller.
     """
 
     def __init__(self, zk: "coordination.Client", version: int) -> None:

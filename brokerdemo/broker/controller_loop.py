@@ -116,8 +116,8 @@ class ControllerLoop:
                     if stat is not None:
                         if not first and stat.ephemeral_owner != self._zk.session_id:
                             # Another broker won, so its multi has incremented the epoch. Assuming so saves a read
-                            # during
-                            # a failover. If the guess is wrong, the next attempt fails and the epoch is read again.
+                            # during a failover. If the guess is wrong, the next attempt fails and the epoch is read
+                            # again.
                             current = _Epoch(current.epoch + 1, current.version + 1)
                             self._last_epoch = max(self._last_epoch, current.epoch)
                             break

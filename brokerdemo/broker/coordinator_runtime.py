@@ -58,8 +58,8 @@ class StateLog(Generic[State]):
     """The leader's access to one partition of a coordinator's topic: loading, appending with acks=all, compaction.
 
     Only the latest record of each key matters. When the log has grown enough, the leader appends those records again
-    and
-    deletes the older segments; followers then delete them too. `closed` is set once this broker loses the leadership.
+    and deletes the older segments; followers then delete them too. `closed` is set once this broker loses the
+    leadership.
 
     Kafka counterparts: CoordinatorLoader, and the log cleaner, which rewrites closed segments in place instead.
     """

@@ -121,12 +121,10 @@ class Cleaner:
     anything past the last stable offset, because a record whose transaction may still abort supersedes nothing.
 
     A tombstone (a record without a value) deletes its key. Consumers need time to read it, so the first pass that sees
-    it
-    stores a delete horizon in its batch (KIP-534), and a later pass removes it.
+    it stores a delete horizon in its batch (KIP-534), and a later pass removes it.
 
     Transaction markers are kept. So are the last batches of each producer, empty if necessary, because a new leader
-    needs
-    their sequence numbers to detect retries.
+    needs their sequence numbers to detect retries.
 
     `run` is a generator, so that the broker can serve clients between steps. Kafka counterpart: Cleaner.
     """

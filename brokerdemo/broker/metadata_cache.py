@@ -221,11 +221,9 @@ class CurrentTopics:
     """Brings the metadata cache up to date for specific topics, on demand.
 
     The cache lags the znodes by some milliseconds, or by much more after a pause or a partition. A client may already
-    be
-    using a topic that was deleted and recreated meanwhile, and Kafka's requests identify topics by name. Data that can
-    outlive a topic, such as committed offsets, is stored with the topic id, so the id must be confirmed first.
-    `session`
-    is the session of the current registration.
+    be using a topic that was deleted and recreated meanwhile, and Kafka's requests identify topics by name. Data that
+    can outlive a topic, such as committed offsets, is stored with the topic id, so the id must be confirmed first.
+    `session` is the session of the current registration.
     """
 
     def __init__(self, metadata: MetadataCache) -> None:

@@ -290,8 +290,7 @@ class TransactionVerifier:
 
     A delayed batch can arrive after the abort marker of its transaction. Appending it would either start a transaction
     that never ends and blocks read_committed consumers forever, or add the batch to the producer's next transaction.
-    The
-    log alone cannot detect this, so the leader asks the coordinator, once per transaction and partition.
+    The log alone cannot detect this, so the leader asks the coordinator, once per transaction and partition.
 
     Kafka counterpart: AddPartitionsToTxnManager, VerificationGuard (KIP-890).
     """

@@ -116,8 +116,7 @@ def plan_moves(
     """Plan the moves that take all replicas off the `gone` brokers and onto the live brokers in `racks`.
 
     Brokers that are neither live nor gone keep their replicas. With `rebalance`, the replicas on live brokers are
-    spread
-    evenly as well. A replica stays on a gone broker if no live broker can take it.
+    spread evenly as well. A replica stays on a gone broker if no live broker can take it.
     """
     assert not gone & racks.keys(), "a broker that is gone is not live"
     keys = sorted(assignments)

@@ -387,8 +387,7 @@ class _Value:
 
 _FORMAT = RecordFormat(TRANSACTIONS_TOPIC, {0: RecordType(_Key, _Value, 0)})
 # A record header that Kafka does not have. Kafka's coordinator forgets the previous epoch on failover, and then fences
-# a
-# producer that retries InitProducerId.
+# a producer that retries InitProducerId.
 _PREVIOUS = "previous.producer"
 _PRODUCER = struct.Struct(">qh")
 

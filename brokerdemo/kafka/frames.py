@@ -35,10 +35,9 @@ class FrameBuffer:
     """Splits a byte stream into size-prefixed frames, without copying them.
 
     The socket's owner receives into `space()` and then iterates over `received(count)`. Each frame is a writable view
-    of
-    the receive buffer and stays valid indefinitely, because a buffer is reused only when no view of it exists. Dropping
-    frames before the next receive avoids allocating a new buffer, which is a tenth of the cost of a megabyte of
-    records.
+    of the receive buffer and stays valid indefinitely, because a buffer is reused only when no view of it exists.
+    Dropping frames before the next receive avoids allocating a new buffer, which is a tenth of the cost of a megabyte
+    of records.
     """
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:

@@ -139,8 +139,7 @@ class FetchSessionHandler:
         """Yield (partition, requested position, data) from a response. Call it for every response, in order.
 
         Data for a position that a later request has superseded is skipped. Raise `ProtocolError` if the leader no
-        longer
-        has the session.
+        longer has the session.
         """
         self._answered += 1
         if response.error_code:

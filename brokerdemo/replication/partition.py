@@ -113,9 +113,8 @@ class Partition:
         """Apply the partition's state znode. Return True if the leader epoch or this replica's role has changed.
 
         `version` is the znode's data version, and `broker_epoch` is this broker's current epoch. After a change, a
-        leader
-        must record `epoch_start_offset` in its log before appending, and a follower must compare epochs with the new
-        leader before replicating.
+        leader must record `epoch_start_offset` in its log before appending, and a follower must compare epochs with the
+        new leader before replicating.
         """
         others = [b for b in assignment.replicas if b != self.broker_id]
         if self.role is Role.LEADER and assignment != self.assignment:
@@ -341,8 +340,7 @@ class Partition:
         """Return the ISR write to start, or None. It stays in flight until it is confirmed or a newer state is read.
 
         A write that got no reply may still be executed. A second write on the same version resolves this, because at
-        most
-        one of the two can succeed.
+        most one of the two can succeed.
         """
         if self.role is not Role.LEADER or self.state is None:
             return None
@@ -405,7 +403,6 @@ class Partition:
         """Record that the pending ISR write was rejected or its reply was lost.
 
         The caller must read the znode again and call `apply_state`. Until then the maximal ISR includes the members
-        that
-        may have been added.
+        that may have been added.
         """
         self._unanswered = self._written is not None

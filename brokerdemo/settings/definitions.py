@@ -251,8 +251,7 @@ UNCLEAN_LEADER_ELECTION = SETTINGS.define(
 
 # Kafka topic settings that have no effect here, each with the name of its broker-level default. Tools that copy a topic
 # send all of them. Values that make no observable difference are accepted, and others are rejected. The last entries
-# have
-# no description, which hides them from `config get`.
+# have no description, which hides them from `config get`.
 _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
     (
         "file.delete.delay.ms", 60_000, integer(0, INT64_MAX), "log.segment.delete.delay.ms",

@@ -45,8 +45,7 @@ class Setting(Generic[T]):
     """The definition of one dynamic setting.
 
     `does` is the description that `brokerdemo config get` prints; a setting without one is visible only to Kafka
-    clients.
-    `broker_setting` names the broker-level default, such as `log.retention.ms` for `retention.ms`.
+    clients. `broker_setting` names the broker-level default, such as `log.retention.ms` for `retention.ms`.
     """
 
     name: str

@@ -41,8 +41,7 @@ class LogDirectory:
     """The paths and the error state of one log's directory.
 
     Once `rejection` is set, it is the reason why the log accepts no more records. `disk_failed` is called with a
-    message
-    for each disk error.
+    message for each disk error.
     """
 
     def __init__(self, path: str, topic_id: bytes) -> None:

@@ -207,9 +207,8 @@ class PartitionLog:
         before it may have been appended.
 
         A compacted log has offset gaps. An epoch that begins after a gap is recorded as starting at the start of the
-        gap.
-        If that is too early, a follower of this log merely refetches a few records; if it were too late, the follower
-        would keep records that its leader does not have.
+        gap. If that is too early, a follower of this log merely refetches a few records; if it were too late, the
+        follower would keep records that its leader does not have.
         """
         offset, epoch = self._segments.end_offset, self.leader_epochs.latest
         headers: list[tuple[BatchHeader, TxnMarker | None]] = []

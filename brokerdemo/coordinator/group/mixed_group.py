@@ -229,8 +229,7 @@ class MixedGroup(ConsumerGroup):
         """Convert the group to a classic one, after the last consumer-protocol member has left.
 
         The remaining members must rejoin. Until then, each member's last epoch is accepted as its generation, so that
-        it
-        learns of the rebalance, can still commit, and does not lose its partitions.
+        it learns of the rebalance, can still commit, and does not lose its partitions.
         """
         members = [
             ClassicMember(

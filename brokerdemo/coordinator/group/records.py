@@ -15,8 +15,7 @@ from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, since, tagged, tagged_null
 
 # A record header that Kafka does not have: the id of the topic whose offset was committed. It keeps an offset from
-# being
-# applied to a recreated topic of the same name.
+# being applied to a recreated topic of the same name.
 TOPIC_ID = "topic.id"
 IN_NO_VERSION = LATEST + 1
 
