@@ -35,6 +35,7 @@ class RequestLogs:
         self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
         self.judge = Judge(self.history, expectations)
         self._cluster = cluster
+        self._logs: dict[TopicPartition, Log] = {}
         self._tail = RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
@@ -68,7 +69,7 @@ class RequestLogs:
     async def _findings(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
         await self._cluster.refresh()
         self.read()
-        logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
+        logs = self._logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
         self.read()  # the requests that wrote the last batches of these logs
         pending = [batch for batch in self.history.writes.unsettled(until_ns) if may_retry(batch)]
         try:
@@ -81,16 +82,15 @@ class RequestLogs:
         """Read each partition of these topics from the disk of its leader."""
         view = self._cluster.view
         return {
-            (name, row["partition"]): _log(Path(view.broker(row["leader"])["data_dir"], f"{name}-{row['partition']}"))
+            key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key))
             for topic in view.status["topics"]
-            if (name := topic["name"]) in topics
             for row in topic["partitions"]
-            if row["leader"] >= 0
+            if (key := (topic["name"], row["partition"]))[0] in topics and row["leader"] >= 0
         }
 
 
-def _log(directory: Path) -> Log:
+def _log(partition: TopicPartition, data_dir: Path, previous: Log | None) -> Log:
     while True:
-        paths = sorted(directory.glob("*.log"))
+        paths = sorted((data_dir / "{}-{}".format(*partition)).glob("*.log"))
         with suppress(FileNotFoundError):  # retention or compaction has just replaced a segment
-            return Log([path.read_bytes() for path in paths], int(paths[-1].stem) if paths else 0)
+            return Log(partition, [path.read_bytes() for path in paths], int(paths[-1].stem) if paths else 0, previous)

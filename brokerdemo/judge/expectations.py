@@ -11,10 +11,9 @@ from math import inf
 from typing import NamedTuple
 
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.matching import Matching, TopicRecord, UnknownFieldError, match
+from brokerdemo.judge.matching import Matcher, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reads import Group
 from brokerdemo.judge.records import RETRY_NS, Log, SentBatch, TopicPartition
-from brokerdemo.kafka import record_batch
 
 
 class WrongExpectationError(ValueError):
@@ -78,7 +77,11 @@ class Comparison:
 
 
 def compare(
-    expectation: Expectation, history: ProgramHistory, logs: Mapping[TopicPartition, Log], until_ns: int
+    expectation: Expectation,
+    matcher: Matcher,
+    history: ProgramHistory,
+    logs: Mapping[TopicPartition, Log],
+    until_ns: int,
 ) -> Comparison:
     """Check the inputs that were committed by `until_ns`. Raises `WrongExpectationError` if that makes no sense."""
     for topic in (expectation.inputs, expectation.outputs):
@@ -89,10 +92,10 @@ def compare(
         raise WrongExpectationError(
             f"expect {expectation}: nobody read a record of {expectation.inputs} (read: {read})"
         )
-    inputs = [one for key, log in sorted(logs.items()) if key[0] == expectation.inputs for one in log.records(key)]
+    inputs = [one for key, log in sorted(logs.items()) if key[0] == expectation.inputs for one in log.records]
     outputs = dict(_outputs(expectation.outputs, history, logs))
     try:
-        matching = match(inputs, list(outputs), expectation.id_field)
+        matching = matcher.match(inputs, list(outputs))
     except UnknownFieldError as error:
         raise WrongExpectationError(f"expect {expectation}: {error}") from None
     if _is_swapped(matching, history):
@@ -118,12 +121,12 @@ def _outputs(
     topic: str, history: ProgramHistory, logs: Mapping[TopicPartition, Log]
 ) -> Iterator[tuple[TopicRecord, Output]]:
     for partition, log in sorted(logs.items()):
-        for header, data, is_open in log.data_batches if partition[0] == topic else ():
+        for stored, is_open in log.data_batches if partition[0] == topic else ():
             output = Output()
-            if (batch := history.writes.origin(partition, header)) is not None:
+            if (batch := history.writes.origin(partition, stored.header)) is not None:
                 # Without an acknowledgement, the client may have found out in another way that the batch was stored.
                 output = Output(batch.committed_ns or (inf if is_open else batch.acked_ns or batch.sent_ns[0]), batch)
-            yield from ((TopicRecord.of(*partition, record), output) for record in record_batch.records(data))
+            yield from ((record, output) for record in stored.records)
 
 
 def _is_swapped(matching: Matching, history: ProgramHistory) -> bool:
@@ -133,6 +136,7 @@ def _is_swapped(matching: Matching, history: ProgramHistory) -> bool:
         return history.reads.written_ns((record.topic, record.partition), record.offset)
 
     pairs = [(inputs, outputs) for inputs, outputs in matching.matches if outputs and not matching.only_counted]
+    pairs = pairs[:: 1 + len(pairs) // 200]
     earlier = sum(max(map(written_ns, outputs)) < min(map(written_ns, inputs)) for inputs, outputs in pairs)
     return earlier > 0.9 * len(pairs)
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from brokerdemo.judge.expectations import Comparison, Expectation, compare
 from brokerdemo.judge.history import Activity, ProgramHistory
-from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.matching import Matcher, TopicRecord
 from brokerdemo.judge.records import Log, SentBatch, TopicPartition
 
 RECORDS_SHOWN = 3
@@ -106,6 +106,7 @@ class Judge:
     def __init__(self, history: ProgramHistory, expectations: Sequence[Expectation] = ()) -> None:
         self.history = history
         self.expectations = expectations
+        self._matchers: dict[Expectation, Matcher] = {}
         self._reported: set[object] = set()
         self._stored_twice = self._stored_twice_by_retries = 0
 
@@ -113,7 +114,7 @@ class Judge:
     def topics(self) -> set[str]:
         """The topics whose logs `findings` needs."""
         expected = {topic for one in self.expectations for topic in (one.inputs, one.outputs)}
-        written = {batch.partition[0] for batch in self.history.writes.batches}
+        written = {topic for topic, _ in self.history.writes.partitions}
         return expected | written | {key[0] for group in self.history.reads.groups.values() for key in group.cursors}
 
     def findings(
@@ -126,7 +127,7 @@ class Judge:
         writes, reads = self.history.writes, self.history.reads
         findings = Findings(self.history.activity)
         for expectation in self.expectations if reads.topics or writes.batches else ():
-            comparison = compare(expectation, self.history, logs, until_ns)
+            comparison = self._compare(expectation, logs, until_ns)
             gone = [one for one in comparison.gone if (expectation, one.record) not in self._reported]
             at_risk = [one for one in comparison.at_risk if (expectation, one.record) not in self._reported]
             findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
@@ -139,7 +140,7 @@ class Judge:
                 record
                 for partition in sorted(group.cursors.keys() & logs.keys())
                 for gap in reads.skipped(group, partition)
-                for record in logs[partition].records(partition, *gap)
+                for record in logs[partition].between(*gap)
                 if (group.name, record) not in self._reported
             ]
             if skipped:
@@ -149,6 +150,13 @@ class Judge:
         by_retries = sum(count for batch, count in twice if batch.producer is None)
         findings.stored_twice_by_retries = max(0, by_retries - self._stored_twice_by_retries)
         return findings
+
+    def _compare(self, expectation: Expectation, logs: Mapping[TopicPartition, Log], until_ns: int) -> Comparison:
+        matcher = self._matchers.setdefault(expectation, Matcher(expectation.id_field))
+        comparison = compare(expectation, matcher, self.history, logs, until_ns)
+        if comparison.gone and matcher.reconsider():
+            return compare(expectation, matcher, self.history, logs, until_ns)
+        return comparison
 
     def _matters(self, failed: SentBatch, findings: Findings) -> bool:
         """Check whether a write that was given up is a loss. It is none if the service processes its input again."""

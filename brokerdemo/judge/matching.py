@@ -9,12 +9,12 @@ ids, is ignored. If no pair agrees, the records are only counted.
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cache
 from itertools import combinations
 from statistics import mean
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from brokerdemo.kafka.record_batch import Record
 
@@ -23,6 +23,8 @@ WORDS_MAX = 24
 FAN_OUT_MAX = 20
 """A value that more outputs share, for each input that has it, is a quantity or a category and identifies nothing."""
 KEY_CHARACTERS_SHOWN = 40
+SETTLED_OUTPUTS = 200
+"""A `Matcher` keeps the pair of places that it has chosen from at least this many outputs."""
 _SAMPLE = 200
 _WORD = re.compile(r"\w(?:[\w.-]*\w)?")
 _NUMBER = re.compile(r"0*(\d+)")
@@ -90,21 +92,49 @@ def match(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_fiel
     `id_field` names a JSON field, such as `order_id` or `order.id`, that holds the identifier in the inputs, in the
     outputs or in both. Raises `UnknownFieldError` if there are records on both sides and that field matches none.
     """
-    if not inputs or not outputs:
-        return Matching("by nothing: there are no records to compare", [Match([one], []) for one in inputs])
-    candidates = list(_candidates(inputs, outputs, id_field))
-    if not candidates and id_field:
-        topics = f"{inputs[0].topic} and {outputs[0].topic}"
-        raise UnknownFieldError(f"no JSON field {id_field!r} has a value that records of {topics} share")
-    if not candidates:
-        method = "only by counting, because they share no key, word or JSON field with the inputs"
-        return Matching(method, [Match(list(inputs), list(outputs))], only_counted=True)
-    most = max(candidate.shared for candidate in candidates)
-    best = max((one for one in candidates if 2 * one.shared >= most), key=lambda one: one.rank(inputs, outputs))
-    method = f"by {best.input_place} of the input and {best.output_place} of the output"
-    if best.input_place == best.output_place:
-        method = f"by {best.input_place}"
-    return Matching(method, best.matches(inputs, outputs))
+    return Matcher(id_field).match(inputs, outputs)
+
+
+class Matcher:
+    """Matches the same two topics repeatedly as they grow.
+
+    Choosing the pair of places is the expensive step, so the choice is kept once enough outputs support it. After that
+    only the identifiers of new records are parsed.
+    """
+
+    def __init__(self, id_field: str | None = None) -> None:
+        self._id_field = id_field
+        self._choice: _Candidate | None = None
+        self._is_settled = self._is_reconsidered = False
+        self._values = cache(_values)
+
+    def match(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> Matching:
+        """Match outputs to inputs, as the function `match` does."""
+        if not inputs or not outputs:
+            return Matching("by nothing: there are no records to compare", [Match([one], []) for one in inputs])
+        if not self._is_settled:
+            self._choice = _choose(inputs, outputs, self._id_field)
+            self._is_settled = len(outputs) >= SETTLED_OUTPUTS
+        if (choice := self._choice) is None:
+            method = "only by counting, because they share no key, word or JSON field with the inputs"
+            return Matching(method, [Match(list(inputs), list(outputs))], only_counted=True)
+        method = f"by {choice.input_place} of the input and {choice.output_place} of the output"
+        if choice.input_place == choice.output_place:
+            method = f"by {choice.input_place}"
+        if choice.uniqueness <= 0.5:
+            method += ", which several inputs share, so a duplicate can hide a loss"
+        return Matching(method, choice.matches(inputs, outputs, self._values))
+
+    def reconsider(self) -> bool:
+        """Make the next `match` choose again from all records. Return False if there is no need to.
+
+        Call this before reporting a missing output: a counter can agree with the real identifier until the service
+        restarts. Only the first call for a settled choice has an effect.
+        """
+        if self._is_reconsidered or not self._is_settled:
+            return False
+        self._is_settled, self._is_reconsidered = False, True
+        return True
 
 
 # --- places
@@ -131,19 +161,33 @@ class _Place(NamedTuple):
         return f"{self.unit} {self.position + 1} in {text}" if self.unit else text
 
 
-@lru_cache(maxsize=1 << 15)  # `certify` matches the same records again after each fault
-def _contents(record: TopicRecord) -> Mapping[_Place, Sequence[str]]:
-    """Return what the record has in each place. A field inside a JSON array has several values."""
+_Contents: TypeAlias = Mapping[TopicRecord, Mapping[_Place, Sequence[str]]]
+_Values: TypeAlias = Callable[[TopicRecord, _Place], Sequence[str]]
+
+
+def _contents(record: TopicRecord, only: _Place | None = None) -> Mapping[_Place, Sequence[str]]:
+    """Return the values in each place of a record, or at least in the place `only`.
+
+    A field inside a JSON array has several values.
+    """
     contents: defaultdict[_Place, list[str]] = defaultdict(list)
     for part, name, text in _texts(record):
+        if only is not None and only.position != ANYWHERE and (part, name) != (only.part, only.name):
+            continue
         contents[_Place(part, name)].append(text)
+        if only is not None and not only.unit:
+            continue
         words, numbers = _WORD.findall(text), _NUMBER.findall(text)
         for unit, pieces in (("word", words), ("number", numbers)):
             for position, piece in enumerate(pieces[:WORDS_MAX] if pieces != [text] else ()):
                 contents[_Place(part, name, unit, position)].append(piece)
         if part != "header":
             contents[_Place("key" if part == "key" else "value", "", "word", ANYWHERE)] += {*words, *numbers}
-    return dict(contents)
+    return contents
+
+
+def _values(record: TopicRecord, place: _Place) -> Sequence[str]:
+    return _contents(record, place).get(place, ())
 
 
 def _texts(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
@@ -177,11 +221,11 @@ def _text(data: bytes) -> str:
     return data.decode(errors="backslashreplace")
 
 
-def _columns(records: Sequence[TopicRecord]) -> dict[_Place, Counter[str]]:
+def _columns(records: Sequence[TopicRecord], contents: _Contents) -> dict[_Place, Counter[str]]:
     """Count the values of each place that at least a third of the records have."""
     columns: defaultdict[_Place, list[str]] = defaultdict(list)
     for record in records:
-        for place, values in _contents(record).items():
+        for place, values in contents[record].items():
             columns[place] += values
     return {place: Counter(values) for place, values in columns.items() if 3 * len(values) >= len(records)}
 
@@ -200,26 +244,31 @@ class _Candidate:
     explained: float
     """The share of the outputs that have an input."""
 
-    def matches(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> list[Match]:
+    def matches(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], values: _Values) -> list[Match]:
         """Group the records by identifier. Inputs without one are counted against the outputs that match nothing."""
         matches: defaultdict[str | None, Match] = defaultdict(lambda: Match([], []))
         for record in inputs:
-            matches[next(iter(_contents(record).get(self.input_place, ())), None)].inputs.append(record)
+            matches[next(iter(values(record, self.input_place)), None)].inputs.append(record)
         for record in outputs:
-            known: list[str | None] = [one for one in {*_contents(record).get(self.output_place, ())} if one in matches]
+            known: list[str | None] = [one for one in {*values(record, self.output_place)} if one in matches]
             for identifier in known or [None]:
                 matches[identifier].outputs.append(record)
         return [one for one in matches.values() if one.inputs]
 
-    def pairs(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> list[tuple[TopicRecord, ...]]:
+    def pairs(
+        self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents
+    ) -> list[tuple[TopicRecord, ...]]:
         """Return the first input and the first output of each identifier."""
-        return [(one.inputs[0], one.outputs[0]) for one in self.matches(inputs, outputs) if one.outputs]
+        matches = self.matches(inputs, outputs, lambda record, place: contents[record].get(place, ()))
+        return [(one.inputs[0], one.outputs[0]) for one in matches if one.outputs]
 
-    def rank(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> tuple[float, ...]:
+    def rank(
+        self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents
+    ) -> tuple[float, ...]:
         """Order candidates that share similarly many identifiers, such as an order id and an invoice counter."""
         source, target = self.input_place, self.output_place
-        pairs = self.pairs(inputs, outputs[:: 1 + len(outputs) // _SAMPLE])
-        common_words = mean([len(_words(one) & _words(other)) for one, other in pairs] or [0])
+        pairs = self.pairs(inputs, outputs[:: 1 + len(outputs) // _SAMPLE], contents)
+        common_words = mean([len(_words(contents[one]) & _words(contents[other])) for one, other in pairs] or [0])
         return (
             self.explained >= 0.9,
             round(self.uniqueness, 1),
@@ -232,8 +281,8 @@ class _Candidate:
         )
 
 
-def _words(record: TopicRecord) -> set[str]:
-    return {word for place, words in _contents(record).items() if place.position == ANYWHERE for word in words}
+def _words(contents: Mapping[_Place, Sequence[str]]) -> set[str]:
+    return {word for place, words in contents.items() if place.position == ANYWHERE for word in words}
 
 
 def _singular(topic: str) -> str:
@@ -241,12 +290,24 @@ def _singular(topic: str) -> str:
     return re.split(r"[-_.]", topic.casefold().strip("-_."))[0].removesuffix("s")
 
 
+def _choose(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None) -> _Candidate | None:
+    """Return the pair of places that most likely holds the identifier, or None if no pair agrees."""
+    contents = {record: _contents(record) for record in (*inputs, *outputs)}
+    candidates = list(_candidates(inputs, outputs, contents, id_field))
+    if not candidates and id_field:
+        topics = f"{inputs[0].topic} and {outputs[0].topic}"
+        raise UnknownFieldError(f"no JSON field {id_field!r} has a value that records of {topics} share")
+    most = max((candidate.shared for candidate in candidates), default=0)
+    plausible = (candidate for candidate in candidates if 2 * candidate.shared >= most)
+    return max(plausible, key=lambda candidate: candidate.rank(inputs, outputs, contents), default=None)
+
+
 def _candidates(
-    inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None
+    inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents, id_field: str | None
 ) -> Iterator[_Candidate]:
     """Yield the pairs of places that may hold the identifier."""
-    sources = {place: values for place, values in _columns(inputs).items() if place.position != ANYWHERE}
-    targets = _columns(outputs)
+    sources = {place: values for place, values in _columns(inputs, contents).items() if place.position != ANYWHERE}
+    targets = _columns(outputs, contents)
     if id_field:
         named = [{place: side[place] for place in side if place.is_field(id_field)} for side in (sources, targets)]
         if not any(named):
@@ -266,7 +327,7 @@ def _candidates(
                 and (len(identifiers) > 1 or len(inputs) == 1)
                 and (uniqueness > 0.5 or len(shared) >= 20 or is_copied or is_whole)
                 and matched <= FAN_OUT_MAX * sum(identifiers[one] for one in shared)
-                and (is_copied or max(map(len, shared)) > 5 or _keeps_order(candidate.pairs(inputs, outputs)))
+                and (is_copied or max(map(len, shared)) > 5 or _keeps_order(candidate.pairs(inputs, outputs, contents)))
             ):
                 yield candidate
 

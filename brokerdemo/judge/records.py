@@ -8,7 +8,7 @@ A batch is *lost* if a leader acknowledged it and the log no longer has it. It i
 the client stopped retrying. A record is *stored twice* if it was retried and is in the log twice.
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -106,18 +106,48 @@ class SentBatch:
             yield TopicRecord(*self.partition, offset, None if key is None else key.encode("latin-1"))
 
 
-class Log:
-    """The content of a partition, from the bytes of its segments. Retention has deleted what is before `start`."""
+@dataclass(eq=False)
+class StoredBatch:
+    """A batch in the log of a partition. Its records are parsed once, when they are first needed."""
 
-    def __init__(self, segments: Iterable[Buffer], start: int = 0) -> None:
-        self._batches = [batch for segment in segments for batch in record_batch.batches(segment)]
-        self._offsets = [header.base_offset for header, _ in self._batches]
-        self.end = self._batches[-1][0].last_offset + 1 if self._batches else start
+    partition: TopicPartition
+    header: BatchHeader
+    data: bytes
+
+    @cached_property
+    def records(self) -> list[TopicRecord]:
+        return [TopicRecord.of(*self.partition, record) for record in record_batch.records(self.data)]
+
+
+class Log:
+    """The batches of a partition, parsed from its segments. Retention has deleted the offsets before `start`.
+
+    Segments usually only grow, so the batches of the `previous` snapshot are reused if its bytes are unchanged.
+    """
+
+    def __init__(
+        self, partition: TopicPartition, segments: Iterable[Buffer], start: int = 0, previous: "Log | None" = None
+    ) -> None:
+        self._segments: list[tuple[bytes, list[StoredBatch]]] = []
+        parsed = iter(previous._segments if previous else ())
+        for segment in map(bytes, segments):
+            prefix, batches = next(parsed, (b"", []))
+            if not segment.startswith(prefix):
+                prefix, batches = b"", []
+            new = [
+                StoredBatch(partition, header, bytes(data))
+                for header, data in record_batch.batches(segment[len(prefix) :])
+            ]
+            self._segments.append((prefix + b"".join(batch.data for batch in new), batches + new))
+        self._batches = [batch for _, batches in self._segments for batch in batches]
+        self._offsets = [batch.header.base_offset for batch in self._batches]
+        self.end = self._batches[-1].header.last_offset + 1 if self._batches else start
 
     def header_at(self, offset: int) -> BatchHeader | None:
-        """Return the header of the batch that has this offset."""
+        """Return the header of the batch that contains this offset."""
         index = bisect_right(self._offsets, offset) - 1
-        return self._batches[index][0] if index >= 0 and offset <= self._batches[index][0].last_offset else None
+        header = self._batches[index].header if index >= 0 else None
+        return header if header is not None and offset <= header.last_offset else None
 
     def has_lost(self, batch: SentBatch) -> bool:
         """Check whether an acknowledged batch is gone. A gap in the offsets is left by retention or compaction."""
@@ -131,30 +161,32 @@ class Log:
     @cached_property
     def _by_signature(self) -> Mapping[Signature, list[BatchHeader]]:
         headers = defaultdict(list)
-        for header, _ in self._batches:
-            headers[_signature(header)].append(header)
+        for batch in self._batches:
+            headers[_signature(batch.header)].append(batch.header)
         return headers
 
     @cached_property
-    def data_batches(self) -> list[tuple[BatchHeader, memoryview, bool]]:
-        """The batches without markers and aborted transactions, each with whether its transaction is still open."""
+    def data_batches(self) -> list[tuple[StoredBatch, bool]]:
+        """The batches except markers and aborted transactions, each with whether its transaction is still open."""
         is_committed: dict[int, bool] = {}  # by producer id: the outcome of the next marker
         batches = []
-        for header, batch in reversed(self._batches):
+        for batch in reversed(self._batches):
+            header = batch.header
             if header.is_control:
-                marker = next(iter(record_batch.records(batch)), None)
-                is_committed[header.producer_id] = marker is None or (marker.key or b"")[2:4] == _COMMIT_MARKER
+                is_committed[header.producer_id] = all((one.key or b"")[2:4] == _COMMIT_MARKER for one in batch.records)
             elif not header.is_transactional or is_committed.get(header.producer_id, True):
-                batches.append((header, batch, header.is_transactional and header.producer_id not in is_committed))
+                batches.append((batch, header.is_transactional and header.producer_id not in is_committed))
         return batches[::-1]
 
-    def records(self, partition: TopicPartition, begin: int = 0, end: int | None = None) -> Iterator[TopicRecord]:
-        """Yield the records of `data_batches` from `begin` to before `end`."""
-        end = self.end if end is None else end
-        for header, batch, _ in self.data_batches:
-            if header.last_offset >= begin and header.base_offset < end:
-                records = record_batch.records(batch)
-                yield from (TopicRecord.of(*partition, one) for one in records if begin <= one.offset < end)
+    @cached_property
+    def records(self) -> list[TopicRecord]:
+        """The records of `data_batches`, ordered by offset."""
+        return [record for batch, _ in self.data_batches for record in batch.records]
+
+    def between(self, begin: int, end: int) -> list[TopicRecord]:
+        """Return the `records` whose offsets are at least `begin` and less than `end`."""
+        first, last = (bisect_left(self.records, offset, key=lambda record: record.offset) for offset in (begin, end))
+        return self.records[first:last]
 
 
 class Writes:
@@ -162,10 +194,13 @@ class Writes:
 
     def __init__(self) -> None:
         self.batches: list[SentBatch] = []
+        self.partitions: set[TopicPartition] = set()
         self._by_signature: defaultdict[tuple[TopicPartition, Signature], list[SentBatch]] = defaultdict(list)
         self._by_sequence: dict[tuple[object, ...], SentBatch] = {}
         self._by_request: dict[tuple[int, str, int], list[SentBatch]] = {}
-        self._accepted: defaultdict[TopicPartition, list[SentBatch]] = defaultdict(list)
+        self._by_content: defaultdict[tuple[str, int], list[SentBatch]] = defaultdict(list)
+        self._accepted_by_id: defaultdict[int, list[SentBatch]] = defaultdict(list)
+        self._last_acked_ns: dict[TopicPartition, int] = {}
         self._open: dict[SentBatch, None] = {}
         """Batches that no broker has acknowledged, in the order in which they were sent."""
         self._in_transaction: defaultdict[ProducerEpoch | None, list[SentBatch]] = defaultdict(list)
@@ -186,6 +221,9 @@ class Writes:
         else:
             similar.append(batch)
             self.batches.append(batch)
+            self.partitions.add(batch.partition)
+            for content in fields["contents"]:
+                self._by_content[batch.partition[0], content].append(batch)
             if batch.acks:
                 self._open[batch] = None
             if fields["transactional"]:
@@ -218,7 +256,9 @@ class Writes:
                 return None
             batch.acked_ns = line["t_ns"]
             self._open.pop(batch, None)
-            self._accepted[batch.partition].append(batch)
+            self._last_acked_ns[batch.partition] = batch.acked_ns
+            for record_id in batch.fields["ids"]:
+                self._accepted_by_id[record_id].append(batch)
             return batch
         return None
 
@@ -250,16 +290,14 @@ class Writes:
 
     def _is_left(self, batch: SentBatch, now_ns: int) -> bool:
         """Check whether the client has written later records and left these behind."""
-        accepted = self._accepted[batch.partition]
-        return batch.sent_ns[-1] < now_ns - RETRY_NS and bool(accepted) and accepted[-1].acked_ns > batch.sent_ns[-1]
+        return batch.sent_ns[-1] < min(now_ns - RETRY_NS, self._last_acked_ns.get(batch.partition, 0))
 
     def _never_accepted(self, batch: SentBatch) -> Counter[int]:
         """Return the ids of the records that no later batch has delivered. An idempotent producer never rebatches."""
         missing = batch.ids
-        for later in reversed(self._accepted[batch.partition]):
-            if later.acked_ns < batch.sent_ns[0] or not missing:
-                break
-            if later.sent_ns[-1] >= batch.sent_ns[0] and (batch.producer is None or later.producer != batch.producer):
+        for later in {later for record_id in missing for later in self._accepted_by_id.get(record_id, ())}:
+            is_retry = later.partition == batch.partition and min(later.acked_ns, later.sent_ns[-1]) >= batch.sent_ns[0]
+            if is_retry and (batch.producer is None or later.producer != batch.producer):
                 missing -= later.ids
         return missing
 
@@ -302,18 +340,18 @@ class Writes:
 
     def _rewritten(self, failed: SentBatch) -> set[int]:
         """Return the contents that the application wrote again, unless it writes the same contents all the time."""
-        wanted, before, after = set(failed.fields["contents"]), set[int](), set[int]()
-        for batch in self.batches:
-            is_delivered = batch.committed_ns if batch.fields["transactional"] else batch.acked_ns
-            if is_delivered and batch.partition[0] == failed.partition[0]:
-                (after if batch.sent_ns[0] > failed.sent_ns[0] else before).update(wanted & {*batch.fields["contents"]})
+        before, after = set[int](), set[int]()
+        for content in set(failed.fields["contents"]):
+            for batch in self._by_content[failed.partition[0], content]:
+                if batch.committed_ns if batch.fields["transactional"] else batch.acked_ns:
+                    (after if batch.sent_ns[0] > failed.sent_ns[0] else before).add(content)
         return after - before
 
     def stored_twice(self, partition: TopicPartition, log: Log) -> Iterator[tuple[SentBatch, int]]:
         """Yield each batch that stored records a second time, and their number."""
         unacknowledged, copies = Counter[int](), Counter[tuple[Signature, int]]()
-        for header, _, _ in log.data_batches:
-            signature = _signature(header)
+        for stored, _ in log.data_batches if partition in self.partitions else ():
+            header, signature = stored.header, _signature(stored.header)
             sent = [one for one in self._by_signature.get((partition, signature), ()) if one.is_stored_as(header)]
             if not sent:
                 continue

@@ -1,10 +1,12 @@
 """What the requests of clients say about them, and the advice that follows. No broker is needed for that."""
 
 from collections import defaultdict
+from unittest.mock import Mock
 
 import pytest
 
 from brokerdemo.broker import request_log
+from brokerdemo.judge import matching
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation, WrongExpectationError
 from brokerdemo.judge.findings import Judge
@@ -25,6 +27,7 @@ class Clients:
         self.history = ProgramHistory(wall_clock_ns=0)
         self.judge = Judge(self.history)
         self.segments = defaultdict(list, orders=[], invoices=[])
+        self.logs = {}
         self.events = []
         self.now_ms = 1
         self.software = ""
@@ -42,7 +45,7 @@ class Clients:
     def write(self, topic, *values, acks=-1, error=0, stored=None, made_ms=None, header=None, **how):
         """Send a batch. With `error` None there is no response."""
         records = [Record(str(value).encode(), b"k", made_ms or self.now_ms) for value in values]
-        offset = Log(self.segments[topic]).end
+        offset = Log((topic, 0), self.segments[topic]).end
         batch = record_batch.build(records, base_offset=offset, **header or {})
         where = {"topic": topic, "partition": 0}
         fields = request_log._batch(record_batch.read_header(batch), records)
@@ -55,7 +58,7 @@ class Clients:
     def end_transaction(self, *, commits):
         self.ask("EndTxn", producer=[7, 0], commits=commits)
         marker = Record(b"", bytes([0, 0, 0, commits]))
-        offset = Log(self.segments["invoices"]).end
+        offset = Log(("invoices", 0), self.segments["invoices"]).end
         self.segments["invoices"].append(
             record_batch.build([marker], base_offset=offset, is_control=True, **TRANSACTION)
         )
@@ -95,7 +98,11 @@ class Clients:
     def findings(self):
         """Judge, and keep the advice in `advice` and `settings`."""
         self.now_ms += 3000
-        findings = self.judge.findings({(name, 0): Log(log) for name, log in self.segments.items()}, self.now_ns)
+        self.logs = {
+            (name, 0): Log((name, 0), [b"".join(batches)], previous=self.logs.get((name, 0)))
+            for name, batches in self.segments.items()
+        }
+        findings = self.judge.findings(self.logs, self.now_ns)
         self.judge.mark_reported(findings)
         advice = advise(findings, self.history, self.events)
         self.advice, self.settings = "\n".join(map(str, advice)), [one.setting for one in advice]
@@ -219,6 +226,41 @@ def test_a_healthy_service_has_no_findings(billing):
     billing.commit(8)
     findings = billing.findings()
     assert (findings.lost_records, findings.lines(), billing.advice) == (0, [], "")
+
+
+def test_judging_again_parses_only_the_new_records(billing, monkeypatch):
+    billing.feed(*range(110, 400))
+    billing.read(10, 300)
+    billing.write("invoices", *invoices(range(300)))
+    billing.commit(300)
+    billing.findings()
+    billing.feed(400)
+    billing.read(300, 301)
+    billing.write("invoices", *invoices([300]))
+    billing.commit(301)
+    monkeypatch.setattr(record_batch, "records", Mock(wraps=record_batch.records))
+    monkeypatch.setattr(matching, "_texts", Mock(wraps=matching._texts))
+    assert billing.findings().comparisons[0].safe == 301
+    assert (record_batch.records.call_count, matching._texts.call_count) == (2, 2)
+
+
+def test_a_log_that_was_truncated_since_the_last_verdict_is_parsed_again(clients):
+    clients.write("invoices", "a", acks=1)
+    assert clients.findings().gone == []
+    clients.segments["invoices"].clear()
+    clients.write("invoices", "b")
+    assert offsets(clients.findings().gone) == [0]
+
+
+def test_a_counter_that_agreed_with_the_identifier_until_a_restart_fails_nobody(clients):
+    clients.expect()
+    clients.feed(*range(1000, 1400))
+    clients.join()
+    clients.read(0, 400)
+    for begin, end in ((0, 300), (300, 400)):
+        clients.write("invoices", *(f"{1000 + n - begin} for {1000 + n}" for n in range(begin, end)))
+        clients.commit(end)
+        assert clients.findings().gone == []
 
 
 def test_gone_and_at_risk_are_told_apart_and_named(billing):
