@@ -7,7 +7,7 @@ for the next fault. At the end it gets SIGTERM.
 import os
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -40,8 +40,8 @@ from brokerdemo.harness.program import Program as Program
 from brokerdemo.harness.request_log_reader import RequestLogs
 from brokerdemo.harness.request_log_tail import append
 from brokerdemo.harness.waiting import NotInTime
-from brokerdemo.harness.watch import expectations
 from brokerdemo.judge.advice import ACKS_ALL, advise, portability_warnings
+from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.reads import Member
 from coordination.exception_groups import first_leaf
 
@@ -66,10 +66,7 @@ class CertifyOptions:
     feed_per_s: int
     faults: tuple[str, ...]
     within_ms: int
-    expect: Mapping[str, str]
-    """The topic that the program reads, by the topic of its outputs."""
-    id_field: str | None = None
-    group: str | None = None
+    expect: tuple[Expectation, ...]
     feed: Feed = field(default_factory=Feed)
     stop_within_ms: int = round(STOP_WITHIN_S * 1000)
     is_script: bool = False
@@ -103,7 +100,6 @@ class _Certification:
         self._within_s = options.within_ms / 1000
         self._directory = directory
         self._cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
-        self._expectations = expectations(options.expect, options.id_field, options.group)
         self._started_ns = 0
         self._needs_start = True
         self._is_short = False
@@ -113,7 +109,7 @@ class _Certification:
         options, cluster = self._options, self._cluster
         await cluster.steady(within=WITHIN)
         copy = self._directory / "requests.ndjson"
-        self._logs = RequestLogs(cluster, self._expectations, start_ns=time.monotonic_ns(), copy=copy)
+        self._logs = RequestLogs(cluster, options.expect, start_ns=time.monotonic_ns(), copy=copy)
         self._history = self._logs.history
         bootstrap, environment = client_access(cluster)
         self._instance = partial(Program, options.command, bootstrap, environment=environment)
@@ -243,7 +239,8 @@ class _Certification:
         weakest = min(batches, key=lambda batch: batch.acks == ACKS_ALL, default=None)
         partition = batches[0].partition if batches else history.last_read
         assert partition is not None
-        return Used(partition, max((group.coordinator for group in history.groups), default=-1), weakest)
+        coordinator = max((group.coordinator for group in history.groups), default=-1)
+        return Used(partition, coordinator, weakest, tuple(one for one in history.fetched if one[0] != partition[0]))
 
     async def _inject(self, outcome: Outcome, used: Used) -> None:
         if outcome.fault == KILL_PROGRAM:

@@ -11,7 +11,10 @@ from typing import TypeAlias
 
 import trio
 
+from brokerdemo.client.admin import AdminClient
+from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.topic_reader import connected
 from brokerdemo.harness.view import Fault as InjectedFault
 from brokerdemo.judge.records import SentBatch, TopicPartition
 
@@ -30,6 +33,8 @@ class Used:
     """The coordinator of its consumer group; -1 if it has none."""
     weakest_write: SentBatch | None
     """Its last batch among those that asked for the fewest acknowledgements."""
+    inputs: tuple[TopicPartition, ...] = ()
+    """The partitions that it reads, in other topics than that of `partition`."""
 
     @property
     def leader(self) -> str:
@@ -44,6 +49,31 @@ async def _dead(cluster: Cluster, kill: InjectedFault) -> AsyncIterator[None]:
     await cluster.recovered(kill, within=WITHIN)
     yield
     await cluster.restart(kill.target, within=WITHIN)
+
+
+async def _separate_output_leader(cluster: Cluster, used: Used) -> None:
+    """Move the leadership of the output partition off the group coordinator and the leader of the matching input.
+
+    If one broker has several of these roles and hangs, the program has nothing to write or cannot commit, so a bug in
+    its handling of slow writes stays hidden. Records with equal keys usually keep their partition number.
+    """
+    view, (topic, number) = await cluster.refresh(), used.partition
+    inputs = [(name, index) for name, index in used.inputs if index == number % len(view.topic(name))]
+    busy = {used.coordinator, *(view.leader(*partition) for partition in inputs)}
+    free = [broker for broker in view.isr(topic, number) if broker not in busy]
+    if used.weakest_write is None or view.leader(topic, number) not in busy or not free:
+        return
+    replicas = sorted(view.replicas(topic, number), key=lambda broker: broker != free[0])
+    async with connected(parse_bootstrap(cluster.bootstrap)) as (connections, _):
+        admin = AdminClient(connections)
+
+        async def has_moved() -> bool:
+            await admin.elect([used.partition])
+            return (await cluster.refresh()).leader(topic, number) == free[0]
+
+        await admin.move({used.partition: replicas})
+        await cluster.until(has_moved, f"broker {free[0]} to lead {topic}/{number}", within=WITHIN)
+    await cluster.steady(within=WITHIN)
 
 
 @asynccontextmanager
@@ -69,6 +99,7 @@ async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]
 @asynccontextmanager
 async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """A leader hangs and keeps its connections."""
+    await _separate_output_leader(cluster, used)
     async with cluster.paused(used.leader) as fault:
         await cluster.recovered(fault, within=WITHIN)
         yield

@@ -72,7 +72,7 @@ def certify(
     """Run your own Kafka client through faults. The brokers judge what it did."""
     from brokerdemo.certify import certification
     from brokerdemo.harness.program import parse_command
-    from brokerdemo.harness.watch import parse_expect
+    from brokerdemo.harness.watch import expectations, parse_expect
 
     parse_command(command)
     names = tuple(fault or certification.TITLES)
@@ -93,9 +93,7 @@ def certify(
         feed_per_s=feed_per_s,
         faults=names,
         within_ms=60_000 if within_ms is None else within_ms,
-        expect=dict(parse_expect(text) for text in expect or ()),
-        id_field=id_field,
-        group=group,
+        expect=tuple(expectations([parse_expect(text) for text in expect or ()], id_field, group)),
         feed=program_options.feed(feed_from, key_delimiter),
         stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
         is_script=script,

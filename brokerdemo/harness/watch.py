@@ -6,7 +6,7 @@ assert seen.lost == 0
 """
 
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -158,15 +158,15 @@ class Seen:
         return f"Seen({'; '.join([f'written={self.written}, read={self.read}, lost={self.lost}', *self._notes()])})"
 
 
-def expectations(expect: Mapping[str, str] | None, id_field: str | None, group: str | None) -> list[Expectation]:
-    """Convert `{outputs: inputs}` and its options. Raises ClusterError (usage) if they contradict each other."""
+def expectations(expect: Collection[tuple[str, str]], id_field: str | None, group: str | None) -> list[Expectation]:
+    """Convert (outputs, inputs) pairs and their options. Raises ClusterError (usage) if they contradict each other."""
     if not expect and (id_field or group):
         what = f"the {'id field' if id_field else 'group'} belongs to an expectation, and there is none"
         raise ClusterError(Code.USAGE, what, "", "expect invoices=orders")
-    for outputs, inputs in (expect or {}).items():
+    for outputs, inputs in expect:
         if outputs == inputs:
             raise ClusterError(Code.USAGE, f"expect {outputs}={inputs} names one topic twice", "", "invoices=orders")
-    return [Expectation(outputs, inputs, id_field or None, group or None) for outputs, inputs in (expect or {}).items()]
+    return [Expectation(outputs, inputs, id_field or None, group or None) for outputs, inputs in dict.fromkeys(expect)]
 
 
 def parse_expect(text: str) -> tuple[str, str]:
@@ -202,7 +202,7 @@ async def judge(
     """
     await cluster.led(within="30s")  # a partition without a leader shows no records
     end_ns = time.monotonic_ns()
-    logs = follow(cluster, start, expectations(expect, id_field, group))
+    logs = follow(cluster, start, expectations((expect or {}).items(), id_field, group))
     history = logs.history
     with trio.move_on_after(settled_within_s):
         while any(batch.sent_ns[0] <= end_ns for batch in history.writes.unsettled(time.monotonic_ns())):
@@ -226,7 +226,7 @@ class Watch(AbstractAsyncContextManager[Seen]):
         id_field: str | None = None,
         group: str | None = None,
     ) -> None:
-        expectations(expect, id_field, group)  # fail before the block
+        expectations((expect or {}).items(), id_field, group)  # fail before the block
         self.seen = Seen()
         self._cluster = cluster
         self._judge = partial(judge, cluster, expect=expect, id_field=id_field, group=group, seen=self.seen)

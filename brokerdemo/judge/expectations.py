@@ -109,6 +109,10 @@ def compare(
     best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
     best.rivals = [group.name for group in groups if group is not best.group]
     if best.group is not None and not matching.only_counted:
+        if _is_replaced(best.group, expectation, history, outputs):
+            committed = {one.record for one in best.gone}
+            left_out = _left_out(matching, outputs, until_ns)
+            best.gone += [Violation(record, 0, None) for record in left_out if record not in committed]
         for record in matching.missing:
             cursor = best.group.cursors.get((record.topic, record.partition))
             is_new = history.reads.written_ns((record.topic, record.partition), record.offset) > history.fault_ns
@@ -159,6 +163,17 @@ def _service_groups(expectation: Expectation, history: ProgramHistory, batches: 
     present = [sum(group.first_ns <= batch.sent_ns[0] <= group.last_ns for batch in batches) for group in groups]
     groups = [group for group, count in zip(groups, present, strict=True) if 2 * count >= max(present)]
     return [group for group in groups if group.client_ids & client_ids] or groups
+
+
+def _is_replaced(
+    group: Group, expectation: Expectation, history: ProgramHistory, outputs: Mapping[TopicRecord, Output]
+) -> bool:
+    """Check whether the service continues in another group, as it does if each start generates a new `group.id`."""
+    last_output_ns = max((one.batch.sent_ns[0] for one in outputs.values() if one.batch), default=0)
+    return any(
+        group.last_ns < other.first_ns < last_output_ns and any(key[0] == expectation.inputs for key in other.cursors)
+        for other in history.reads.groups.values()
+    )
 
 
 def _compare_group(

@@ -255,6 +255,11 @@ class ProgramHistory:
         groups = self.reads.groups.values()
         return [group for group in groups if group.last_ns > self._run_ns and (group.members or group.committed_topics)]
 
+    @property
+    def fetched(self) -> list[TopicPartition]:
+        """The partitions that the program's current run has fetched from."""
+        return list(self._fetching)
+
     def is_warm(self, *, must_write: bool) -> bool:
         """Check whether the program has done everything often enough to tell later whether it has resumed."""
         if any(not group.committed_topics for group in self.groups):
