@@ -1,9 +1,9 @@
-"""How many planted bugs `brokerdemo explore` finds, whether it passes healthy programs, and how long it takes.
+"""Measures how many planted bugs `brokerdemo explore` finds, whether it passes healthy programs, and its duration.
 
     python -m bench.explore [--only WORD] [--repeat N] [--json]
 
-A program with a bug is explored until its first failure. The point that is printed for it is then run again
-`--repeat` times, and has to fail each time. A healthy program is explored completely.
+A program with a bug is explored until its first failure. The reported fault point is then rerun `--repeat` times, and
+must fail each time. A healthy program is explored completely.
 """
 
 import argparse
@@ -26,11 +26,11 @@ OPTIONS = {
     "programs.payments": ("--topic", "payments:1"),
     "programs.ledger": (*ORDERS, "--check", shlex.join([sys.executable, "-m", "bench.programs.ledger", "check"])),
 }
-"""By module. Those of `bench.services` read JSON."""
+"""The `explore` options that provide input, by module. The programs in `bench.services` expect JSON."""
 
 
 class Program(NamedTuple):
-    """`once` says that it promises to write each record exactly once."""
+    """A program of the corpus. `once` is true if it promises to write each record exactly once."""
 
     module: str
     variant: str

@@ -1,4 +1,4 @@
-"""The command `explore`: try each fault at each kind of request of a program, and say which ones break it."""
+"""The `explore` command: inject each fault at each request type of a program, and report which ones break it."""
 
 import os
 import sys
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000
-"""No fault of an exploration waits for it, and a busy machine must not expire a broker's session."""
+"""The brokers' session timeout. No explored fault waits for it, so it is long enough for a busy machine."""
 JOBS_MAX = 4
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 BAR_WIDTH = 24
@@ -52,22 +52,22 @@ def explore(
     id_field: program_options.IdField = "",
     once: Annotated[bool, typer.Option("--once", help="Fail if a record is written twice.")] = False,
     check: Annotated[
-        str, typer.Option("--check", metavar="COMMAND", help="Run after each run; nonzero exit fails it.")
+        str, typer.Option("--check", metavar="COMMAND", help="Command that verifies each run (exit 0 = ok).")
     ] = "",
     at: Annotated[
-        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this point. Repeatable.")
+        list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this fault point. Repeatable.")
     ] = None,
     first: Annotated[bool, typer.Option("--first", help="Stop at the first confirmed failure.")] = False,
     accept: Annotated[
         list[str] | None,
-        typer.Option("--accept", metavar="POINT", help="Let this point fail; * matches any text. Repeatable."),
+        typer.Option("--accept", metavar="POINT", help="Ignore failures here (* = wildcard). Repeatable."),
     ] = None,
     strict: Annotated[bool, typer.Option("--strict", help="Fail on known client bugs and one-off failures.")] = False,
     within: Annotated[
         str, typer.Option("--within", metavar="DURATION", help="Time without progress that counts as stuck.")
     ] = "15s",
     jobs: Annotated[
-        str, typer.Option("-j", "--jobs", metavar="N", help="Runs at a time (one per core; one with --check).")
+        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (one per core; 1 with --check).")
     ] = "",
     host: program_options.Host = "",
     advertise: program_options.Advertise = "",
@@ -76,7 +76,7 @@ def explore(
     junit: Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")] = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Try each fault at each request of your own program."""
+    """Inject a fault at each type of request that your program sends."""
     from brokerdemo.explore import exploration, report
     from brokerdemo.explore.runner import Subject
     from brokerdemo.harness.program import parse_command
@@ -92,7 +92,7 @@ def explore(
     records = _records(feed, max(RECORDS_DEFAULT, len(templates.templates)) if feed_from else 0, topics)
     within_ms = opt.duration_ms(within, "--within")
     if not within_ms:
-        raise opt.usage("--within has to be longer than 0", "--within 15s")
+        raise opt.usage("--within must be greater than 0", "--within 15s")
     subject = Subject(
         command=command, topics=topics, feed=templates, records=records, once=once, check=check,
         within_s=within_ms / 1000,
@@ -156,7 +156,7 @@ def _write(path: Path, text: str) -> None:
 
 
 class _Display:
-    """Prints each outcome as it comes, above a progress bar. Only the first failure gets its diagram."""
+    """Prints each outcome as it arrives, above a progress bar. Only the first failure is shown with a diagram."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json
@@ -201,7 +201,9 @@ class _Display:
         self._print("")
         self._print(report.summary(exploration))
         if not exploration.is_judged:
-            self._print(screen.look().paint("not judged: the program never sent the request to be struck", "warn"))
+            self._print(
+                screen.look().paint("not judged: the program never sent the request that the fault targets", "warn")
+            )
         self._print(f"report   {exploration.directory}/report.html")
         if self._as_json:
             screen.emit(report.as_json(exploration), schema=report.SCHEMA)

@@ -1,4 +1,4 @@
-"""The commands `watch begin` and `watch end`: the verdict of `brokers.watch()`, for tests in any language."""
+"""The `watch begin` and `watch end` commands, which offer `brokers.watch()` to tests in any language."""
 
 from typing import Annotated, Any
 
@@ -11,15 +11,17 @@ from brokerdemo.errors import Code
 
 Expect = Annotated[
     list[str] | None,
-    typer.Option("--expect", metavar="OUTPUT=INPUT", help="Each committed record of INPUT has one in OUTPUT."),
+    typer.Option("--expect", metavar="OUTPUT=INPUT", help="Require an OUTPUT record per committed INPUT record."),
 ]
-IdField = Annotated[str, typer.Option("--id-field", metavar="NAME", help="The JSON field that both records share.")]
-Group = Annotated[str, typer.Option("--group", metavar="ID", help="The consumer group that --expect is about.")]
+IdField = Annotated[
+    str, typer.Option("--id-field", metavar="NAME", help="JSON field that links an output to its input.")
+]
+Group = Annotated[str, typer.Option("--group", metavar="ID", help="Consumer group that --expect applies to.")]
 
 
 def add(app: typer.Typer) -> None:
     group = typer.Typer(
-        help="Judge what clients do between two moments of a test.",
+        help="Check whether clients lose records during part of a test.",
         epilog=opt.examples(
             "brokerdemo watch begin --expect invoices=orders",
             "brokerdemo kill leader:orders/0",
@@ -33,9 +35,9 @@ def add(app: typer.Typer) -> None:
 
 
 def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_json: opt.Json = False) -> None:
-    """Begin to watch the clients.
+    """Start watching the cluster's clients.
 
-    The cluster must come from `run`, or from `up --log-requests`.
+    The cluster must have been started by `run` or `up --log-requests`.
     """
     from brokerdemo.harness.shell_fixture import ShellFixture
 
@@ -46,7 +48,10 @@ def begin(expect: Expect = None, id_field: IdField = "", group: Group = "", as_j
 
 
 def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_json: opt.Json = False) -> None:
-    """Print the verdict. Exit with 10 if records were lost, and with 11 if no client wrote or read any."""
+    """Stop watching and print the verdict.
+
+    Exits with 10 if records were lost, and with 11 if no client wrote or read a record.
+    """
     from brokerdemo.harness.shell_fixture import ShellFixture
     from brokerdemo.harness.watch import FAILED, PASSED
 

@@ -1,13 +1,13 @@
-"""Exploration: run a program once without a fault, then once for each fault at each kind of its requests.
+"""Systematic fault injection: run a program without a fault, then once per fault and request type.
 
-    trace.py          what a program did in one run, from the request logs
-    points.py         the points to try, given the trace of a clean run
-    reference.py      the records of the clean runs, and how another run differs from them
+    trace.py          the program's requests in one run, from the request logs
+    points.py         the fault points to try, derived from a clean (fault-free) run
+    reference.py      the output of the clean runs, and how another run differs from it
     known_bugs.py     bugs of client libraries, recognised by their requests
     verdict.py        one run and its verdict
-    runner.py         a cluster that runs the program, one fault at a time
-    exploration.py    all runs: side by side, with failures confirmed and reduced
-    report.py         the result as text, JSON, JUnit XML and a page
+    runner.py         runs the program on one cluster, one fault at a time
+    exploration.py    schedules the runs in parallel, and confirms and minimises failures
+    report.py         formats the result as text, JSON, JUnit XML and HTML
 
-The first five are sans-IO.
+The first five modules do no I/O.
 """

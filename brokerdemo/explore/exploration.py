@@ -1,7 +1,7 @@
-"""An exploration: two clean runs, then one run for each point, side by side on several clusters.
+"""Schedules an exploration: two runs without a fault, then one run per fault point, in parallel on several clusters.
 
-A failure is reported only if it happens again. The repetition is first tried at the first request of its kind, which
-makes the shortest reproducer.
+A failure is reported only if it can be reproduced. The fault is first retried at the first request of its type, which
+gives the shortest reproducer.
 """
 
 import os
@@ -31,20 +31,23 @@ from brokerdemo.kafka.request_faults import Point
 
 
 class Status(StrEnum):
-    """The outcome of a point."""
+    """The result of trying one fault point."""
 
     SURVIVED = "survived"
     FAILED = "failed"
     KNOWN_BUG = "known client bug"
     ACCEPTED = "accepted"
     NOT_REPEATED = "not repeated"
-    """It failed once, and survived each repetition."""
+    """The point failed once, and the failure could not be reproduced."""
     NOT_REACHED = "not reached"
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a point. `run` and `verdict` are those of its `smallest` form, if that was found."""
+    """The result of one fault point.
+
+    If an earlier request reproduces the failure, `run` and `verdict` show that run.
+    """
 
     point: Point
     status: Status
@@ -59,7 +62,11 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExploreOptions:
-    """`at` replaces the points that the clean run suggests. `strict` makes every failed run fail the exploration."""
+    """The options of `brokerdemo explore`.
+
+    `at` lists the fault points to try instead of those derived from the clean run. With `strict`, known client bugs and
+    failures that cannot be reproduced also fail the exploration.
+    """
 
     subject: Subject
     cluster: UpOptions
@@ -73,14 +80,14 @@ class ExploreOptions:
 
 @dataclass(slots=True)
 class Exploration:
-    """The state of an exploration, and at its end the result."""
+    """The progress of an exploration, and its result once it has finished."""
 
     options: ExploreOptions
     directory: Path
     points: list[Point] = field(default_factory=list)
     outcomes: list[Outcome] = field(default_factory=list)
     methods: dict[str, str] = field(default_factory=dict)
-    """How the records of each output topic are compared."""
+    """For each output topic, the method by which its records are compared with the fault-free runs."""
     notes: list[str] = field(default_factory=list)
     runs: int = 0
     seconds: float = 0
@@ -95,19 +102,19 @@ class Exploration:
 
     @property
     def is_judged(self) -> bool:
-        """False if no fault has struck, or one that the user has named has not."""
+        """False if no fault was triggered, or if a fault that the user named with `--at` was not triggered."""
         reached = [outcome.status is not Status.NOT_REACHED for outcome in self.outcomes]
         return all(reached) if self.options.at else any(reached)
 
 
 Notify = Callable[[Exploration, Outcome | None], None]
-"""Called with None when the points are known, and then with the outcome of each."""
+"""A progress callback. It gets None once the fault points are known, and then the outcome of each point."""
 
 
 def explore(options: ExploreOptions, directory: Path, notify: Notify) -> Exploration:
-    """Explore a program. `directory` gets a folder for each clean run and each run that has failed.
+    """Run a program once per fault point. `directory` receives a folder for each fault-free run and each failed run.
 
-    Raises ClusterError (could not run) if the program does not finish its work without a fault.
+    Raises ClusterError if the program does not finish its work even without a fault.
     """
     exploration = Exploration(options, directory)
     knowledge = Knowledge()
@@ -161,9 +168,10 @@ class _Explorer:
     # --- without a fault
 
     async def _clean_runs(self) -> Run:
-        """Run the program without a fault on every cluster at once, and at least twice. Returns one of these runs.
+        """Run the program without a fault on all clusters in parallel, at least twice in total, and return one run.
 
-        If that fails, the program may be unable to run twice at a time. Only one cluster is used then.
+        If a parallel run crashes, the program may not support two instances at once, so only one cluster is used from
+        then on.
         """
         runs: list[Run] = []
 
@@ -213,7 +221,7 @@ class _Explorer:
             raise ClusterError(Code.SCENARIO_BROKEN, "a loss could not be noticed in this program's output", why, do)
 
     def _problem(self, run: Run) -> ClusterError | None:
-        """Return why a clean run cannot be the judge of other runs, or None."""
+        """Return the error that makes a fault-free run unusable as a reference, or None if it is usable."""
         output = run.last_output or "it printed nothing"
         if run.crashes:
             what = f"the program ended with exit code {run.crashes[0]} without any fault"
@@ -246,7 +254,7 @@ class _Explorer:
                 return
 
     async def _try(self, point: Point) -> Outcome:
-        """Run a point. If it fails, return the earliest form of it that fails twice more."""
+        """Run a fault point. If it fails, reproduce the failure, preferably at the first request of its type."""
         outcome = await self._attempt(point)
         if outcome.status is not Status.FAILED or self._options.at:
             return outcome
@@ -261,7 +269,7 @@ class _Explorer:
         return replace(outcome, status=Status.NOT_REPEATED)
 
     async def _repeat(self, point: Point) -> list[Outcome]:
-        """Run a point twice, side by side if there are several clusters."""
+        """Run a fault point twice, in parallel if there are several clusters."""
         outcomes: list[Outcome] = []
 
         async def attempt() -> None:
@@ -273,10 +281,10 @@ class _Explorer:
         return outcomes
 
     async def _attempt(self, point: Point) -> Outcome:
-        """Run a point on the next cluster that is free, and judge the run."""
+        """Run a fault point on the next idle cluster, and judge the run."""
         runner = await self._next_idle.receive()
         run = await self._run(runner, point)
-        # Records may carry the time of day, which was still the same in the first clean runs.
+        # Outputs may contain a coarse timestamp that was equal in the first clean runs, so take another sample.
         if self._judge(run).changed and not self._problem(clean := await self._clean_run(runner)):
             self._add_samples(clean)
         self._idle.send_nowait(runner)

@@ -1,4 +1,4 @@
-"""Bugs of stock client libraries, which fail a correct program. Each is recognised by the requests that show it."""
+"""Known bugs of client libraries that make a correct program fail. Each is recognised by a pattern of requests."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -11,15 +11,15 @@ from brokerdemo.kafka.request_faults import Point
 
 @dataclass(frozen=True, slots=True)
 class KnownBug:
-    """`library` is a part of the name that the client reports, or of its default client id."""
+    """A bug of a client library. `library` is a substring of the client's software name or of its default client id."""
 
     library: str
     symptom: str
-    """`lost`, `stuck` or `crashed`."""
+    """How the bug shows in a verdict: `lost`, `stuck` or `crashed`."""
     text: str
     is_shown_by: Callable[[Point, Trace], bool]
     message: str = ""
-    """A text that the program has to have printed."""
+    """Text that must appear in the program's output for this bug to match."""
 
 
 def _offsets_are_never_fetched_again(point: Point, trace: Trace) -> bool:
@@ -88,7 +88,7 @@ KNOWN_BUGS: Final = (
 def known_bug(point: Point, trace: Trace, symptoms: Sequence[str], output: str) -> str:
     """Return the description of the client bug that explains a failed run, or an empty string.
 
-    There are no `symptoms` if a test's own assertion has failed. `output` is the end of what the program printed.
+    `symptoms` is empty if the failure is a test's own assertion. `output` is the end of the program's output.
     """
     for bug in KNOWN_BUGS:
         is_used = any(bug.library in library for library in trace.libraries)

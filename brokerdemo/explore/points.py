@@ -1,4 +1,4 @@
-"""The points to try on a program, given the requests of its clean run. Those that find most bugs come first."""
+"""Derives the fault points to try from a program's fault-free run, ordered so that the likeliest bugs come first."""
 
 import math
 from collections.abc import Iterator
@@ -16,26 +16,26 @@ from brokerdemo.kafka.request_faults import (
 )
 
 WRITES: Final = ("Produce", "OffsetCommit", "TxnOffsetCommit", "EndTxn")
-"""The requests whose effect other programs see. They get every fault."""
+"""The request types whose effects other programs can see. Every fault is tried on them."""
 OTHERS: Final = (
     "AddPartitionsToTxn", "AddOffsetsToTxn", "InitProducerId", "JoinGroup", "SyncGroup", "ConsumerGroupHeartbeat",
     "OffsetFetch", "ListOffsets", "Fetch",
 )  # fmt: skip
-"""These get a lost response and their most common errors."""
+"""The request types on which only a lost response and the most common errors are tried."""
 COMMON_ERRORS: Final = ("NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_LEADER_OR_FOLLOWER")
 LASTING_PRODUCE_ERRORS: Final = ("MESSAGE_TOO_LARGE", "TOPIC_AUTHORIZATION_FAILED")
-"""Both are needed: a client may raise one of them where it only reports the other."""
+"""Non-retriable errors. Both are tried because a client may raise one as an exception and only report the other."""
 DELAY_MS: Final = 2500
 LONG_HOLD_MS: Final = 6000
-"""Long enough for a program to give up waiting, as after `flush(5)`, and to commit all the same."""
+"""How long to hold a Produce request so that a program times out, as with `flush(5)`, and commits anyway."""
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
 _NS_PER_MS = 1_000_000
 
 
 def points_of(trace: Trace, *, by_topic: bool = True) -> list[Point]:
-    """Return each fault at each kind of request in the trace, except those that Kafka cannot produce there.
+    """Return a point for each fault and each request type in the trace, except combinations impossible in Kafka.
 
-    With `by_topic`, a program that writes to several topics gets the points of Produce for each of them.
+    With `by_topic`, a program that writes to several topics gets separate Produce points for each topic.
     """
     return [point for point in dict.fromkeys(_Points(trace, by_topic).all()) if _is_possible(point, trace)]
 
@@ -83,12 +83,13 @@ class _Points:
             yield from self._at(request, Action.KILL_BROKER, after=True)
         if waits_for_replicas:
             yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
-        # The first request finds what the second cannot: no offset is committed yet, or two kinds of commit alternate.
+        # Also try the first request: no offset is committed yet, and a program may alternate two kinds of commit.
         for request, after in (("Produce", False), ("OffsetCommit", True)):
             yield from (replace(one, nth=1) for one in self._at(request, Action.KILL_CLIENT, after=after))
         for request in OTHERS:
             for point in self._at(request, Action.DROP, after=True):
-                # A first JoinGroup only asks for a member id. If that is lost, the group waits for its session.
+                # The first JoinGroup only obtains a member id. If that response is lost, the group waits a session
+                # timeout.
                 is_second = request == "JoinGroup" and len(self._trace.requests(request)) > 1
                 yield replace(point, nth=2) if is_second else point
             for error in LEGAL_ERRORS[request].before:
@@ -98,10 +99,10 @@ class _Points:
     def _at(
         self, request: str, action: Action, *, after: bool = False, error: str = "", ms: int = 0
     ) -> Iterator[Point]:
-        """Yield the point for a request, or one for each topic if the program writes to several.
+        """Yield the point for a request type, or one point per topic if the program writes to several topics.
 
-        Of three or more requests the second is struck, because it has one before it and one after it. The first Fetch
-        is struck in any case, because it may return all of the input.
+        If there are three or more such requests, the fault targets the second, which has a predecessor and a successor.
+        For Fetch it always targets the first, which may return the entire input.
         """
         counts = {"": len(self._trace.requests(request))}
         if request == "Produce" and self._by_topic:
@@ -111,7 +112,7 @@ class _Points:
                 yield Point(request, action, after, 2 if count >= 3 and request != "Fetch" else 1, error, ms, topic)
 
     def _time_to_commit_ms(self) -> int:
-        """Return how long a Produce has to be held for a timer-driven commit to overtake it; 0 for the default."""
+        """Return how long to hold a Produce request so that a periodic commit overtakes it, or 0 to use the default."""
         commits = [line["t_ns"] for line in self._trace.requests("OffsetCommit")]
         gaps_ns = [
             min((commit for commit in commits if commit > line["t_ns"]), default=line["t_ns"]) - line["t_ns"]

@@ -1,11 +1,11 @@
-"""The records that a program writes without a fault, and how the records of another run differ from them.
+"""Compares the output records of a run with those of the clean (fault-free) runs.
 
-Each output topic is compared by the first of these methods that its clean runs allow:
+Each output topic is compared by the first of these methods that applies:
 
-1. by key and value, if the clean runs wrote the same records;
-2. by the input that caused each record, found as `certify --expect` finds it;
+1. by key and value, if all clean runs wrote the same records;
+2. by the input record that caused each output, matched as for `certify --expect`;
 3. by a word or field that the records of the clean runs share, such as a payment number;
-4. by counting, if the clean runs wrote equally many records.
+4. by counting, if all clean runs wrote the same number of records.
 """
 
 from collections import Counter, defaultdict
@@ -21,18 +21,18 @@ BY_CONTENT = "by key and value"
 
 @dataclass(slots=True)
 class Difference:
-    """How a run differs from the clean runs. A record is named by its input where that is known."""
+    """How a run's output differs from the fault-free runs. Records are identified by their input where possible."""
 
     lost: list[TopicRecord] = field(default_factory=list)
     twice: list[TopicRecord] = field(default_factory=list)
     changed: int = 0
-    """Records that are unlike any of the clean runs, in topics that are compared by key and value."""
+    """The number of records that no fault-free run wrote, in topics that are compared by key and value."""
     diverted: int = 0
-    """Records in topics that the clean runs did not write to, such as a dead letter topic."""
+    """The number of records in topics that the fault-free runs did not write to, such as a dead letter topic."""
 
 
 class Reference:
-    """The outputs of the clean runs. `inputs` are the records of the feed, which are the same in every run."""
+    """The expected output, learned from the fault-free runs. `inputs` are the input records, the same in every run."""
 
     def __init__(self, inputs: Sequence[TopicRecord], samples: Sequence[Outputs], id_field: str | None = None) -> None:
         names = sorted({topic for sample in samples for topic, records in sample.items() if records})
@@ -40,7 +40,7 @@ class Reference:
 
     @property
     def methods(self) -> dict[str, str]:
-        """How each output topic is compared; an empty text if it cannot be."""
+        """The comparison method of each output topic, or an empty string if the topic cannot be compared."""
         return {name: topic.method for name, topic in self._topics.items()}
 
     def compare(self, outputs: Outputs) -> Difference:
@@ -79,7 +79,7 @@ class _Topic:
         self._samples = samples if by_input else [self._clean]
 
     def compare(self, records: Sequence[TopicRecord], difference: Difference) -> None:
-        """Add what is missing from `records`, and what they have too often, to `difference`."""
+        """Add the records that are missing from `records`, or duplicated in it, to `difference`."""
         if self.method == BY_CONTENT:
             self._compare_contents(records, difference)
         elif self.method:
@@ -105,7 +105,7 @@ class _Topic:
 
 
 def _blamed(one: Match, count: int) -> list[TopicRecord]:
-    """Return `count` inputs of a match, from its last one backwards, and the first again if there are too few."""
+    """Return the last `count` inputs of a match, repeating its first input if it has fewer than `count`."""
     return [one.inputs[max(0, len(one.inputs) - 1 - index)] for index in reversed(range(count))]
 
 

@@ -1,4 +1,4 @@
-"""The result of an exploration as text, JSON, JUnit XML and a page."""
+"""Formats the result of an exploration as text, JSON, JUnit XML and HTML."""
 
 import shlex
 from collections import Counter
@@ -26,7 +26,7 @@ def _plain(text: str, role: str) -> str:
 
 
 def introduction(exploration: Exploration) -> list[str]:
-    """Return the lines that say how the runs are judged."""
+    """Return the report's opening lines, which state how each output topic is compared."""
     lines = [
         f"{topic} is compared with the clean runs {method}" if method else f"{topic} varies too much to be judged"
         for topic, method in exploration.methods.items()
@@ -35,7 +35,7 @@ def introduction(exploration: Exploration) -> list[str]:
 
 
 def row(exploration: Exploration, outcome: Outcome, paint: Paint = _plain) -> str:
-    """Return the point and its outcome in one line."""
+    """Format a fault point and its outcome as one table row."""
     width = max(len(str(point)) for point in exploration.points)
     label = "FAILED" if exploration.is_failure(outcome) else outcome.status.value
     role = "bad" if exploration.is_failure(outcome) else _ROLES.get(outcome.status, "warn")
@@ -43,13 +43,13 @@ def row(exploration: Exploration, outcome: Outcome, paint: Paint = _plain) -> st
 
 
 def details(outcome: Outcome) -> list[str]:
-    """Return the evidence of a failed run, and the two ways to repeat it."""
+    """Return the evidence for a failed run, and how to reproduce it from the shell and in a test."""
     run, verdict = outcome.run, outcome.verdict
     if not verdict.symptoms or outcome.status is Status.ACCEPTED:
         return []
     lines = [f"{name + ':':<11}{_named(records)}" for name, records in _affected(outcome)]
     if verdict.crashed:
-        lines.append(f"crashed:   with exit code {run.crashes[0]}, at a fault that passes by itself")
+        lines.append(f"crashed:   with exit code {run.crashes[0]}, at a transient fault")
     if verdict.stuck:
         lines.append("stuck:     it kept running, and made no more progress")
     if verdict.check_failed:
@@ -80,7 +80,7 @@ def _named(records: Sequence[TopicRecord]) -> str:
 
 
 def diagram(outcome: Outcome) -> list[Message]:
-    """Return the requests around the fault, followed by the records that it has affected."""
+    """Return a sequence diagram of the requests around the fault, followed by the affected records."""
     messages = request_diagram(outcome.run.trace.lines, outcome.run.notes, one_program=True)
     results = [
         f"{name}: {some(dict.fromkeys(map(str, records)), RECORDS_NAMED)}" for name, records in _affected(outcome)

@@ -1,8 +1,8 @@
-"""A cluster that runs the program again and again, each time with new topics and at most one fault.
+"""Runs a program repeatedly on one cluster, each time with fresh topics and at most one fault.
 
-A run is over when the program has committed all of its input or has ended with exit code 0. A program that dies is
-started again, as a service would be. Its members are then removed from their groups and its transactions are aborted,
-which spares the wait for their timeouts.
+A run ends when the program has committed all of its input or exits with code 0. A program that dies is restarted, as a
+service would be. Before the restart, its group members are removed and its transactions are aborted, to avoid waiting
+for their timeouts.
 """
 
 import time
@@ -37,28 +37,28 @@ from brokerdemo.kafka.request_faults import Action, Point, Rule
 POLL_S = 0.04
 RESTARTS_MAX = 3
 STARTS_WITHIN_S = 60.0
-"""How long a program may take to send its first request, which includes a compiler or a JVM."""
+"""How long a program may take to send its first request. This allows for compilation or JVM startup."""
 RUN_LENGTH_MAX = 8
-"""A run that is still busy after this many times `within` never ends: it repeats itself, or has no end."""
+"""A run that is still active after this multiple of `--within` is considered endless and reported as stuck."""
 QUIET_S = 0.4
-"""A clean run has written everything if its input is committed and it has been idle for this long."""
+"""A fault-free run is complete once its input is committed and the program has been idle for this long."""
 RETRIES_WITHIN_S = 2.0
-"""How long missing records are awaited after the last commit. Clients retry after at most one second."""
+"""How long to wait for missing records after the last commit. Clients retry after at most one second."""
 AUTO_COMMIT_WITHIN_S = 6.5
-"""Clients commit automatically every 5 s by default."""
+"""How long to wait for an auto-commit, whose default interval is 5 s."""
 LOST_MEMBER_S = 45.0
-"""A group waits for the default session timeout for a member that never learned its member id."""
+"""How long a group waits for a member that never received its member id: the default session timeout."""
 STOP_WITHIN_S = 5.0
 CLUSTER_WITHIN = "60s"
 SETTINGS = {"group.initial.rebalance.delay.ms": "50", "auto.leader.rebalance.enable": "false"}
-"""A program starts in every run, and leaders that return after a kill must not disturb a later run."""
+"""Cluster settings that let groups form quickly, and keep preferred leader elections from disturbing later runs."""
 _COMMITS = ("OffsetCommit", "EndTxn")
 _NS_PER_S = 1e9
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subject:
-    """The program and its surroundings. `records` records of `feed` go to the first topic."""
+    """The program under test, with its topics, input and check. The first topic gets `records` records of `feed`."""
 
     command: str
     topics: tuple[TopicSpec, ...] = ()
@@ -68,31 +68,31 @@ class Subject:
     check: str = ""
     within_s: float = 15.0
     origin: Path = field(default_factory=Path.cwd)
-    """The directory that relative paths in the commands refer to."""
+    """The directory against which relative paths in the commands are resolved."""
 
 
 @dataclass(slots=True)
 class Knowledge:
-    """What the clean runs have shown about the program. All runners share it."""
+    """Facts about the program that were learned from its fault-free runs. All runners share one instance."""
 
     reference: Reference | None = None
     starts_at_end: bool = False
-    """The program skips what is in its input topic at its start, so the feed waits for its first fetches."""
+    """True if the program skips existing input at startup, so the feed must wait until it has begun to fetch."""
     commits_everything: bool = True
-    """False for a program that keeps its position elsewhere, or commits late. Its runs end when it is idle."""
+    """False if the program stores its offsets elsewhere or commits late. Its runs then end when it is idle."""
     is_service: bool = False
-    """The program does not end by itself, so an exit with code 0 is premature."""
+    """True if the program normally keeps running, so that even exit code 0 is a premature exit."""
 
 
 class Runner:
-    """Runs the program on one cluster."""
+    """Runs the program under test on one cluster, and resets the cluster between runs."""
 
     def __init__(self, cluster: Cluster, subject: Subject, knowledge: Knowledge) -> None:
         self.cluster = cluster
         self.subject = subject
         self.knowledge = knowledge
         self.inputs: list[TopicRecord] = []
-        """The records of the feed in the last clean run."""
+        """The input records of the most recent fault-free run."""
         self._last = Trace()
 
     @property
@@ -106,7 +106,7 @@ class Runner:
             await admin.create_internal_topics()
 
     async def run(self, point: Point | None, directory: Path) -> Run:
-        """Run the program in a new `directory`, with the fault `point` or without one."""
+        """Run the program in a new `directory`, and inject the fault `point` unless it is None."""
         began_s = trio.current_time()
         await self._reset()
         (directory / "work").mkdir(parents=True)
@@ -118,7 +118,7 @@ class Runner:
         return run
 
     async def _reset(self) -> None:
-        """Remove every trace of the last run, and create the topics."""
+        """Remove the topics, groups and open transactions of the previous run, and create fresh topics."""
         cluster = self.cluster
         if (await cluster.refresh()).not_steady():
             await cluster.heal()
@@ -140,7 +140,7 @@ class Runner:
 
 
 class _Execution:
-    """One run, from the start of the program to its outputs."""
+    """Executes one run: starts the program, supervises it, and collects its output records."""
 
     def __init__(self, runner: Runner, run: Run, admin: AdminClient) -> None:
         self._runner = runner
@@ -153,7 +153,7 @@ class _Execution:
         self._fed = 0
         self._started_ns = 0
         self._active_ns = 0
-        """When the explorer last gave the program something to do."""
+        """When the program was last started or given new input."""
         self._offsets_read_ns = 0
         self._is_killed = False
 
@@ -192,7 +192,7 @@ class _Execution:
                 self._runner.inputs = await committed_records(self._addresses, topic)
 
     async def _follow_up(self, point: Point, fault: RequestFault) -> None:
-        """Do the explorer's part of a strike: kill the program, or restart the broker after its failover."""
+        """Wait for the fault to trigger, then kill the program or restart the killed broker, as the fault requires."""
         if point.action is not Action.KILL_CLIENT and not point.kills_broker:
             return
         strike = await self._cluster.struck(fault, within="1h")
@@ -229,10 +229,10 @@ class _Execution:
                 await self._probe()
 
     async def _is_over(self) -> bool:
-        """Return whether a program with input has nothing more to do in this run."""
+        """Return whether the program has finished processing its input."""
         run, topic = self._run, self._subject.topics[0]
         if run.point is None and run.trace.starts_at_end(topic.name):
-            return True  # the run is repeated with a late feed
+            return True  # the run is repeated, and fed only after the program has begun to fetch
         if not self._fed and len({one["partition"] for one in run.trace.fetches(topic.name)}) == topic.partitions:
             await self._feed(self._subject.records)
         if run.point and run.point.action is Action.KILL_CLIENT and run.trace.strike and not run.exit_codes:
@@ -241,7 +241,7 @@ class _Execution:
 
     @property
     def _idle_s(self) -> float:
-        """How long the program has made no progress, without the time that the fault itself takes."""
+        """The seconds since the program last made progress, not counting the duration of the fault itself."""
         trace, point = self._run.trace, self._run.point
         active_ns = max(trace.progress_ns, self._active_ns)
         if not trace.lines or trace.lines[-1]["t_ns"] < self._started_ns:
@@ -257,7 +257,7 @@ class _Execution:
         self._started_ns = self._active_ns = time.monotonic_ns()
 
     async def _restart(self) -> bool:
-        """Handle the end of the program, and return whether it was started again."""
+        """Record the program's exit, and restart it if appropriate. Return True if it was restarted."""
         run, code = self._run, self._program.exit_code
         assert code is not None
         run.exit_codes.append(code)
@@ -282,10 +282,10 @@ class _Execution:
         return True
 
     async def _is_committed(self, *, now: bool = False) -> bool:
-        """Return whether the groups of the program have committed all of the input.
+        """Return whether the program's consumer groups have committed all of the input.
 
-        The coordinators are asked, because a commit whose response was lost is in no request log. They are asked often
-        only after a commit, whose transaction marker may still be on its way.
+        This queries the group coordinators, because a commit whose response was lost appears in no request log. It does
+        so at most once a second, except just after a commit, whose transaction marker may still be in flight.
         """
         if not self._fed:
             return False
@@ -315,7 +315,7 @@ class _Execution:
         return sum(max(0, offset) for (topic, _), offset in offsets.items() if topic == self._subject.topics[0].name)
 
     async def _probe(self) -> None:
-        """Feed an idle program once more, to tell one that is stuck from one that only missed its last commit."""
+        """Give an idle program more input, to distinguish a stuck program from one that only missed its last commit."""
         run = self._run
         if run.point and self._fed and self._knowledge.commits_everything and run.outputs_before_probe is None:
             run.outputs_before_probe = await self._outputs()
@@ -343,7 +343,7 @@ class _Execution:
             run.check_failure = await self._check()
 
     async def _await_outputs(self) -> bool:
-        """Wait for records that are still on their way, and return whether all those of the clean runs are there."""
+        """Wait for output records still in flight. Return True if every record of the fault-free runs is present."""
         point = self._run.point
         reference = None if point is None else self._knowledge.reference
         self._active_ns = time.monotonic_ns()
@@ -352,7 +352,7 @@ class _Execution:
         elif self._run.ended_uncommitted:
             patience_s = self._subject.within_s  # it may be waiting for a rebalance, after which it reads again
         elif point.action is Action.KILL_CLIENT:
-            patience_s = 2 * QUIET_S  # its new process has met no fault, so it has nothing to retry
+            patience_s = 2 * QUIET_S  # the restarted process has seen no fault, so it has nothing to retry
         else:
             patience_s = RETRIES_WITHIN_S
         with trio.move_on_after(self._subject.within_s + RETRIES_WITHIN_S):
@@ -379,7 +379,7 @@ class _Execution:
         raise ClusterError(Code.SCENARIO_BROKEN, "the program's records cannot be read back", "", "run it again")
 
     async def _check(self) -> str:
-        """Run the user's check in the program's working directory, and return its complaint or an empty string."""
+        """Run the `--check` command in the program's working directory. Return its output if it fails, else ""."""
         if not self._subject.check:
             return ""
         check = self._command(self._subject.check, "check.txt")

@@ -1,4 +1,4 @@
-"""What a program did in one run, as the request logs of the brokers tell it."""
+"""The requests that a program sent during one run, taken from the brokers' request logs."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -10,13 +10,13 @@ Line = Mapping[str, Any]
 
 
 class Trace:
-    """The lines of the program's requests, in the order of their times."""
+    """The request log lines of one run of a program, in chronological order."""
 
     def __init__(self, lines: Iterable[Line] = ()) -> None:
         self.lines: list[Line] = []
         self.strike: Line | None = None
         self.progress_ns = 0
-        """When the program last had records acknowledged, or read or committed an offset for the first time."""
+        """When the program last had a write acknowledged, or fetched or committed a new offset."""
         self._reached: set[tuple[str, str, int, int]] = set()
         self.extend(lines)
 
@@ -42,26 +42,26 @@ class Trace:
         return is_new or is_written or "struck" in line
 
     def requests(self, name: str) -> list[Line]:
-        """Return one line for each request of a kind: the arrival of a Produce, and the response of any other."""
+        """Return one log line per request of this type: the arrival line for Produce, the response line otherwise."""
         field = "batches" if name == "Produce" else "asked_ns"
         return [line for line in self.lines if line["api"] == name and field in line]
 
     def after_strike(self, name: str) -> list[Line]:
-        """Return the requests of a kind that arrived after the fault had struck."""
+        """Return the requests of this type that arrived after the fault was triggered."""
         struck_ns = self.strike["t_ns"] if self.strike else 0
         return [line for line in self.requests(name) if line.get("asked_ns", line["t_ns"]) > struck_ns]
 
     def values(self, field: str, since_ns: int = 0) -> set[str]:
-        """Return the values that a field such as `group` or `transactional_id` has had."""
+        """Return the distinct values of a log field, such as `group` or `transactional_id`, since `since_ns`."""
         return {line[field] for line in self.lines if line.get(field) and line["t_ns"] >= since_ns}
 
     @property
     def produces_by_topic(self) -> Counter[str]:
-        """How many Produce requests named each topic."""
+        """The number of Produce requests for each topic."""
         return Counter(topic for line in self.requests("Produce") for topic in {b["topic"] for b in line["batches"]})
 
     def fetches(self, topic: str, since_ns: int = 0) -> list[Line]:
-        """Return the results that successful fetches had for the partitions of a topic."""
+        """Return the per-partition results of the successful fetches from a topic."""
         return [
             one
             for line in self.requests("Fetch")
@@ -76,11 +76,11 @@ class Trace:
         return any(one["offset"] > 0 for one in fetches) and not any("next_offset" in one for one in fetches)
 
     def read_to(self, topic: str, since_ns: int) -> int:
-        """Return the sum over a topic's partitions of the offset that the program will fetch next."""
+        """Return the sum of the program's next fetch offsets over all partitions of a topic."""
         positions = {one["partition"]: one.get("next_offset", one["offset"]) for one in self.fetches(topic, since_ns)}
         return sum(positions.values())
 
     @property
     def libraries(self) -> set[str]:
-        """The client libraries by their own account. Those that do not name themselves have a default client id."""
+        """The software names that the clients reported, or the client id of a client that reported none."""
         return {line.get("software") or line["client_id"] or "" for line in self.lines}

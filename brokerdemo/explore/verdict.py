@@ -1,4 +1,4 @@
-"""One run of a program, and its verdict: records lost or written twice, a program stuck or crashed, a failed check."""
+"""One run of a program and its verdict: lost or duplicated records, a stuck or crashed program, or a failed check."""
 
 import re
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from brokerdemo.kafka.request_faults import Action, Point
 
 @dataclass(slots=True)
 class Run:
-    """What happened in one run. `point` is None for a clean run."""
+    """The observations from one run of the program. `point` is None for a clean (fault-free) run."""
 
     point: Point | None
     directory: Path
@@ -22,40 +22,40 @@ class Run:
     trace: Trace = field(default_factory=Trace)
     outputs: Outputs = field(default_factory=dict)
     outputs_before_probe: Outputs | None = None
-    """The outputs of the regular input, if further records were fed to find out whether the program is stuck."""
+    """The output records before extra input was fed to test whether the program is stuck; None if none was fed."""
     exit_codes: list[int] = field(default_factory=list)
-    """One for each start of the program; negative for a signal."""
+    """The exit code of each start of the program. A negative code is the signal that ended it."""
     crashes: list[int] = field(default_factory=list)
-    """The exit codes with which the program ended by itself before its work was done."""
+    """The exit codes of the times that the program exited on its own before finishing its work."""
     ended_by_itself: bool = False
     ended_uncommitted: bool = False
-    """It read all of its input and became idle, without committing all of it."""
+    """True if the program read all of its input and became idle without committing all of it."""
     gave_up: bool = False
-    """It crashed and was not started again."""
+    """True if the program crashed and was not restarted."""
     stuck: bool = False
     check_failure: str = ""
     last_output: str = ""
-    """The end of the program's output at its first crash, or at the end of the run."""
+    """The last lines of the program's output at its first crash, or else at the end of the run."""
     notes: list[tuple[int, str]] = field(default_factory=list)
-    """Ends and restarts of the program, with their monotonic times in ns."""
+    """Annotations for the diagram, such as exits and restarts of the program, as (monotonic time in ns, text)."""
     seconds: float = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What is wrong with a run. It is empty for a run that the program has survived."""
+    """The failures found in one run. All fields are empty or false if the program survived."""
 
     lost: tuple[TopicRecord, ...] = ()
     twice: tuple[TopicRecord, ...] = ()
     changed: int = 0
-    """Records that the clean runs do not have, beside lost ones or with `--once`."""
+    """The number of records that no fault-free run wrote. Counted only if records were lost, or with `--once`."""
     stuck: bool = False
     crashed: bool = False
     check_failed: bool = False
 
     @property
     def symptoms(self) -> list[str]:
-        """The kinds of failure, the most serious first."""
+        """The names of the failures that occurred, most serious first."""
         found = {
             "lost": self.lost, "twice": self.twice, "changed": self.changed, "check": self.check_failed,
             "stuck": self.stuck, "crashed": self.crashed,
@@ -74,7 +74,7 @@ class Verdict:
 
 
 def judge(run: Run, reference: Reference, *, once: bool) -> Verdict:
-    """Compare a run with the clean runs. With `once`, a record that is written twice is a failure."""
+    """Compare a run with the fault-free runs. With `once`, a duplicated record is a failure."""
     point = run.point
     assert point is not None
     final = reference.compare(run.outputs)
@@ -84,7 +84,7 @@ def judge(run: Run, reference: Reference, *, once: bool) -> Verdict:
         lost = []  # unfinished work is not lost, and the program has not claimed that it is done
     elif point.is_lasting and final.diverted >= len(set(lost)):
         lost = []  # the rejected records went to a dead letter topic
-    # A program without input begins anew after a kill, so its second start repeats what the first one wrote.
+    # A program without input starts from scratch after a kill, so it is expected to repeat its earlier writes.
     counts_repeats = once and (run.has_input or point.action is not Action.KILL_CLIENT)
     may_exit = point.is_lasting or point.action is Action.KILL_CLIENT
     return Verdict(
@@ -102,7 +102,7 @@ def _position(record: TopicRecord) -> tuple[str, int, int]:
 
 
 def is_accepted(point: Point, patterns: tuple[str, ...]) -> bool:
-    """Return whether a pattern names the point. `#NTH` and durations are ignored, and `*` matches any text."""
+    """Return whether an `--accept` pattern matches the point. `#NTH` and durations are ignored; `*` is a wildcard."""
 
     def general(text: str) -> str:
         return re.sub(r"#\d+|=[^@]*", "", text)

@@ -1,4 +1,4 @@
-"""Lets a command that was typed in one directory run in an empty one, so that no run sees the files of another."""
+"""Rewrites a command so that it can run in an empty working directory, which isolates the files of each run."""
 
 import os
 import re
@@ -12,8 +12,8 @@ _FOLLOWED_BY_A_PATH = ("cd", "-cp", "-classpath", "--class-path")
 def with_absolute_paths(command: str, origin: Path) -> str:
     """Return the command with each relative path made absolute, if it exists in `origin`.
 
-    A word counts as a path if it has a slash or a dot, or follows `cd` or a class path option. So `python` stays as it
-    is beside a directory of that name. Everything after the argument of `cd` stays, too.
+    A word counts as a path if it contains a slash or a dot, or follows `cd` or a class path option. So `python` is left
+    unchanged even if a directory has that name. Everything after the argument of `cd` is also left unchanged.
     """
     previous, has_changed_directory = "", False
 
@@ -41,7 +41,7 @@ def _exists(path: str, origin: Path) -> bool:
 
 
 def environment_for(command: str, origin: Path) -> dict[str, str]:
-    """Return the variables that let `python -m` find the modules in `origin`."""
+    """Return the environment variables that let `python -m` find the modules in `origin`."""
     if " -m " not in command:
         return {}
     return {"PYTHONPATH": os.pathsep.join(filter(None, [os.fspath(origin), os.environ.get("PYTHONPATH")]))}

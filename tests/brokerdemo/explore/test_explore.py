@@ -1,4 +1,4 @@
-"""`brokerdemo explore` and the marker `explore`, as users run them."""
+"""End-to-end tests of `brokerdemo explore` and of the `explore` pytest marker."""
 
 import json
 import os

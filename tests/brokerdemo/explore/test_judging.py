@@ -1,4 +1,4 @@
-"""The cores of an exploration: points from a trace, verdicts from records, and paths in a command."""
+"""Tests the sans-IO parts of `explore`: deriving fault points, judging output records, and rewriting paths."""
 
 import json
 import shlex

@@ -1,4 +1,4 @@
-"""A program is its whole process group."""
+"""Tests that `Program` stops and waits for a command's entire process group."""
 
 import shlex
 import sys
