@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parent.parent
 VERDICTS = {0: "passed", 10: "failed"}
 ABOUT_WAITS_AND_REPEATS = (
     "session.timeout.ms", "socket.timeout.ms", "request.timeout.ms", "enable.sparse.connections=false",
-    "reconnect.backoff.max.ms", "auto.commit.interval.ms", "enable.idempotence=true",
+    "transaction.timeout.ms", "reconnect.backoff.max.ms", "auto.commit.interval.ms", "enable.idempotence=true",
 )  # fmt: skip
 EARLY_COMMIT = "commit an offset only after"
 

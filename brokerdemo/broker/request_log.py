@@ -36,8 +36,8 @@ from brokerdemo.kafka.api.group_offsets import (
 )
 from brokerdemo.kafka.api.list_offsets import LATEST, ListOffsetsRequest
 from brokerdemo.kafka.api.produce import PRODUCE, ProduceRequest
-from brokerdemo.kafka.api.transactions import EndTxnRequest
-from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.kafka.api.transactions import EndTxnRequest, InitProducerIdRequest
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.record_batch import BatchHeader, Record
 from brokerdemo.kafka.request_faults import Point
@@ -168,7 +168,9 @@ def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Field
                 fields["producer"] = (body.producer_id, body.producer_epoch)
             return fields
         case OffsetFetchRequest():
-            return {"positions": _positions(body, response)}
+            return _positions(body, response)
+        case InitProducerIdRequest():
+            return {"transaction_timeout_ms": body.transaction_timeout_ms}
         case EndTxnRequest():
             return {"producer": (body.producer_id, body.producer_epoch)}
     return _membership(body, response)
@@ -196,16 +198,17 @@ def _membership(body: Any, response: Any) -> Fields:
     return {}
 
 
-def _positions(body: OffsetFetchRequest, response: OffsetFetchResponse) -> list[Fields]:
-    """List the committed offsets that a consumer was given; -1 where its group has none."""
+def _positions(body: OffsetFetchRequest, response: OffsetFetchResponse) -> Fields:
+    """List the committed offsets in a response (-1 for none), and the groups that an open transaction has locked."""
     groups = [(group.group_id, group.topics) for group in response.groups] or [(body.group_id, response.topics)]
-    return [
-        {"group": group, "topic": topic.name, "partition": p.partition_index, "offset": p.committed_offset}
-        for group, topics in groups
-        for topic in topics
-        for p in topic.partitions
+    results = [(group, topic.name, p) for group, topics in groups for topic in topics for p in topic.partitions]
+    positions = [
+        {"group": group, "topic": topic, "partition": p.partition_index, "offset": p.committed_offset}
+        for group, topic, p in results
         if not p.error_code
     ]
+    locked = sorted({group for group, _, p in results if p.error_code == ErrorCode.UNSTABLE_OFFSET_COMMIT})
+    return {"positions": positions, "locked_groups": locked}
 
 
 def _fetched(metadata: MetadataCache, body: FetchRequest, response: FetchResponse) -> list[Fields]:

@@ -43,6 +43,7 @@ from brokerdemo.harness.waiting import NotInTime
 from brokerdemo.judge.advice import ACKS_ALL, advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.reads import Member
+from brokerdemo.judge.records import NS_PER_S
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
@@ -50,6 +51,7 @@ OUTPUT = "output.txt"
 SECOND_OUTPUT = "output-second-instance.txt"
 WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
 """The warm-up ends when the program has written three times and committed once, if it does these things."""
+WITHIN_S = 60.0
 ASSIGNED_WITHIN_S = 15.0
 SECOND_WORKS_S = 3.0
 """A second instance stays until it has committed, or for this long: it may not get a partition."""
@@ -65,7 +67,8 @@ class CertifyOptions:
     topics: tuple[TopicSpec, ...]
     feed_per_s: int
     faults: tuple[str, ...]
-    within_ms: int
+    within_ms: int | None
+    """None means `WITHIN_S`, plus the time that the brokers may wait for an instance that has ended abruptly."""
     expect: tuple[Expectation, ...]
     feed: Feed = field(default_factory=Feed)
     stop_within_ms: int = round(STOP_WITHIN_S * 1000)
@@ -97,7 +100,7 @@ def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome]
 class _Certification:
     def __init__(self, options: CertifyOptions, directory: Path, name: str) -> None:
         self._options = options
-        self._within_s = options.within_ms / 1000
+        self._within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
         self._directory = directory
         self._cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
         self._started_ns = 0
@@ -178,7 +181,9 @@ class _Certification:
 
     def _did_nothing(self) -> ClusterError:
         code = self._program.exit_code
-        what = f"ended with exit code {code}" if code is not None else f"ran for {format_ms(self._options.within_ms)}"
+        what = (
+            f"ended with exit code {code}" if code is not None else f"ran for {format_ms(round(self._within_s * 1000))}"
+        )
         return ClusterError(
             Code.SCENARIO_BROKEN,
             f"the program {what} and neither wrote nor read a record",
@@ -215,7 +220,10 @@ class _Certification:
             await self._inject(outcome, used)
             if outcome.skipped:
                 return
-            outcome.missing = outcome.missing or await self._resumes(self._within_s)
+            within_s = self._within_s
+            if name in (KILL_PROGRAM, SECOND_INSTANCE) and self._options.within_ms is None:
+                within_s += history.takeover_ns / NS_PER_S
+            outcome.missing = outcome.missing or await self._resumes(within_s)
             if not outcome.ended:
                 self._note_exit(outcome)
         await self._judge(outcome, used, since)
@@ -339,6 +347,7 @@ class _Certification:
         if outcome.not_judged or outcome.fault == STOP_PROGRAM:
             return
         injected_ns = next((event["t_ns"] for event in events if event["event"] == "fault_injected"), history.fault_ns)
+        injected_ns = max(injected_ns, self._started_ns)
         if not history.has_worked_since(injected_ns) and not (runs and history.has_routine):
             outcome.not_judged = "it did nothing regularly before the fault, and nothing after it"
         elif outcome.fault == "kill_leader_ahead" and used.weakest_write and used.weakest_write.acks != ACKS_ALL:

@@ -57,8 +57,8 @@ def certify(
     ] = "",
     brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="How many brokers.")] = "3",
     within: Annotated[
-        str, typer.Option("--within", metavar="DURATION", help="How long it may stall after a fault.")
-    ] = "60s",
+        str, typer.Option("--within", metavar="DURATION", help="Time to resume work after a fault (60s).")
+    ] = "",
     stop_within: Annotated[
         str, typer.Option("--stop-within", metavar="DURATION", help="How long it may take to end after SIGTERM.")
     ] = "30s",
@@ -84,7 +84,6 @@ def certify(
         raise opt.usage(
             "--feed needs a topic to write to", shlex.join(["brokerdemo", *sys.argv[1:], "--topic", "orders"])
         )
-    within_ms = opt.duration_ms(within, "--within")
     stop_within_ms = opt.duration_ms(stop_within, "--stop-within")
     options = certification.CertifyOptions(
         command=command,
@@ -92,7 +91,7 @@ def certify(
         topics=topics,
         feed_per_s=feed_per_s,
         faults=names,
-        within_ms=60_000 if within_ms is None else within_ms,
+        within_ms=opt.duration_ms(within, "--within"),
         expect=tuple(expectations([parse_expect(text) for text in expect or ()], id_field, group)),
         feed=program_options.feed(feed_from, key_delimiter),
         stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,

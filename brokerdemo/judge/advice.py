@@ -50,7 +50,11 @@ def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event])
     if findings.activity.read_twice:
         advice += _read_again(findings.activity.read_twice, history)
     if (wait := findings.activity.longest_wait) is not None:
-        advice += [*_dead_member(wait, history), *_late_failover(wait, history, list(events))][:1]
+        advice += [
+            *_open_transaction(wait, history),
+            *_dead_member(wait, history),
+            *_late_failover(wait, history, list(events)),
+        ][:1]
     return advice
 
 
@@ -122,6 +126,9 @@ def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
             why = f"the group {name} had a committed offset for {where}, but asked for the end of the log"
             yield Advice("", f"{why}: do not seek to the end when partitions are assigned")
     for comparison in findings.comparisons:
+        if comparison.group and comparison.successor and comparison.gone:
+            groups = f"{comparison.successor.name} instead of {comparison.group.name}"
+            yield Advice("group.id", f"the service continued in the group {groups}, and so lost its committed offsets")
         if comparison.group and (records := [one for one in comparison.before_start if one[:2] in latest]):
             why = f"{records_were(len(records))} never read, beginning with {records[0]}: the group"
             yield Advice("auto.offset.reset=earliest", f"{why} {comparison.group.name} began at the end of the log")
@@ -179,13 +186,30 @@ def _read_again(records: int, history: ProgramHistory) -> Iterator[Advice]:
         again, lifetime_s = f"{records_were(records)} read again", (group.last_ns - group.first_ns) / NS_PER_S
         if group.members and not group.commits_ns and not group.producer_ids and lifetime_s > 2 * AUTO_COMMIT_S:
             yield Advice("enable.auto.commit", f"{again}: {group.name} committed nothing in {lifetime_s:.0f} s")
-        elif _commits_automatically(group):
+        elif _commits_automatically(group) and not _has_backlog(group):
             yield Advice(
                 "auto.commit.interval.ms", f"{again}: the group {group.name} commits every {AUTO_COMMIT_S:.0f} s"
             )
 
 
+def _has_backlog(group: Group) -> bool:
+    """Check whether a group has fetched more records again than its commit interval can explain."""
+    return any(cursor.rewound_by_ns > 2 * AUTO_COMMIT_S * NS_PER_S for cursor in group.cursors.values())
+
+
 # --- waits
+
+
+def _open_transaction(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
+    """Yield advice if a consumer spent most of the wait asking for offsets that an open transaction had locked."""
+    lines = [line for line in history.requests if line.get("locked_groups") and line["t_ns"] > wait.begin_ns]
+    locked_ns = lines[-1]["t_ns"] - lines[0]["t_ns"] if lines else 0
+    if locked_ns > max(SILENCE_NS, (wait.end_ns - wait.begin_ns) / 2):
+        yield Advice(
+            "transaction.timeout.ms",
+            f"the group {lines[0]['locked_groups'][0]} got UNSTABLE_OFFSET_COMMIT for {locked_ns / NS_PER_S:.1f} s, "
+            "because another instance had left a transaction open; reusing its transactional.id aborts that at once",
+        )
 
 
 def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:

@@ -61,6 +61,8 @@ class Comparison:
     is_one_to_one: bool
     rivals: list[str] = field(default_factory=list)
     """Other groups that might have been the service."""
+    successor: Group | None = None
+    """The new group in which the service continued after a restart, if that made it skip inputs."""
     safe: int = 0
     gone: list[Violation] = field(default_factory=list)
     at_risk: list[Violation] = field(default_factory=list)
@@ -109,10 +111,7 @@ def compare(
     best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
     best.rivals = [group.name for group in groups if group is not best.group]
     if best.group is not None and not matching.only_counted:
-        if _is_replaced(best.group, expectation, history, outputs):
-            committed = {one.record for one in best.gone}
-            left_out = _left_out(matching, outputs, until_ns)
-            best.gone += [Violation(record, 0, None) for record in left_out if record not in committed]
+        _add_skipped_by_successor(best, best.group, history, matching, outputs)
         for record in matching.missing:
             cursor = best.group.cursors.get((record.topic, record.partition))
             is_new = history.reads.written_ns((record.topic, record.partition), record.offset) > history.fault_ns
@@ -165,15 +164,22 @@ def _service_groups(expectation: Expectation, history: ProgramHistory, batches: 
     return [group for group in groups if group.client_ids & client_ids] or groups
 
 
-def _is_replaced(
-    group: Group, expectation: Expectation, history: ProgramHistory, outputs: Mapping[TopicRecord, Output]
-) -> bool:
-    """Check whether the service continues in another group, as it does if each start generates a new `group.id`."""
-    last_output_ns = max((one.batch.sent_ns[0] for one in outputs.values() if one.batch), default=0)
-    return any(
-        group.last_ns < other.first_ns < last_output_ns and any(key[0] == expectation.inputs for key in other.cursors)
-        for other in history.reads.groups.values()
-    )
+def _add_skipped_by_successor(
+    comparison: Comparison,
+    group: Group,
+    history: ProgramHistory,
+    matching: Matching,
+    outputs: Mapping[TopicRecord, Output],
+) -> None:
+    """Add the inputs that a service skipped because it continued in a new group, as with a random `group.id`."""
+    successors = [other for other in history.reads.groups.values() if other.first_ns > group.last_ns]
+    for record in _left_out(matching, outputs, inf) if successors else ():
+        partition = record.topic, record.partition
+        starts = {other: other.cursors[partition].start for other in successors if partition in other.cursors}
+        is_committed = partition in group.cursors and record.offset < group.cursors[partition].committed
+        if starts and not is_committed and all(record.offset < (start or 0) for start in starts.values()):
+            comparison.gone.append(Violation(record, 0, None))
+            comparison.successor = next(iter(starts))
 
 
 def _compare_group(
@@ -208,7 +214,7 @@ def _compare_group(
     return comparison
 
 
-def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_ns: int) -> list[TopicRecord]:
+def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_ns: float) -> list[TopicRecord]:
     """Return the inputs that a service without commits has left out between others that it processed a while ago."""
     done: dict[int, tuple[int, int]] = {}  # the first and the last offset in each partition
     for inputs, its_outputs in matching.matches:

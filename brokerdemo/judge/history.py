@@ -107,6 +107,8 @@ class ProgramHistory:
         self.requests: deque[Line] = deque(maxlen=100_000)
         self.software: dict[str, str] = {}
         """The client library of each client id that has named one."""
+        self.transaction_timeout_ns = 0
+        """The `transaction.timeout.ms` of the most recent transactional producer."""
         self.activity = Activity()
         self.writes = Writes()
         self.reads = Reads()
@@ -159,6 +161,7 @@ class ProgramHistory:
             self.reads.transaction_ended(producer, committed_ns)
         elif line["api"] == "InitProducerId" and "transactional_id" in line and "error" not in line:
             self._claims_ns[f"transactional.id={line['transactional_id']}"].setdefault(line["client"], line["t_ns"])
+            self.transaction_timeout_ns = line.get("transaction_timeout_ms", 0) * NS_PER_MS
         if line.get("software"):
             self.software[line["client_id"]] = line["software"]
 
@@ -231,7 +234,7 @@ class ProgramHistory:
         if self._expects_writes and now_ns > self._next_write_ns + self._writing.pause_ns:
             self._note(Wait("write", self.writes.batches[-1].partition, self._next_write_ns, now_ns, is_over=False))
         for partition in self._expected_fetches:
-            if since_ns := self.reads.waiting_since_ns(partition, self.reads.fetched_end(partition)):
+            if since_ns := self.reads.unread_since_ns(partition):
                 self._note(Wait("read", partition, since_ns, now_ns, is_over=False))
 
     # --- faults
@@ -259,6 +262,12 @@ class ProgramHistory:
     def fetched(self) -> list[TopicPartition]:
         """The partitions that the program's current run has fetched from."""
         return list(self._fetching)
+
+    @property
+    def takeover_ns(self) -> int:
+        """How long the brokers may make a new instance wait for the session or the transaction of a killed one."""
+        members = (member for group in self.reads.groups.values() for member in group.members.values())
+        return max([self.transaction_timeout_ns, *(member.session_timeout_ns for member in members)])
 
     def is_warm(self, *, must_write: bool) -> bool:
         """Check whether the program has done everything often enough to tell later whether it has resumed."""

@@ -67,12 +67,14 @@ class Cursor:
     """The offset after the last record that it has fetched."""
     fetched_ns: int = 0
     delivered_ns: int = 0
-    """When a fetch last returned records, or when the reader began to fetch."""
+    """When the reader was last known to have records to process, or when it began to fetch."""
     passed: OffsetRanges = field(default_factory=OffsetRanges)
     """Offsets that it has fetched before it asked for later ones."""
     received: OffsetRanges = field(default_factory=OffsetRanges)
     commits: list[Commit] = field(default_factory=list)
     rewinds_ns: list[int] = field(default_factory=list)
+    rewound_by_ns: int = 0
+    """The length of its longest rewind, as the time in which the repeated records were written."""
     had_no_offset: bool = False
     """Whether it has started without a committed offset, so that `auto.offset.reset` applied."""
 
@@ -216,6 +218,8 @@ class Reads:
         again = cursor.passed.common(offset, end) - sum(cursor.passed.common(at, at + 1) for at in markers)
         if offset < cursor.end and end > offset:
             cursor.rewinds_ns.append(t_ns)
+            rewound_by_ns = self.written_ns(partition, cursor.end - 1) - self.written_ns(partition, offset)
+            cursor.rewound_by_ns = max(rewound_by_ns, cursor.rewound_by_ns)
         waited_since_ns = max(self.waiting_since_ns(partition, cursor.end) or t_ns, cursor.delivered_ns or t_ns)
         if end > offset:
             self.topics.add(partition[0])
@@ -275,14 +279,18 @@ class Reads:
             if offset > cursor.committed:
                 cursor.commits.append(Commit(offset, t_ns))
                 self.topics.add(partition[0])
+                if offset < cursor.end:
+                    _note_backlog(group, t_ns)
             if line["member"] in group.members:
                 group.members[line["member"]].has_committed = True
 
     # --- conclusions
 
-    def fetched_end(self, partition: TopicPartition) -> int:
-        """Return the offset after the last record that any reader has fetched."""
-        return max((cursor.end for key, cursor in self._by_connection.items() if key[2] == partition), default=0)
+    def unread_since_ns(self, partition: TopicPartition) -> int | None:
+        """Return since when a record has been waiting for an idle reader to fetch it, or None if no record is."""
+        cursors = [cursor for key, cursor in self._by_connection.items() if key[2] == partition]
+        written_ns = self.waiting_since_ns(partition, max((cursor.end for cursor in cursors), default=0))
+        return written_ns and max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
 
     def skipped(self, group: Group, partition: TopicPartition) -> list[Range]:
         """Return the offsets that a group has moved past although no fetch returned them."""
@@ -306,3 +314,10 @@ class Reads:
                 if commits and rewinds and min(rewinds) < min(commits):
                     return True
         return False
+
+
+def _note_backlog(group: Group, t_ns: int) -> None:
+    """Record that a group is still processing records that it has fetched, so that it has no reason to fetch more."""
+    for cursor in group.cursors.values():
+        if cursor.delivered_ns and cursor.committed < cursor.end:
+            cursor.delivered_ns = max(cursor.delivered_ns, t_ns)

@@ -353,6 +353,18 @@ def test_another_group_neither_fails_nor_excuses_the_service(billing, billed, go
     assert "the group billing, and not audit" in str(findings.comparisons[0])
 
 
+@pytest.mark.parametrize(("start", "gone", "settings"), [(7, [4, 5, 6], ["group.id"]), (0, [], [])])
+def test_a_service_that_restarts_in_a_new_group_loses_what_it_skips(billing, start, gone, settings):
+    billing.write("invoices", *invoices(range(4)))
+    billing.commit(4)
+    billing.now_ms += 1
+    billing.join("random")
+    billing.read(start, 10, "restarted")
+    billing.write("invoices", *invoices([7, 8]))
+    billing.commit(0, "random")
+    assert (offsets(billing.findings().gone), billing.settings) == (gone, settings)
+
+
 def test_a_reader_that_comes_after_the_outputs_is_not_the_service(billing):
     billing.commit(10)
     billing.write("invoices", *invoices(range(10)))
@@ -492,6 +504,44 @@ def test_idle_time_is_no_wait_and_a_new_topic_no_failover(clients):
     clients.read(0, 1)
     assert clients.findings().activity.longest_wait.ms < 10
     assert clients.advice == ""
+
+
+def test_a_consumer_with_a_backlog_is_not_waiting_to_fetch(billing):
+    billing.history.begin(billing.now_ns)
+    billing.feed(110)
+    for offset in range(1, 9):
+        billing.now_ms += 400
+        billing.commit(offset)
+    billing.history.note_open_waits([], billing.now_ns, runs=True)
+    billing.read(10, 11)
+    assert billing.history.activity.longest_wait.ms < 10
+
+
+@pytest.mark.parametrize(("lag_ms", "settings"), [(4000, ["auto.commit.interval.ms"]), (30_000, [])])
+def test_the_commit_interval_is_not_blamed_for_a_backlog_that_is_fetched_again(clients, lag_ms, settings):
+    clients.join()
+    for _ in range(2):
+        clients.now_ms += 5000
+        clients.commit(0)
+    clients.feed(0)
+    clients.now_ms += lag_ms
+    clients.feed(1)
+    for begin in (0, 2, 0):
+        clients.read(begin, 2)
+    clients.findings()
+    assert clients.settings == settings
+
+
+def test_offsets_locked_by_a_killed_instance_point_to_the_transaction_timeout(billing):
+    billing.ask("InitProducerId", transactional_id="first", transaction_timeout_ms=60_000)
+    assert billing.history.takeover_ns == 60_000 * NS_PER_MS
+    billing.feed(110)
+    billing.join(member="m2", took_ms=6000)
+    billing.ask("OffsetFetch", locked_groups=["billing"])
+    billing.ask("OffsetFetch", locked_groups=["billing"], took_ms=54_000)
+    billing.read(10, 11)
+    billing.findings()
+    assert billing.settings == ["transaction.timeout.ms"]
 
 
 def late_write(producer, after_ms, *requests):
