@@ -2,15 +2,18 @@
 
 import gc
 import importlib
+import io
 import os
 import signal
-from collections.abc import Generator, Iterator
+import subprocess
+from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from brokerdemo.cli import app
 from brokerdemo.pytest_plugin.fixtures import Clusters
 
 # Any example can be slow on a loaded machine, so Hypothesis must not judge time. pytest-timeout catches hangs.
@@ -73,3 +76,23 @@ def _default_sigint_handler() -> Iterator[None]:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
+
+
+@pytest.fixture
+def run_command(capsys: pytest.CaptureFixture[str]) -> Callable[..., subprocess.CompletedProcess[str]]:
+    """Return a function that runs a `brokerdemo` command in this process, which saves the start of an interpreter."""
+
+    def run(*words: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        arguments = [str(word) for word in words]
+        handler = signal.getsignal(signal.SIGINT)
+        capsys.readouterr()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("BROKERDEMO_CLUSTER", "")  # `--cluster` sets it
+            patch.setattr("sys.stdin", io.StringIO(stdin))
+            try:
+                code = app.run(arguments)
+            finally:
+                signal.signal(signal.SIGINT, handler)
+        return subprocess.CompletedProcess(arguments, code, *capsys.readouterr())
+
+    return run

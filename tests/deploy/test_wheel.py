@@ -1,6 +1,5 @@
 """The wheel, built from exactly the files that the Docker image gets, installs and works away from the checkout."""
 
-import ast
 import json
 import os
 import re
@@ -18,6 +17,7 @@ from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("brokerdemo", "coordination")
+IMPORT = re.compile(r"^ *(?:from (\w+)[\w.]* import |import (\w+)[\w.]*(?: as \w+)?(?:  #.*)?$)", re.MULTILINE)
 
 
 def in_build_context(path: Path) -> bool:
@@ -87,11 +87,8 @@ def test_every_library_that_the_product_imports_is_declared() -> None:
     declared = {canonicalize_name(Requirement(one).name) for one in (*project["dependencies"], *extras)}
     imported = set()
     for path in (path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Import):
-                imported |= {alias.name.partition(".")[0] for alias in node.names}
-            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-                imported.add(node.module.partition(".")[0])
+        imported |= {"".join(names) for names in IMPORT.findall(path.read_text())}
     distributions = packages_distributions()
     libraries = imported - sys.stdlib_module_names - set(PACKAGES)
+    assert {"trio", "kazoo", "confluent_kafka"} <= libraries
     assert {canonicalize_name(distributions[name][0]) for name in libraries} - declared == set()

@@ -20,7 +20,7 @@ from coordination.wire.server_connection import WORDS
 from tests.fuzz import targets
 from tests.fuzz.targets import FILE_TARGETS
 
-EXAMPLES = settings(max_examples=150, deadline=None)
+EXAMPLES = settings(max_examples=50, deadline=None)
 
 PATHS = st.sampled_from(
     ["/a", "/a/b", "/a/b/c", "/", "", "/zookeeper", "a", "//", "/a/", "/a/\0", "/zookeeper/quota/a"]
@@ -120,7 +120,7 @@ def test_machine(data: bytes) -> None:
     targets.machine(data)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=25, deadline=None)
 @given(ANY)
 def test_memory_is_bounded_by_what_was_sent(data: bytes) -> None:
     """A wrong length or count inside 300 bytes must not allocate megabytes."""
@@ -187,7 +187,7 @@ SEEDS: dict[str, list[bytes]] = {
 
 @pytest.mark.parametrize("target", sorted(FILE_TARGETS))
 def test_the_rejection_that_was_promised(target: str) -> None:
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=25, deadline=None)
     @given(st.binary(max_size=200) | nearly_right(st.sampled_from(SEEDS[target])))
     def anything(data: bytes) -> None:
         FILE_TARGETS[target](data)

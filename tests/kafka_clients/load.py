@@ -11,7 +11,7 @@ from typing import Any
 
 from .client_process import stop, stop_at_end_of_input
 
-PAUSE_S = 0.005  # between two records
+PAUSE_S = 0.02  # between two records
 # A broker that hangs keeps its connections. By default a client waits 30 or 60 s for its response.
 REQUEST_TIMEOUT_MS = 3000
 

@@ -10,7 +10,7 @@ from .client_process import stop, stop_at_end_of_input
 
 SESSION_TIMEOUT_MS = 3000
 HEARTBEAT_MS = 200
-COMMIT_MS = 100
+COMMIT_MS = 200
 
 
 def received(value: bytes | None) -> None:

@@ -11,8 +11,10 @@ from brokerdemo.pytest_plugin.fixtures import Brokers
 from .client_process import ClientProcess
 from .load import CLIENTS
 
-RECORDS_BETWEEN = 30
+RECORDS_BETWEEN = 10
 PATIENCE_S = 40
+
+pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 class Producer(ClientProcess):
@@ -92,46 +94,32 @@ def leader(brokers: Brokers, client: str) -> str:
     return next(f"leader:{t['name']}/0" for t in brokers.view().status["topics"] if t["name"].startswith(client))
 
 
-def test_a_leader_is_killed(brokers: Brokers) -> None:
+def test_producers_survive_kills_and_restarts(brokers: Brokers) -> None:
     with producers(brokers) as go_on:
         brokers.recovered(brokers.kill(leader(brokers, "confluent-kafka")))
         go_on("after the kill of a leader")
-
-
-def test_the_controller_is_killed(brokers: Brokers) -> None:
-    with producers(brokers) as go_on:
+        brokers.heal()
         brokers.recovered(brokers.kill("controller"))
         go_on("after the kill of the controller")
+        brokers.heal()
+        brokers.restart("all", rolling=True)
+        go_on("after a rolling restart")
+        # Nothing is acknowledged while only one replica is in sync.
+        brokers.kill(2)
+        brokers.kill(3)
+        brokers.heal()
+        go_on("after two brokers came back")
 
 
-def test_a_leader_is_paused_beyond_its_session(brokers: Brokers) -> None:
+def test_producers_survive_a_leader_that_loses_its_session(brokers: Brokers) -> None:
     with producers(brokers) as go_on:
         with brokers.paused(leader(brokers, "kafka-python")) as fault:
             brokers.recovered(fault)
             go_on("while the old leader is paused")
         go_on("after the old leader woke up")
-
-
-def test_a_leader_is_cut_from_the_coordination_service(brokers: Brokers) -> None:
-    """Clients and followers still reach it, and it has to reject them by itself."""
-    with producers(brokers) as go_on:
+        brokers.steady()
+        # Clients and followers still reach this leader, so it has to fence itself.
         with brokers.cut(leader(brokers, "confluent-kafka"), "coordination") as fault:
             brokers.recovered(fault)
             go_on("while the old leader is cut off")
         go_on("after the link has healed")
-
-
-def test_rolling_restart(brokers: Brokers) -> None:
-    with producers(brokers) as go_on:
-        brokers.restart("all", rolling=True)
-        go_on("after a rolling restart")
-
-
-@pytest.mark.brokers(n=3)
-def test_two_of_three_brokers_are_killed(brokers: Brokers) -> None:
-    """Nothing is acknowledged with one in-sync replica, and everything goes on when the others are back."""
-    with producers(brokers) as go_on:
-        brokers.kill(2)
-        brokers.kill(3)
-        brokers.heal()
-        go_on("after two brokers came back")

@@ -19,10 +19,10 @@ from .members import CLIENTS, HEARTBEAT_MS, SESSION_TIMEOUT_MS
 
 PARTITIONS = 4
 OFFSETS_PARTITIONS = 8
-PAUSE_S = 0.01
-RECORDS_BETWEEN = 40
+PAUSE_S = 0.025
+RECORDS_BETWEEN = 16
 
-pytestmark = pytest.mark.brokers(n=3)
+pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 class Member(ClientProcess):

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
@@ -36,11 +37,6 @@ def stored(brokers, topic):
 
 def addresses(brokers):
     return parse_bootstrap(brokers.aio.bootstrap)
-
-
-def run(brokers, *words):
-    command = [sys.executable, "-m", "brokerdemo", "--cluster", brokers.name, *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
 
 
 @pytest.mark.parametrize(
@@ -159,14 +155,15 @@ def test_an_expired_transaction_is_aborted_and_its_producer_fenced(brokers):
     assert stored(brokers, topic) == []
 
 
-def test_the_shell_arms_lists_shows_and_heals_a_fault(brokers):
+def test_the_shell_arms_lists_shows_and_heals_a_fault(brokers, run_command):
+    run = partial(run_command, "--cluster", brokers.name)
     topic = brokers.topic("orders", partitions=1)
-    assert run(brokers, "on", "Produce#2:after:drop", "--topic", topic).returncode == 0
-    (spare,) = json.loads(run(brokers, "on", "EndTxn:before:expire", "--json").stdout)["faults"]
-    assert f"Produce#2:after:drop@{topic} is armed" in run(brokers, "status").stdout
+    assert run("on", "Produce#2:after:drop", "--topic", topic).returncode == 0
+    (spare,) = json.loads(run("on", "EndTxn:before:expire", "--json").stdout)["faults"]
+    assert f"Produce#2:after:drop@{topic} is armed" in run("status").stdout
     send(producer(brokers), topic, b"a", b"b")
     brokers.event("fault_recovered", within="60s")
-    assert "Produce of client rdkafka: it takes effect, and the response is lost" in run(brokers, "timeline").stdout
-    assert run(brokers, "heal").stdout == f"healed: {spare['fault']}\n"
-    refused = run(brokers, "on", "Produce:before:PRODUCER_FENCED")
+    assert "Produce of client rdkafka: it takes effect, and the response is lost" in run("timeline").stdout
+    assert run("heal").stdout == f"healed: {spare['fault']}\n"
+    refused = run("on", "Produce:before:PRODUCER_FENCED")
     assert (refused.returncode, "NOT_ENOUGH_REPLICAS" in refused.stderr) == (2, True)

@@ -3,8 +3,6 @@
 import asyncio
 import json
 import ssl
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -65,13 +63,14 @@ def test_clients_of_the_secure_port_survive_a_failover(brokers: Brokers) -> None
     assert asyncio.run(consume()) == [b"x" * 300_000, b"kafka-python", b"librdkafka"]
 
 
-def test_commands_for_administrators_log_in(brokers: Brokers, tmp_path: Path) -> None:
+def test_commands_for_administrators_log_in(brokers: Brokers, tmp_path: Path, run_command: Any) -> None:
     file = tmp_path / "client.properties"
     file.write_text("".join(f"{key}={value}\n" for key, value in brokers.secure_settings.items()))
 
     def run(line: str) -> str:
-        command = [sys.executable, "-m", "brokerdemo", *line.split(), "-F", file]
-        return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+        done = run_command(*line.split(), "-F", file)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
 
     assert "demo" in run("groups reset-offsets billing --to end --topic demo")
     run("topics create bills -p 2 -r 2 -c segment.ms=5000")

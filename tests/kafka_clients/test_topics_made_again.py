@@ -1,7 +1,5 @@
 """Stock clients and the project's own, where a topic is deleted and made again, and where groups end at a wish."""
 
-import subprocess
-import sys
 import time
 from collections.abc import Callable
 from typing import Any
@@ -16,7 +14,7 @@ from brokerdemo.pytest_plugin.fixtures import Brokers
 from .client_process import PATIENCE_S
 from .test_groups import PAUSE_S, group_in_partition_0
 
-pytestmark = pytest.mark.brokers(n=3)
+pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 def accepted(ask: Callable[[], Any]) -> Any:
@@ -108,12 +106,12 @@ def test_a_commit_behind_that_of_an_open_transaction_stays(brokers: Brokers) -> 
     group.close()
 
 
-def test_a_group_goes_on_behind_the_last_printed_record(brokers: Brokers) -> None:
+def test_a_group_goes_on_behind_the_last_printed_record(brokers: Brokers, run_command: Any) -> None:
     topic = brokers.topic("orders", partitions=1)
     producer = Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
     for number in range(12):
         producer.produce(topic, b"%d" % number, partition=0)
     assert producer.flush(PATIENCE_S) == 0
-    command = [sys.executable, "-m", "brokerdemo", "consume", topic, "-b", brokers.bootstrap, "-g", topic, "-c", "4"]
-    printed = [subprocess.check_output(command, timeout=PATIENCE_S).split() for _ in range(3)]
-    assert printed == [[b"%d" % number for number in range(first, first + 4)] for first in (0, 4, 8)]
+    command = ["consume", topic, "-b", brokers.bootstrap, "-g", topic, "-c", "4"]
+    printed = [run_command(*command).stdout.split() for _ in range(3)]
+    assert printed == [[str(number) for number in range(first, first + 4)] for first in (0, 4, 8)]

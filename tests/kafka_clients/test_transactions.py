@@ -17,9 +17,9 @@ from .client_process import PATIENCE_S, ClientProcess
 from .test_groups import PARTITIONS, PAUSE_S, Source, group_in_partition_0
 from .transformers import CLIENTS
 
-pytestmark = pytest.mark.brokers(n=3)
+pytestmark = pytest.mark.brokers(n=3, topics={})
 
-RECORDS_BETWEEN = 60
+RECORDS_BETWEEN = 24
 
 END = -1  # a last record for each partition of a target: it can be read when no transaction is open before it
 

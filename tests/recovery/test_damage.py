@@ -16,38 +16,32 @@ from coordination.testing.server import serve
 from coordination.wire.requests import GetData
 
 
-@pytest.mark.parametrize("number", [10, 19])
-def test_the_repair_command_of_the_message_works(tmp_path: Path, number: int) -> None:
+def test_the_repair_command_of_the_message_works(tmp_path: Path) -> None:
     """The last record is treated like the others: it was written completely, so it is not a torn tail."""
-    data = tmp_path / "all data"  # a name that a shell would take for two
+    data = tmp_path / "all data"  # needs quoting in a shell
     with serve(data) as server:
         client = RawClient(server.port)
         for i in range(20):
             assert client.error_codes(create(f"/n{i:02}")) == [0]
-        client.close()  # and no closeSession behind the last create
-        server.kill()
+        client.close()  # without closeSession, so that the last create is the last record
         (path,) = (data / "version-2").glob("log.*")
-        content = bytearray(path.read_bytes())
-        content[content.index(b"/n%02d" % number)] ^= 1
-        path.write_bytes(content)
-        with pytest.raises(ServerDied, match=r"is damaged at offset \d+") as caught:
+        for number in (19, 10):
+            server.kill()
+            content = bytearray(path.read_bytes())
+            content[content.index(b"/n%02d" % number)] ^= 1
+            path.write_bytes(content)
+            with pytest.raises(ServerDied, match=r"is damaged at offset \d+") as caught:
+                server.serve()
+            assert path.read_bytes() == content, "a rejection changes nothing"
+            *_, command = re.findall(r"`(coordination log truncate [^`]*)`", str(caught.value))
+            repair = [sys.executable, "-m", *shlex.split(command), "--yes"]
+            done = subprocess.run(repair, capture_output=True, text=True, timeout=30, check=False)
+            assert done.returncode == 0, done.stderr
             server.serve()
-        assert path.read_bytes() == content, "a rejection changes nothing"
-        command = re.search(r"`(coordination log truncate [^`]*)`", str(caught.value))
-        assert command, caught.value
-        done = subprocess.run(
-            [sys.executable, "-m", *shlex.split(command[1]), "--yes"],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        server.serve()
-        client = RawClient(server.port)
-        assert client.error_codes(GetData(0, f"/n{number - 1:02}", False)) == [0]
-        assert client.error_codes(GetData(0, f"/n{number:02}", False)) == [-101]
-        client.end_session()
+            client = RawClient(server.port)
+            assert client.error_codes(GetData(0, f"/n{number - 1:02}", False)) == [0]
+            assert client.error_codes(GetData(0, f"/n{number:02}", False)) == [-101]
+            client.end_session()
 
 
 def test_a_torn_tail_is_cut_and_logged(tmp_path: Path) -> None:

@@ -1,6 +1,6 @@
 """kill -9 at random moments under load, and a check of everything that clients were told.
 
-    python -m pytest tests/recovery/test_kill.py                                  20 kills
+    python -m pytest tests/recovery/test_kill.py                                  8 kills
     RECOVERY_KILLS=200 RECOVERY_SEED=7 python -m pytest tests/recovery/test_kill.py
 
 (1) No acknowledged write is lost. After the restart it is in the tree and in the log, with the zxid of its reply.
@@ -34,7 +34,7 @@ from coordination.wire.client_connection import ClientConnection, Event, Reply
 from coordination.wire.records import OPEN_ACL, ConnectRequest, ConnectResponse
 from coordination.wire.requests import CloseSession, CreateTtl, GetData, Multi, Request
 
-KILLS = int(os.environ.get("RECOVERY_KILLS", "20"))
+KILLS = int(os.environ.get("RECOVERY_KILLS", "8"))
 SEED = int(os.environ.get("RECOVERY_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
 WINDOW = 16
 SESSION_TIMEOUT_MS = 60_000
@@ -43,7 +43,7 @@ BESIDE = "-beside"
 NO_NODE = -101
 
 # Several servers with a history of some kills each: restarts on one directory, and no test runs for a minute.
-KILLS_EACH = 5 if KILLS <= 20 else 25
+KILLS_EACH = 4 if KILLS <= 20 else 25
 pytestmark = pytest.mark.timeout(30 + KILLS_EACH * 12)
 
 

@@ -2,8 +2,6 @@
 
 from pathlib import Path
 
-import pytest
-
 from coordination.storage.snapshot import Snapshot, snapshot_files
 from coordination.testing import apache
 from coordination.testing.raw_client import RawClient, create
@@ -45,26 +43,25 @@ def test_an_empty_directory_gets_a_snapshot_before_the_first_txn(tmp_path: Path)
             assert next(node[0] for node in snapshot.nodes()) == "/"
 
 
-@pytest.mark.parametrize("purge_interval_h", [0, 1])
-def test_snapshots_are_taken_under_load_and_old_ones_are_purged(tmp_path: Path, purge_interval_h: int) -> None:
+def test_snapshots_are_taken_under_load_and_old_ones_are_purged(tmp_path: Path) -> None:
     data = tmp_path / "data"
-    settings = {"autopurge.purgeInterval": purge_interval_h}
-    with serve(data, options=options(tmp_path, **settings)) as server:
+    with serve(data, options=options(tmp_path)) as server:
         write_many(server, 1500)
         found = snapshot_files(data / "version-2")
         assert len(found) >= 6
-        assert found[-1][0] == 0
         for _, path in found:
             Snapshot(path).close()
         server.kill()
         server.serve()
-        if purge_interval_h:  # at the start, then every hour
-            while '"event": "purged"' not in server.output.read_text().rpartition("recovered")[2]:
-                read_one(server, "/n00000")
-            assert len(snapshot_files(data / "version-2")) == 3
-            assert len(list((data / "version-2").glob("log.*"))) <= 5
-        else:
-            assert snapshot_files(data / "version-2")[-1][0] == 0
+        assert read_one(server, "/n01499")[0] == 0
+        assert snapshot_files(data / "version-2")[-1][0] == 0, "nothing is purged by default"
+        server.kill()
+        options(tmp_path, **{"autopurge.purgeInterval": 1})  # purges at the start, then every hour
+        server.serve()
+        while '"event": "purged"' not in server.output.read_text().rpartition("recovered")[2]:
+            read_one(server, "/n00000")
+        assert len(snapshot_files(data / "version-2")) == 3
+        assert len(list((data / "version-2").glob("log.*"))) <= 5
         for i in (0, 700, 1499):
             code, body = read_one(server, f"/n{i:05}")
             assert (code, body[4:54]) == (0, b"v" * 50)

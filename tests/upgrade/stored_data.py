@@ -138,7 +138,7 @@ def _records(bootstrap: str) -> dict[str, Any]:
         read: dict[str, list[Any]] = {f"{each.topic}/{each.partition}": [] for each in wanted}
         ended: set[tuple[str, int]] = set()
         while len(ended) < len(wanted):
-            for message in consumer.consume(100, 1):
+            for message in consumer.consume(100, 0.05):
                 if message.error() is None:
                     value = [message.offset(), message.key(), message.value(), message.timestamp(), message.headers()]
                     read[f"{message.topic()}/{message.partition()}"].append(str(value))

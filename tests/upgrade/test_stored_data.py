@@ -1,12 +1,10 @@
 """Data of every released version opens whole in this one, after a stop and after the death of all processes."""
 
 import json
-import os
-import subprocess
-import sys
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,18 +12,17 @@ from .stored_data import STORED, Run, addresses_of, found
 
 
 @pytest.fixture
-def run(tmp_path: Path) -> Iterator[Run]:
-    """The commands of this version, in a home of their own."""
-    environment = {**os.environ, "BROKERDEMO_HOME": str(tmp_path / "home")}
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Any) -> Iterator[Run]:
+    """Run commands of the current version, with a temporary BROKERDEMO_HOME."""
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
 
     def run(*words: str) -> str:
-        command = [sys.executable, "-m", "brokerdemo", *words]
-        done = subprocess.run(command, env=environment, capture_output=True, text=True)
+        done = run_command(*words)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
     yield run
-    run("down", "--all")
+    run("down", "--all", "--force")
 
 
 @pytest.mark.parametrize("stored", sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz")))

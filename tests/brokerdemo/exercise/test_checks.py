@@ -4,7 +4,8 @@ import json
 import re
 import shutil
 import subprocess
-import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,40 +15,43 @@ from brokerdemo.exercise.program import describe, function_of, load
 from brokerdemo.exercise.texts import exercises, find
 
 LOCK = find("7")
+Run = Callable[..., subprocess.CompletedProcess[str]]
 
 
-def run(folder: Path, *words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "brokerdemo", "exercise", *words]
-    return subprocess.run(command, cwd=folder, input=typed, capture_output=True, text=True, timeout=60)
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Run) -> Run:
+    """Run `brokerdemo exercise ...` in `tmp_path`."""
+    monkeypatch.chdir(tmp_path)
+    return partial(run_command, "exercise")
 
 
-def test_a_student_predicts_fails_and_passes(tmp_path: Path) -> None:
-    begun = run(tmp_path, "14", typed="x\na\n")
+def test_a_student_predicts_fails_and_passes(run: Run, tmp_path: Path) -> None:
+    begun = run("14", stdin="x\na\n")
     assert "controller.py is in this folder" in begun.stderr
-    assert "after 3 tries" in run(tmp_path, "solution").stderr
-    tried = run(tmp_path, "check", "--seed", "4")
+    assert "after 3 tries" in run("solution").stderr
+    tried = run("check", "--seed", "4")
     assert tried.returncode == 10, tried
     assert "they are lost" in tried.stdout
     shutil.copyfile(find("14").solution, tmp_path / "controller.py")
-    passed = run(tmp_path, "check", "--seed", "4")
+    passed = run("check", "--seed", "4")
     assert passed.returncode == 0, passed
     assert "You predicted: Yes. Somebody has to" in " ".join(passed.stdout.split())
-    assert "def choose" in run(tmp_path, "solution").stdout
-    assert "stays as it is" in run(tmp_path, "14").stderr
+    assert "def choose" in run("solution").stdout
+    assert "stays as it is" in run("14").stderr
     did = [json.loads(line)["did"] for line in (tmp_path / "progress.ndjson").read_text().splitlines()]
     assert did == ["predicted", "began", "checked", "checked", "solution", "began"]
-    reported = run(tmp_path, "report", "progress.ndjson").stdout
+    reported = run("report", "progress.ndjson").stdout
     assert "lost (1)" in reported
     assert "Somebody has to" in reported
 
 
-def test_a_failed_check_draws_what_happened(tmp_path: Path) -> None:
+def test_a_failed_check_draws_what_happened(run: Run, tmp_path: Path) -> None:
     shutil.copyfile(LOCK.start, tmp_path / "lock.py")
-    failed = run(tmp_path, "check", "7", "--seed", "4")
+    failed = run("check", "7", "--seed", "4")
     assert failed.returncode == 10, failed
     assert "is paused" in failed.stderr  # the progress
     story = r"already sold.*server.*read stock.*! is paused.*! its session expires.*! resumes.*write stock"
-    assert re.search(story, " ".join(failed.stdout.split()))
+    assert re.search(story, " ".join(failed.stdout.split())), failed.stdout
     assert "its session expires" in (tmp_path / "lock.check.html").read_text()
 
 
@@ -71,13 +75,13 @@ def test_the_referee_forces_the_race_that_an_answer_has(answer: str, tmp_path: P
     assert file.read_text().startswith(f"# {verdict.name}: "), verdict.sentence
 
 
-def test_a_folder_of_submissions_is_marked(tmp_path: Path) -> None:
+def test_a_folder_of_submissions_is_marked(run: Run, tmp_path: Path) -> None:
     for folder in ("ann/week 11", "bob"):
         (tmp_path / folder).mkdir(parents=True)
     postponed = "from __future__ import annotations\nimport dataclasses\n@dataclasses.dataclass\nclass A:\n    a: int\n"
     (tmp_path / "ann/week 11/controller.py").write_text(postponed + find("14").solution.read_text())
     shutil.copyfile(find("14").start, tmp_path / "cy.py")
-    rows = [line.split()[:6] for line in run(tmp_path, "mark", "14", ".", "--seeds", "2").stdout.splitlines()[1:]]
+    rows = [line.split()[:6] for line in run("mark", "14", ".", "--seeds", "2").stdout.splitlines()[1:]]
     assert rows == [
         ["ann", "passed", "2", "of", "2"],
         ["bob", "missing", "-", "there", "is", "no"],
@@ -85,10 +89,10 @@ def test_a_folder_of_submissions_is_marked(tmp_path: Path) -> None:
     ]
 
 
-def test_a_long_line_of_output_is_cut_and_a_missing_await_is_explained(tmp_path: Path) -> None:
+def test_a_long_line_of_output_is_cut_and_a_missing_await_is_explained(run: Run, tmp_path: Path) -> None:
     program = "import trio\ndef choose(replicas, isr, live):\n    trio.sleep(1)\n    print('x' * 100_000, end='')\n"
     (tmp_path / "controller.py").write_text(program)
-    failed = run(tmp_path, "check", "14")
+    failed = run("check", "14")
     assert len(failed.stderr) < 2000
     assert "Line 3 calls `sleep` without `await`" in " ".join(failed.stdout.split())
 
@@ -123,7 +127,7 @@ async def test_an_error_of_the_program_is_named(program: str, sentence: str, tmp
 def test_a_program_without_an_end_is_stopped(
     body: str, verdict: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 2)
+    monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 1)
     file = tmp_path / "lock.py"
     file.write_text(f"async def exclusively(zk, buy):\n    {body}\n")
     found = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
@@ -140,5 +144,5 @@ def test_a_program_that_is_still_starting_is_not_taken_for_ended(
     """The signal that asks a stuck program for its line would kill a process that has no handler for it yet."""
     monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 0)
     file = tmp_path / "lock.py"
-    file.write_text("async def exclusively(zk, buy):\n    while True: pass\n")
+    file.write_text("import time\nasync def exclusively(zk, buy):\n    time.sleep(600)\n")
     assert judge.check(LOCK, 1, file=file, output=tmp_path / "output").name == "stuck"
