@@ -28,11 +28,15 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
         check_out(LAST_RELEASE, source)
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(f"needs git, and the commit {LAST_RELEASE}")
+    # Import once, so that three processes do not compile the same files at the same time.
+    code = "import brokerdemo.broker.main as broker, coordination.__main__ as server; server.preload(); print(broker)"
+    assert str(source) in subprocess.check_output(python(source, "-c", code), text=True)
     return source
 
 
-def command(source: Path, *words: str) -> list[str]:
-    return ["env", f"PYTHONPATH={source}", sys.executable, "-m", *words]
+def python(source: Path, *words: str) -> list[str]:
+    # Without -P the working directory, which is this checkout, would take precedence over `source`.
+    return ["env", f"PYTHONPATH={source}", sys.executable, "-P", *words]
 
 
 class Brokers:
@@ -63,7 +67,7 @@ class Brokers:
         if broker in self._running:
             self._running[broker].stop()
         about = ("--id", str(broker), "--port", str(self._ports[broker]), "--data", str(self._directory / str(broker)))
-        words = command(source, "brokerdemo", "broker", "--connect", self._connect, *about)
+        words = python(source, "-m", "brokerdemo", "broker", "--connect", self._connect, *about)
         self._running[broker] = Process(words, self._directory / f"{broker}.out")
         self._running[broker].start()
 
@@ -123,7 +127,7 @@ def committed_records(bootstrap: str, count: int) -> list[str]:
 
 def test_members_of_an_ensemble(released: Path) -> None:
     def old(config: Path) -> list[str]:
-        return command(released, "coordination", "serve", "--config", str(config))
+        return python(released, "-m", "coordination", "serve", "--config", str(config))
 
     with apache.ensemble(3, tick_time_ms=500, program=old) as ensemble:
         client = KazooClient(ensemble.connect, timeout=20)
