@@ -1,5 +1,5 @@
-"""Benchmarks of the figures that the README promises: `python -m bench` runs all of them.
+"""Benchmarks for the figures in the README and the docs. `python -m bench` runs the main ones.
 
-Each script's docstring contains its command. No benchmark passes or fails by a time; `tests/bench` only checks that
-each one still runs.
+Each script's docstring shows how to run it. No benchmark fails because of a measured time; `tests/bench` only checks
+that the benchmarks still run.
 """

@@ -1,4 +1,4 @@
-"""Runs every benchmark: `python -m bench [--quick] [--json]`. The scripts themselves have more options."""
+"""Run the failover, throughput, coordination and recipes benchmarks. The individual scripts have more options."""
 
 import argparse
 import sys
@@ -9,8 +9,8 @@ from bench import coordination, failover, recipes, throughput
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
-    parser.add_argument("--tiny", action="store_true", help="sizes that only show that it runs")
-    parser.add_argument("--json", action="store_true", help="one JSON object per benchmark")
+    parser.add_argument("--tiny", action="store_true", help="minimal sizes, as a smoke test")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per benchmark")
     options = parser.parse_args(argv)
     passed_on = [f"--{name}" for name, given in vars(options).items() if given]
     worst = 0

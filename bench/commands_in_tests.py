@@ -1,4 +1,4 @@
-"""What `run`, `reset` and `watch` cost a test suite in another language.
+"""Measures how much time `run`, `reset` and `watch` add to a test suite in another language.
 
     python -m bench.commands_in_tests [--runs 10] [-n 3] [--json]
 
@@ -21,7 +21,7 @@ GOALS_MS = {"run -- true": 2000, "reset after a kill": 1000}
 
 
 def time_ms(*arguments: str, stdin: bytes = b"") -> float:
-    """Run a command of brokerdemo, and return its wall time."""
+    """Run a `brokerdemo` command, and return its wall time in ms."""
     began = time.monotonic()
     command = [sys.executable, "-m", "brokerdemo", *arguments]
     subprocess.run(command, input=stdin, capture_output=True, check=True)
@@ -29,7 +29,7 @@ def time_ms(*arguments: str, stdin: bytes = b"") -> float:
 
 
 def measure(brokers: int, runs: int) -> dict[str, list[float]]:
-    """Return the times of each command."""
+    """Return the measured wall times in ms, by command."""
     times = defaultdict(list)
     for _ in range(runs):
         times["run -- true"].append(time_ms("run", "-n", str(brokers), "--", "true"))

@@ -1,16 +1,16 @@
-"""Our coordination server and Apache ZooKeeper side by side.
+"""Compares the throughput, latency and memory of the coordination server with Apache ZooKeeper's.
 
-    python -m bench.coordination              # about 10 minutes; compares with ZooKeeper if Java and Maven are there
+    python -m bench.coordination              # about 10 minutes; the comparison needs Java and Maven
     python -m bench.coordination --quick      # a minute or two
     python -m bench.coordination --json       # the result as one JSON object
     python -m bench.coordination --only read  # only the lines whose name contains the word
 
-Both servers have a durable log on the same disk. They are measured in turn, line by line and round by round, so that
-other load on the machine affects both. The table shows the medians of all rounds, and the ratio ours / theirs.
+Both servers have a durable log on the same disk. They are measured alternately, line by line and round by round, so
+that other load on the machine affects both. The table shows the medians of all rounds, and the ratio ours / theirs.
 
-On two cores the load generator takes time from the server. A line in which the generator was busy for over 90 % of the
-time is marked `*`, because the server could do more. `ceiling` is the rate against a server that sends prepared
-replies. The last columns are the processor time of each server per operation, which other load affects least.
+On two cores the load generator competes with the server. A line in which the generator was busy for over 90 % of the
+time is marked `*`, because the server could do more. `ceiling` is the rate against a server that sends canned replies.
+The last columns are each server's CPU time per operation, which other load affects least.
 """
 
 import argparse
@@ -36,14 +36,14 @@ HEAD = (
     f"{'median':<24}{'':>4}{'ours':>12}{'ZooKeeper':>12}{'ratio':>9}{'goal':>8}{'ceiling':>12}{'n':>5}{'cpu us/op':>18}"
 )
 GENERATOR_LIMITED = 0.9
-# As a user would run it: with the optimising compiler, and not with the quick start of the tests.
+# Run ZooKeeper as in production, with the optimising compiler. The tests' JVM options favour a quick start.
 PEER_JVM = ("-Xmx1g",)
 WARM_UP_S = 6.0
 
 
 @dataclass
 class Plan:
-    """How long and how often each line is measured."""
+    """The duration and the number of repetitions of each measurement."""
 
     rounds: int = 5
     seconds: float = 2.0
@@ -61,17 +61,17 @@ TINY = Plan(rounds=1, seconds=0.05, latency_calls=10, fan_out_sessions=5, fan_ou
 
 @dataclass
 class Cell:
-    """One line of the table."""
+    """One line of the result table: a measurement, with its values for each server."""
 
     name: str
     unit: str
     goal: str
-    """The ratio that the README promises, or empty."""
+    """The target for the ratio ours / theirs, such as `>= 3`, or "" if there is none."""
     higher_is_better: bool = True
     values: dict[str, list[float]] = field(default_factory=dict)
     busy: list[float] = field(default_factory=list)
     cpu_us: dict[str, list[float]] = field(default_factory=dict)
-    """Processor time of all threads of the server per operation."""
+    """CPU time per operation, summed over all threads, for each server."""
 
     def add(self, server: str, value: float) -> None:
         self.values.setdefault(server, []).append(value)
@@ -112,7 +112,7 @@ RATES: tuple[tuple[str, Callable[[], load.Workload], int, int, str], ...] = (
 
 @dataclass
 class Contender:
-    """A running server."""
+    """A running server that is being measured."""
 
     name: str
     port: int
@@ -179,7 +179,7 @@ def measure(plan: Plan, *, with_peer: bool, say: Callable[[str], None]) -> dict[
 
 
 def _options(scratch: Path) -> list[str]:
-    """Allow any number of connections from one host, as on ZooKeeper."""
+    """Return the options that lift the server's limit on connections per host, to match the ZooKeeper peer."""
     config = scratch / "zoo.cfg"
     config.write_text("maxClientCnxns=0\n")
     return ["--config", str(config)]
@@ -279,12 +279,12 @@ def _line(cell: Cell) -> str:
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
-    parser.add_argument("--tiny", action="store_true", help="sizes that only show that it runs")
+    parser.add_argument("--tiny", action="store_true", help="minimal sizes, as a smoke test")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
-    parser.add_argument("--no-peer", action="store_true", help="ours alone, also where Java is")
-    parser.add_argument("--rounds", type=int, help="how often each cell is measured")
+    parser.add_argument("--no-peer", action="store_true", help="do not measure Apache ZooKeeper")
+    parser.add_argument("--rounds", type=int, help="number of rounds for each line")
     parser.add_argument(
-        "--only", default="", help="only cells whose name contains this: read, write, mixed, latency ..."
+        "--only", default="", help="only lines whose name contains this: read, write, mixed, latency ..."
     )
     options = parser.parse_args(argv)
     plan = TINY if options.tiny else QUICK if options.quick else Plan()

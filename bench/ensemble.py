@@ -1,13 +1,13 @@
-"""An ensemble of three: ours and Apache ZooKeeper's, in turn in one run.
+"""Compares an ensemble of three coordination servers with one of Apache ZooKeeper.
 
-    python -m bench.ensemble             # a few minutes; with Java and Maven also the real one
-    python -m bench.ensemble --quick     # a look
-    python -m bench.ensemble --no-peer   # ours alone
+    python -m bench.ensemble             # a few minutes; the comparison needs Java and Maven
+    python -m bench.ensemble --quick     # fewer and shorter rounds
+    python -m bench.ensemble --no-peer   # without Apache ZooKeeper
     python -m bench.ensemble --json      # one JSON object
 
-Measured are the time from `kill -9` of the leader to the next write of a client of a survivor, pipelined reads and
-durable writes through a follower and through the leader, the start to the first write, and memory. All members and the
-load generator share one machine and its disk.
+It measures the time from `kill -9` of the leader to the next write through a surviving member, pipelined reads and
+durable writes through a follower and through the leader, the time from the start to the first write, and memory. All
+members and the load generator share one machine and its disk.
 """
 
 import argparse
@@ -28,7 +28,7 @@ SURVIVOR_TIMEOUT_S = 30.0
 
 
 def failover_ms(ensemble: apache.Ensemble) -> float:
-    """Kill the leader; return how long a client that knows only the survivors waits for a write."""
+    """Kill the leader, and return the ms until a write through one of the surviving members succeeds."""
     leader = ensemble.leader()
     survivors = [member for member in ensemble.members if member is not leader]
     began = time.perf_counter()
@@ -52,7 +52,7 @@ def failover_ms(ensemble: apache.Ensemble) -> float:
 
 
 def measure(rounds: int, seconds: float, kills: int, *, with_peer: bool) -> dict[str, dict[str, list[float]]]:
-    """By measurement and by server: one value for each round."""
+    """Return the measured values, one for each round, by measurement and by server."""
     found: dict[str, dict[str, list[float]]] = {}
 
     def add(name: str, server: str, value: float) -> None:
@@ -85,8 +85,8 @@ def measure(rounds: int, seconds: float, kills: int, *, with_peer: bool) -> dict
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.ensemble", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
-    parser.add_argument("--tiny", action="store_true", help="only shows that it runs")
-    parser.add_argument("--no-peer", action="store_true", help="without Apache ZooKeeper")
+    parser.add_argument("--tiny", action="store_true", help="minimal sizes, as a smoke test")
+    parser.add_argument("--no-peer", action="store_true", help="do not measure Apache ZooKeeper")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(argv)
     say: Callable[[str], None] = lambda text: print(text, file=sys.stderr, flush=True)  # noqa: E731

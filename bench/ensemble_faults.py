@@ -1,16 +1,16 @@
-"""Faults at random in an ensemble under load, checked from outside: looks for lost writes, not for speed.
+"""Injects random faults into an ensemble under load, and checks its guarantees from the client side.
 
     python -m bench.ensemble_faults                        # three members, 60 seconds
     python -m bench.ensemble_faults --java 2 --observers 1 # two of the voters are Apache ZooKeeper
-    python -m bench.ensemble_faults --reconfig             # members also leave, come back and change their role
-    python -m bench.ensemble_faults --seed 4711            # the same choices again
+    python -m bench.ensemble_faults --reconfig             # members also leave, rejoin and change their role
+    python -m bench.ensemble_faults --seed 4711            # repeat the choices of an earlier run
 
-Stock clients (kazoo) write while members are killed, paused, stopped and started again. Checked are:
+Stock clients (kazoo) write while members are killed, paused, stopped and restarted. The script checks that:
 
-* no acknowledged write is lost, and none that was acknowledged as deleted comes back;
-* a client reads what it has written, whichever member it is connected to;
-* no session ends while its client lives, and each has its ephemeral; ended sessions have none;
-* in the end all members hold the same tree, and again after a restart of all.
+* no acknowledged write is lost, and no znode reappears after an acknowledged delete;
+* a client reads its own writes, whichever member it is connected to;
+* no session of a live client expires, each has its ephemeral znode, and closed sessions have none;
+* all members hold the same tree at the end, and again after all have been restarted.
 """
 
 import argparse
@@ -33,9 +33,9 @@ from coordination.testing.server import member_command
 TICK_MS = 200
 SESSION_TIMEOUT_S = 30.0
 WINDOW = 8
-"""Writes of one client in flight."""
+"""The number of creates that each client keeps in flight."""
 KEPT = 40
-"""Znodes of one client; older ones are deleted."""
+"""The number of znodes that each client keeps; it deletes older ones."""
 SETTLE_S = 60.0
 RECONFIG_SETTINGS = {
     "reconfigEnabled": "true",
@@ -44,7 +44,7 @@ RECONFIG_SETTINGS = {
 
 
 class Broken(Exception):
-    """A promise of the ensemble was broken."""
+    """The ensemble has violated one of ZooKeeper's guarantees."""
 
 
 @contextmanager
@@ -59,7 +59,7 @@ def connected(hosts: str) -> Iterator[KazooClient]:
 
 
 class Writer(threading.Thread):
-    """A client that writes, reads back, and remembers what it was told."""
+    """A client thread that writes, reads back, and records which writes were acknowledged."""
 
     def __init__(self, number: int, hosts: str) -> None:
         super().__init__(name=f"writer {number}", daemon=True)
@@ -69,16 +69,16 @@ class Writer(threading.Thread):
         self.client.add_listener(self._state_changed)
         self.stopping = threading.Event()
         self.created: set[int] = set()
-        """Acknowledged, and not asked to be deleted."""
+        """The znodes whose create was acknowledged and for which no delete has been sent."""
         self.deleted: set[int] = set()
         self.value = 0
-        """The newest acknowledged one."""
+        """The last value of this client's counter znode that was acknowledged."""
         self.writes = self.unknown = 0
         self.failure: BaseException | None = None
 
     def _state_changed(self, state: str) -> None:
         if state == KazooState.LOST and not self.stopping.is_set():
-            self.failure = Broken(f"{self.name}: its session was lost, though it lives")
+            self.failure = Broken(f"{self.name}: its session expired although the client is alive")
 
     def run(self) -> None:
         try:
@@ -122,7 +122,7 @@ class Writer(threading.Thread):
                 raise Broken(f"{self.name} reads {found} after {self.value} was acknowledged to it")
 
     def check(self, reader: KazooClient) -> None:
-        """Is everything there that was acknowledged?"""
+        """Raise `Broken` unless `reader` sees all of this client's acknowledged writes and its ephemeral znode."""
         children = {int(name) for name in reader.get_children(self.home)}
         if lost := self.created - children:
             raise Broken(f"{self.home}: lost {sorted(lost)}")
@@ -151,7 +151,7 @@ def stop(member: apache.Member, chance: random.Random) -> None:
 
 def pause(member: apache.Member, chance: random.Random) -> None:
     member.pause()
-    time.sleep(chance.choice((0.1, 0.5, 2)))  # a member may be silent for 1 s
+    time.sleep(chance.choice((0.1, 0.5, 2)))  # the sync limit is 1 s
     member.resume()
 
 
@@ -160,7 +160,7 @@ FAULTS: tuple[Fault, ...] = (kill, kill, pause, pause, stop)
 
 
 def one_fault(ensemble: apache.Ensemble, admin: "Admin | None", chance: random.Random) -> str:
-    """Hit one member, the leader as often as another one, or several at once."""
+    """Inject a random fault into the leader or into up to three random members, and return its description."""
     members = list(ensemble.members)
     what, is_change = chance.choice(FAULTS), False
     if admin is not None and chance.random() < 0.5:
@@ -178,7 +178,7 @@ def one_fault(ensemble: apache.Ensemble, admin: "Admin | None", chance: random.R
 
 
 class Admin:
-    """Changes the members while clients write."""
+    """A client that changes the ensemble's membership with `reconfig`."""
 
     def __init__(self, ensemble: apache.Ensemble) -> None:
         self._ensemble = ensemble
@@ -189,7 +189,7 @@ class Admin:
         self._lines = dict(zip(ensemble.members, lines, strict=True))
 
     def _reconfigure(self, joining: str | None, leaving: str | None) -> None:
-        """Until it is done: a change is rejected while another one is under way or no quorum is there."""
+        """Send a `reconfig`, and retry while it is rejected because another is in progress or there is no quorum."""
         end = time.monotonic() + SETTLE_S
         while True:
             try:
@@ -197,7 +197,7 @@ class Admin:
                 return
             except KazooException as error:
                 if time.monotonic() > end:
-                    raise Broken(f"reconfig of {joining or leaving} is rejected for good: {error!r}") from None
+                    raise Broken(f"reconfig of {joining or leaving} is still rejected: {error!r}") from None
                 time.sleep(0.1)
 
     def _number(self, member: apache.Member) -> str:
@@ -208,19 +208,19 @@ class Admin:
         return f"{line.removesuffix(':observer')}:{role};{member.port}" if role else f"{line};{member.port}"
 
     def remove_and_add(self, member: apache.Member, chance: random.Random) -> None:
-        """Without a restart: it serves on meanwhile."""
+        """Remove a member from the configuration and add it again, without restarting it."""
         self._reconfigure(None, self._number(member))
         time.sleep(chance.choice((0, 1)))
         self._reconfigure(self._line(member), None)
 
     def change_role(self, member: apache.Member, chance: random.Random) -> None:
-        """A voter observes for a while, or an observer votes."""
+        """Turn a voter into an observer or an observer into a voter, and then back."""
         self._reconfigure(self._line(member, "participant" if ":observer" in self._lines[member] else "observer"), None)
         time.sleep(chance.choice((0, 1)))
         self._reconfigure(self._line(member), None)
 
     def replace(self, member: apache.Member, chance: random.Random) -> None:
-        """A new machine takes the place of one that is lost with its disk."""
+        """Kill a member and delete its data, then start it empty and add it to the configuration again."""
         member.kill()
         self._reconfigure(None, self._number(member))
         shutil.rmtree(member.data_dir / "version-2")
@@ -239,7 +239,7 @@ Tree = dict[str, tuple[object, ...]]
 
 
 def read_tree(member: apache.Member) -> Tree:
-    """Every znode of a member with its data and what is in its Stat."""
+    """Return the data and Stat of every znode on one member, by path."""
     tree: Tree = {}
     with connected(member.connect) as client:
         client.sync("/")
@@ -273,7 +273,7 @@ def run(
     *,
     with_reconfig: bool = False,
 ) -> None:
-    """Raises Broken."""
+    """Run the writers and inject faults for `seconds`, then check the ensemble. Raise `Broken` on a violation."""
     chance = random.Random(seed)
     admin = Admin(ensemble) if with_reconfig else None
     writers = [Writer(number, ensemble.connect) for number in range(clients)]
@@ -317,22 +317,22 @@ def run(
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--seconds", type=float, default=60, help="how long (60)")
-    parser.add_argument("--seed", type=int, help="of the choices (random)")
+    parser.add_argument("--seconds", type=float, default=60, help="duration of the run (default: 60)")
+    parser.add_argument("--seed", type=int, help="seed for the faults (default: random)")
     parser.add_argument("--voters", type=int, default=3)
     parser.add_argument("--observers", type=int, default=0)
-    parser.add_argument("--java", type=int, default=0, help="how many of the members are Apache ZooKeeper (0)")
+    parser.add_argument("--java", type=int, default=0, help="number of Apache ZooKeeper members (default: 0)")
     parser.add_argument("--clients", type=int, default=6)
-    parser.add_argument("--reconfig", action="store_true", help="also change the members")
+    parser.add_argument("--reconfig", action="store_true", help="also change the membership")
     options = parser.parse_args(argv)
     seed = random.SystemRandom().randrange(1 << 31) if options.seed is None else options.seed
     say: Callable[[str], None] = lambda text: print(text, flush=True)  # noqa: E731
     say(f"seed {seed}")
     ours = options.voters + options.observers - options.java
     programs = [apache.java_command] * options.java + [member_command] * ours
-    # Few txns in memory, so that a member that was away often needs a snapshot, and small snapshots that come soon.
+    # Keep few txns in memory, so that a returning member often needs a snapshot, and take snapshots often.
     settings = {"syncLimit": "5", "initLimit": "25", "commitLogCount": "500", "snapCount": "2000", **RECONFIG_SETTINGS}
-    logging.getLogger("kazoo").setLevel(logging.CRITICAL)  # it reports every connection that was lost
+    logging.getLogger("kazoo").setLevel(logging.CRITICAL)  # kazoo logs every lost connection
     with apache.ensemble(
         options.voters, observers=options.observers, tick_time_ms=TICK_MS, settings=settings, program=programs
     ) as ensemble:

@@ -1,12 +1,12 @@
-"""What each further member of an ensemble costs and brings: voters, observers, and one that is replaced under load.
+"""Measures how voters and observers affect an ensemble's performance, and the replacement of a member under load.
 
     python -m bench.ensemble_members           # two minutes
-    python -m bench.ensemble_members --tiny    # only shows that it runs
+    python -m bench.ensemble_members --tiny    # minimal sizes, as a smoke test
     python -m bench.ensemble_members --json    # one JSON object
 
-A write waits for the disks of a quorum, so each voter makes it a little slower. An observer makes it no slower, and is
-sent one message for each write: a follower is sent two, and answers one. Every member answers reads; where all share
-the processors of one machine, as here, that does not make them more.
+A write waits for the disks of a quorum, so each voter makes it a little slower. An observer does not slow it down, and
+receives one message for each write; a follower receives two and sends one. Every member serves reads, but here all
+members share the CPUs of one machine, so the read rate does not grow.
 """
 
 import argparse
@@ -28,31 +28,31 @@ from coordination.testing.raw_client import create
 from coordination.testing.server import member_command
 
 SHAPES = ((1, 0), (3, 0), (5, 0), (3, 1), (3, 2))
-"""Voters and observers."""
+"""The ensembles to measure, as (voters, observers)."""
 CLIENTS_PER_MEMBER, WINDOW = 4, 20
 
 
 @dataclass(frozen=True)
 class Shape:
-    """Figures of one ensemble."""
+    """The results for an ensemble with a given number of voters and observers."""
 
     voters: int
     observers: int
     write_ms: float
-    """Median of one write after the other, at the leader."""
+    """The median latency of sequential writes at the leader."""
     reads_per_s: float
-    """At all members together."""
+    """The read rate, summed over all members."""
     to_follower: float | None
     to_observer: float | None
-    """Messages of the leader for each write."""
+    """The number of messages that the leader sends to an observer for each write; `to_follower` likewise."""
 
 
 @dataclass(frozen=True)
 class Replacement:
-    """A member that was lost with its disk, while a client writes."""
+    """The results for replacing a member that has lost its disk, while a client writes."""
 
     replaced_ms: float
-    """From its death until the new one is a voter."""
+    """The time from the kill of the old member until its replacement is a voter."""
     longest_write_ms: float
 
 
@@ -79,7 +79,7 @@ def measure(voters: int, observers: int, seconds: float, writes: int) -> Shape:
 
 
 def _messages(member: apache.Member) -> int:
-    """How many proposals and commits a member has received."""
+    """Return the number of proposals and commits that a member has received."""
     lines = dict(line.split("\t") for line in apache.ask(member.port, "mntr").splitlines())
     return sum(int(lines.get(f"zk_learner_{kind}_received_count", 0)) for kind in ("proposal", "commit"))
 
@@ -115,11 +115,11 @@ def replace_under_load() -> Replacement:
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--tiny", action="store_true", help="only shows that it runs")
+    parser.add_argument("--tiny", action="store_true", help="minimal sizes, as a smoke test")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(argv)
     shapes, seconds, writes = (SHAPES[3:4], 0.1, 20) if options.tiny else (SHAPES, 3.0, 1000)
-    logging.getLogger("kazoo").setLevel(logging.CRITICAL)  # it reports every connection that was lost
+    logging.getLogger("kazoo").setLevel(logging.CRITICAL)  # kazoo logs every lost connection
     found = []
     for voters, observers in shapes:
         print(f"{voters} voters, {observers} observers", file=sys.stderr, flush=True)

@@ -1,13 +1,12 @@
-"""Failover as a stock Kafka client meets it, and the commands `kill` and `restart` as a user does.
+"""Measures the outage that a stock Kafka client sees during a failover, and the times of `up` and `restart`.
 
     python -m bench.failover                 # 10 runs of each, with and without certificates: about 5 minutes
     python -m bench.failover --quick         # 2 runs of each, with certificates
     python -m bench.failover --runs 30 --json
 
-A client (confluent-kafka, default settings, idempotent) writes 200 records a second to one partition. Measured is the
-longest time that one of them had to wait, from the moment when it was due to its acknowledgement. Below it stands the
-time after which the cluster had new leaders at work, by its own events. Then everything is read back. p99 of ten
-runs is their maximum.
+A client (confluent-kafka, default settings, idempotent) writes 200 records a second to one partition. The outage is the
+longest time from a record's scheduled send to its acknowledgement. The next line shows when the new leaders were
+serving, according to the cluster's own events. Then all records are read back. With ten runs, p99 is the maximum.
 """
 
 import argparse
@@ -36,12 +35,12 @@ RATE_PER_S = 200
 
 
 class CommandFailed(Exception):
-    """A `brokerdemo` command failed. The message is its own."""
+    """A `brokerdemo` command failed. The message includes the command's output."""
 
 
 @dataclass
 class Line:
-    """One line of the table."""
+    """One line of the result table: a measurement, with its values and its budget."""
 
     name: str
     unit: str
@@ -89,7 +88,7 @@ class Cluster:
         self.name = name
 
     def run(self, *arguments: str) -> dict[str, Any]:
-        """Run a command and return the last JSON object that it prints. CommandFailed: it failed."""
+        """Run a command and return the last JSON object that it prints. Raise `CommandFailed` if it fails."""
         command = [*PROGRAM, "--quiet", "--cluster", self.name, *arguments, "--json"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
         if done.returncode:
@@ -103,8 +102,9 @@ class Cluster:
         return self.run("status")
 
     def victims(self, kind: str) -> tuple[list[int], int]:
-        """The brokers to hit, and the partition to write to. Leaderships return some seconds after a broker: there may
-        be no such victims yet.
+        """Return the brokers to kill for this kind of fault, and the partition to write to.
+
+        Wait until such brokers exist: a restarted broker gets its leaderships back only after some seconds.
         """
         while (found := _victims(self.status(), kind)) is None:
             time.sleep(0.1)
@@ -114,7 +114,7 @@ class Cluster:
         return ",".join(f"{b['host']}:{b['port']}" for b in self.status()["brokers"] if b["state"] == "live")
 
     def start_ms(self) -> tuple[float, float]:
-        """From the start until all partitions had a leader, and until the prober's first acknowledged record."""
+        """Return the ms from the start until all partitions had a leader, and until the first acknowledged record."""
         events: dict[str, dict[str, Any]] = {}
         while "first_ack" not in events:
             command = [*PROGRAM, "--quiet", "--cluster", self.name, "events", "--since", "0", "--json"]
@@ -131,7 +131,7 @@ class Cluster:
 def running(
     brokers: int, *, certificates: bool = True, load_per_s: int = 0, partitions: int | None = None
 ) -> Iterator[Cluster]:
-    """A new cluster with one topic. It ends with the block, and with this process, also if that is killed."""
+    """Start a cluster with one topic. It stops at the end of the block, or when this process exits or is killed."""
     options = UpOptions(
         name=f"bench-{os.getpid()}",
         brokers=brokers,
@@ -162,7 +162,7 @@ def measure_up(brokers: int, runs: int) -> list[Line]:
 
 @dataclass(frozen=True)
 class Fault:
-    """A fault to measure: who is hit, how, and what a client may notice of it."""
+    """A fault to measure: which brokers get which signal, and the budget for the client's outage."""
 
     name: str
     victims: str
@@ -181,7 +181,7 @@ FAULTS = (
 
 
 def measure_faults(brokers: int, runs: int, *, certificates: bool, tiny: bool = False) -> list[Line]:
-    """Inject each fault so often while a client writes to one partition; the broker returns before the next one."""
+    """Inject each fault `runs` times while a client writes to one partition, with a restart after each fault."""
     how = "" if certificates else " (session timeout)"
     waits, serving = {}, {}
     faults = FAULTS if certificates and not tiny else FAULTS[:1]
@@ -211,7 +211,7 @@ def measure_faults(brokers: int, runs: int, *, certificates: bool, tiny: bool = 
 
 
 def measure_many_partitions(brokers: int, runs: int, partitions: int) -> list[Line]:
-    """Kill a broker that leads its share of many partitions; the wait of the slowest one."""
+    """Kill a leader in a cluster with many partitions, and measure the outage of the slowest partition."""
     line = Line(f"kill -9 a leader, {partitions} partitions: the slowest", "ms", 1000)
     with running(brokers, partitions=partitions) as cluster:
         for _ in range(runs):
@@ -226,7 +226,7 @@ def measure_many_partitions(brokers: int, runs: int, partitions: int) -> list[Li
 
 
 def _faults(printed: dict[str, Any]) -> list[dict[str, Any]]:
-    """What `kill` has printed, for one target or for several."""
+    """Return the fault reports in the JSON output of `kill`, which differs for one target and for several."""
     found: list[dict[str, Any]] = printed.get("faults", [printed])
     return found
 
@@ -249,15 +249,13 @@ def _victims(status: dict[str, Any], kind: str) -> tuple[list[int], int] | None:
             if leader != controller:
                 return [leader], number
         elif controller not in partition["replicas"]:
-            # With one of three replicas gone, and not two: two would leave fewer than min.insync.replicas.
+            # Kill at most one of the three replicas: two would leave fewer than min.insync.replicas.
             return [controller] if kind == "controller" else [controller, leader], number
     return None
 
 
 def processes_of(broker_pid: int) -> list[int]:
-    """Return the pids of a broker's whole cluster: the process that has forked it, and all that this process has forked
-    (Linux).
-    """
+    """Return the pids of all processes in a broker's cluster: the zygote and its children (Linux only)."""
     status = Path(f"/proc/{broker_pid}/status").read_text()
     parent = next(int(line.split()[1]) for line in status.splitlines() if line.startswith("PPid:"))
     children = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
@@ -265,20 +263,18 @@ def processes_of(broker_pid: int) -> list[int]:
 
 
 def pss_mib(pid: int) -> float:
-    """Return the memory of a process, with each shared page divided by the number of processes that
-    share it (Linux).
-    """
+    """Return the proportional set size (PSS) of a process in MiB, which splits shared pages evenly (Linux only)."""
     rollup = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     return next(int(line.split()[1]) for line in rollup if line.startswith("Pss:")) / 1024
 
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--quick", action="store_true", help="2 runs of each, with certificates only")
-    parser.add_argument("--tiny", action="store_true", help="one run of each, three brokers: only shows that it runs")
+    parser.add_argument("--quick", action="store_true", help="2 runs of each fault, with death certificates only")
+    parser.add_argument("--tiny", action="store_true", help="one run with three brokers, as a smoke test")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
-    parser.add_argument("--runs", type=int, default=10, help="runs of each (10)")
-    parser.add_argument("-n", "--brokers", type=int, default=5, help="brokers (5)")
+    parser.add_argument("--runs", type=int, default=10, help="runs of each measurement (default: 10)")
+    parser.add_argument("-n", "--brokers", type=int, default=5, help="number of brokers (default: 5)")
     options = parser.parse_args(argv)
     runs = 1 if options.tiny else 2 if options.quick else options.runs
     brokers = 3 if options.tiny else options.brokers
@@ -301,7 +297,7 @@ def main(argv: list[str] | None = None) -> int:
         if not (options.quick or options.tiny):
             add(measure_faults(brokers, runs, certificates=False))
     except CommandFailed as error:
-        print(f"the benchmark could not go on: {error}", file=sys.stderr)
+        print(f"the benchmark failed: {error}", file=sys.stderr)
         return 1
     if options.json:
         result = {

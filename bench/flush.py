@@ -1,4 +1,4 @@
-"""What `flush.messages` and `flush.ms` cost a producer.
+"""Measures how `flush.messages` and `flush.ms` affect a producer's latency and throughput.
 
     python -m bench.flush            # half a minute
     python -m bench.flush --quick

@@ -1,4 +1,4 @@
-"""A stock Kafka client that writes at a fixed rate: how long its records waited, and what became of them.
+"""A stock Kafka producer that writes at a fixed rate and records its latencies, and a check for lost records.
 
 The client is confluent-kafka (librdkafka) with its default settings and an idempotent producer, which implies acks=all.
 """
@@ -17,20 +17,20 @@ READ_TIMEOUT_S = 30
 
 
 class FailedSend(Exception):
-    """The client gave up on a record."""
+    """A record was not acknowledged, or could not be read back in time."""
 
 
 class Writer:
-    """Writes numbers to these partitions in turn while the block runs, whatever the cluster answers."""
+    """A context manager that produces numbered records to the given partitions, round-robin and at a fixed rate."""
 
     def __init__(self, bootstrap: str, topic: str, partitions: Sequence[int], rate_per_s: float) -> None:
         self._topic = topic
         self._partitions = partitions
         self._interval_s = 1 / rate_per_s
         self._producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "log_level": 0})
-        self._name = b"%d" % time.monotonic_ns()  # tells its records from those of earlier writers
+        self._name = b"%d" % time.monotonic_ns()  # distinguishes its records from those of earlier writers
         self._stop = threading.Event()
-        self._waits: list[tuple[int, int]] = []  # when it was due, and when it was acknowledged (monotonic ns)
+        self._waits: list[tuple[int, int]] = []  # the scheduled and the acknowledged time of each record (monotonic ns)
         self._failed: list[str] = []
         self.acked: dict[int, list[bytes]] = {partition: [] for partition in partitions}
         self._threads = [threading.Thread(target=run, daemon=True) for run in (self._write, self._hear)]
@@ -79,7 +79,7 @@ class Writer:
             self._producer.poll(0.1)
 
     def wait_for_acks(self, count: int = 1) -> None:
-        """Wait until so many more records are acknowledged."""
+        """Wait until `count` more records have been acknowledged."""
         wanted, deadline = len(self._waits) + count, time.monotonic() + FLUSH_TIMEOUT_S
         while len(self._waits) < wanted:
             if time.monotonic() > deadline:
@@ -87,12 +87,12 @@ class Writer:
             time.sleep(0.005)
 
     def longest_wait_ms(self, since_ns: int) -> float:
-        """The longest time from a record being due to its acknowledgement, of those acknowledged after `since_ns`."""
+        """Return the longest time from a record's scheduled send to its acknowledgement, for acks after `since_ns`."""
         return max((acked - due) / 1e6 for due, acked in self._waits if acked > since_ns)
 
 
 def lost_and_duplicates(bootstrap: str, topic: str, acked: dict[int, list[bytes]]) -> tuple[int, int]:
-    """Read these partitions from the beginning, and count acknowledged records that are missing or there twice."""
+    """Read the partitions in `acked` from the beginning, and return the numbers of lost and of duplicate records."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "bench", "enable.auto.commit": False})
     try:
         ends = {p: consumer.get_watermark_offsets(TopicPartition(topic, p), READ_TIMEOUT_S)[1] for p in acked}

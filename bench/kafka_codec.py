@@ -1,9 +1,9 @@
-"""How long the busiest messages of Kafka's protocol take to read and write: this project's codec and kio, in turn.
+"""Compares this project's Kafka codec with kio on the most frequent messages of the protocol.
 
     python -m bench.kafka_codec [--json]
 
-kio is the library that would do it otherwise; its reader is Rust, its writer Python. Both read and write the same
-bytes. Each figure is a median over the rounds, in microseconds of processor time; both sides ran in every round.
+kio is the library that the project would use otherwise; its reader is in Rust, its writer in Python. Both codecs read
+and write the same bytes, and alternate in every round. Each figure is the median CPU time in microseconds.
 """
 
 import argparse
@@ -101,7 +101,7 @@ def metadata(topics: int, partitions: int) -> MetadataResponse:
     )
 
 
-# What, API, "read request" and so on, version, message.
+# Name, API, operation (such as "read request"), version, message.
 CASES: list[tuple[str, Api[Any, Any], str, int, Any]] = [
     ("Produce, 1 x 16 KiB", PRODUCE, "read request", 9, produce(1, 16 << 10)),
     ("Produce, 6 x 16 KiB", PRODUCE, "read request", 9, produce(6, 16 << 10)),
@@ -129,7 +129,7 @@ class Line:
 def contestants(
     api: Api[Any, Any], operation: str, version: int, message: Any
 ) -> tuple[Callable[[], Any], Callable[[], Any]]:
-    """The operation as a function, ours and kio's."""
+    """Return two functions that perform the operation: one with this project's codec and one with kio."""
     from kio.serial import entity_reader, entity_writer
 
     verb, kind = operation.split()
@@ -173,7 +173,7 @@ def measure(rounds: int) -> list[Line]:
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--rounds", type=int, default=25, help="rounds of each line (25)")
+    parser.add_argument("--rounds", type=int, default=25, help="rounds for each line (default: 25)")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
     options = parser.parse_args(argv)
     lines = measure(options.rounds)

@@ -1,6 +1,6 @@
-"""Apache Kafka as processes on loopback, to be measured beside ours. It needs Java and Maven.
+"""Runs Apache Kafka on loopback, for comparison in benchmarks. It needs Java and Maven.
 
-Three brokers in ZooKeeper mode, with Kafka's default heap and settings.
+The brokers run in ZooKeeper mode, with Kafka's default heap and settings.
 """
 
 import tempfile
@@ -32,7 +32,7 @@ def class_path() -> str:
 
 @contextmanager
 def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
-    """A cluster: its bootstrap servers, and the pids of its brokers. At the end of the block it is gone."""
+    """Run an Apache Kafka cluster during the block, and yield its bootstrap servers and the pids of its brokers."""
     ports = apache.free_ports(brokers)
     with tempfile.TemporaryDirectory(prefix="kafka-") as scratch, ExitStack() as stack:
         zoo = stack.enter_context(apache.standalone())
@@ -64,7 +64,7 @@ def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
 
 
 def _live(admin: AdminClient) -> int:
-    """How many brokers the cluster has now."""
+    """Return the number of brokers in the cluster's metadata, or 0 if it does not respond."""
     try:
         return len(admin.list_topics(timeout=LOOK_EVERY_S).brokers)
     except KafkaException:

@@ -1,8 +1,8 @@
-"""A load generator for any ZooKeeper server, light enough to measure the server and not itself.
+"""A load generator for any ZooKeeper server, with so little overhead that the server is the bottleneck.
 
-Requests are encoded beforehand, and replies are counted by their lengths alone: every reply is read once before the
-measurement, and an error is shorter than a success, so that the total length shows one. The generator is one process
-with one epoll. `null_server` measures its own limit.
+Requests are encoded in advance, and replies are counted by their lengths without being decoded. Each kind of reply is
+decoded once before the measurement. An error reply is shorter than a success, so the total length reveals errors. The
+generator is one process with one epoll. `null_server` measures the generator's own limit.
 """
 
 import multiprocessing
@@ -30,11 +30,11 @@ ANSWER_TIMEOUT_S = 30.0
 
 
 class Failed(Exception):
-    """The server did something that makes the measurement worthless."""
+    """The measurement is invalid, for example because the server returned an error or closed a connection."""
 
 
 def connect(port: int, answer_timeout_s: float = ANSWER_TIMEOUT_S) -> RawClient:
-    """Begin a session. Failed: the server rejected it."""
+    """Open a session and return its client. Raise `Failed` if the server rejects it."""
     client = RawClient(port, SESSION_TIMEOUT_MS, answer_timeout_s=answer_timeout_s)
     if client.session is None or client.session.timeout_ms <= 0:
         client.close()
@@ -43,7 +43,7 @@ def connect(port: int, answer_timeout_s: float = ANSWER_TIMEOUT_S) -> RawClient:
 
 
 def use_kernel_timeout(sock: socket.socket) -> None:
-    """Let the kernel end a read that takes too long. With a timeout of Python's, each read would first call poll."""
+    """Use SO_RCVTIMEO as the socket's timeout. With Python's own timeout, each read would first call poll."""
     sock.settimeout(None)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("@ll", int(ANSWER_TIMEOUT_S), 0))
 
@@ -59,7 +59,7 @@ def write_znode(client: RawClient, path: str, data: bytes) -> None:
 
 @dataclass(frozen=True)
 class Workload:
-    """A cycle of encoded requests, and the length of each one's reply, including the four bytes of the length."""
+    """A cycle of encoded requests, and the length of each reply, including its four-byte length prefix."""
 
     name: str
     requests: tuple[bytes, ...]
@@ -90,7 +90,7 @@ def mixed(value_bytes: int = 100, reads_per_write: int = 9) -> Workload:
 
 
 def churn(value_bytes: int = 100) -> Workload:
-    """Create and delete one ephemeral znode. Only for a single client, whose requests keep their order."""
+    """Return a workload that creates and deletes one ephemeral znode. It relies on order, so use a single client."""
     path = _path("churn")
     return Workload(
         "churn",
@@ -128,7 +128,7 @@ class _PipelinedClient:
         self.sent += count
 
     def received(self, count: int) -> int:
-        """Return how many replies `count` more bytes have completed."""
+        """Account for `count` more received bytes, and return the number of replies that they complete."""
         self.got_bytes += count
         cycles, rest = divmod(self.got_bytes, self.cycle_bytes)
         replies = cycles * self.cycle_length + (bisect_right(self.ends, rest) if rest else 0)
@@ -142,13 +142,13 @@ class Rate:
 
     per_second: float
     generator_busy: float
-    """Processor time of the generator over wall time, 0 to 1."""
+    """The generator's CPU time divided by wall time, from 0 to 1."""
 
 
 def run(port: int | Sequence[int], workload: Workload, clients: int, window: int, seconds: float) -> Rate:
-    """Keep `window` requests of each client in flight for `seconds`. Several ports get the same number of clients.
+    """Keep `window` requests of each client in flight for `seconds`, and return the rate.
 
-    Failed: a reply was an error.
+    With several ports, the clients are spread evenly over them. Raise `Failed` if a reply is an error.
     """
     ports = [port] if isinstance(port, int) else port
     pipes: dict[int, _PipelinedClient] = {}
@@ -175,7 +175,7 @@ def run(port: int | Sequence[int], workload: Workload, clients: int, window: int
                 count = pipe.receive(buffer)
                 if not count:
                     raise Failed("the server closed a connection under load")
-                if count == alone:  # the whole reply to the only request: the same as below, without the arithmetic
+                if count == alone:  # fast path for a complete reply to the only request in flight
                     pipe.got_bytes += count
                     pipe.replies += 1
                     pipe.sent += 1
@@ -198,7 +198,7 @@ def run(port: int | Sequence[int], workload: Workload, clients: int, window: int
 
 
 def _check(client: RawClient, workload: Workload) -> None:
-    """Send each request once and read its reply, because the measurement looks at lengths only."""
+    """Send each request once and validate its reply, because the measurement itself only counts bytes."""
     for request, expected in zip(workload.requests, workload.reply_bytes, strict=True):
         client.sock.sendall(request)
         reply = client.frame()
@@ -210,7 +210,7 @@ def _check(client: RawClient, workload: Workload) -> None:
 
 
 def _drain(pipe: _PipelinedClient) -> None:
-    """Read the replies still in flight. If their number is right none was an error, because an error is shorter."""
+    """Read the replies still in flight. Raise `Failed` if their total length shows that some were errors."""
     expected = pipe.sent
     while pipe.replies < expected:
         data = pipe.client.sock.recv(1 << 16)
@@ -288,9 +288,9 @@ def _receive_all(poll: select.epoll, clients: dict[int, RawClient], each_bytes: 
 
 @contextmanager
 def null_server(workload: Workload) -> Iterator[int]:
-    """A process that answers each request with prepared bytes, to measure the limit of generator and sockets.
+    """Run a process that answers each request with a canned reply, and yield its port.
 
-    Yields its port.
+    The rate against this server is the limit of the load generator and the sockets.
     """
     listener = socket.create_server(("127.0.0.1", 0))
     process = multiprocessing.get_context("fork").Process(
@@ -339,9 +339,9 @@ def _answer_blindly(listener: socket.socket, workload: Workload) -> None:
 
 
 def first_create_s(start: Callable[[], object], alive: Callable[[], bool], port: int, limit_s: float = 60.0) -> float:
-    """Return the seconds from `start`, which launches a server, to the reply to a first create.
+    """Call `start`, which launches a server, and return the seconds until a first create succeeds.
 
-    Failed: the process ended, or no create succeeded within `limit_s`.
+    Raise `Failed` if the process exits, or if no create succeeds within `limit_s`.
     """
     begin = time.perf_counter()
     start()
@@ -352,7 +352,7 @@ def first_create_s(start: Callable[[], object], alive: Callable[[], bool], port:
         except (OSError, Failed):
             if not alive():
                 raise Failed("the server ended before it served") from None
-            # Wait for a moment before the next attempt. The pause is the precision of the result.
+            # Pause before the next attempt. The length of the pause limits the precision of the result.
             select.select([], [], [], 0.005)
             continue
         if code in (0, NODE_EXISTS):
@@ -369,7 +369,7 @@ def rss_mib(pid: int) -> float:
 
 
 def cpu_s(pid: int) -> float:
-    """Return the processor time that all threads of a process have used, user and system (Linux)."""
+    """Return the user and system CPU time of all threads of a process, in seconds (Linux only)."""
     with open(f"/proc/{pid}/stat") as stat:
         fields = stat.read().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

@@ -1,10 +1,10 @@
-"""Draws curves over a logarithmic size as SVG: one panel beside the other, readable on light and on dark pages."""
+"""Draws line charts with a logarithmic x axis as SVG, in panels side by side, for light and dark pages."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from math import log
 
 Curves = Mapping[str, Sequence[tuple[int, float]]]
-"""The points of each curve by its name: a size, and the value there."""
+"""The points of each curve, as (size, value), by the name of the curve."""
 
 _PANEL_WIDTH, _HEIGHT, _LEFT, _TOP, _BOTTOM, _RIGHT = 420, 300, 56, 40, 44, 64
 _GRID_LINES = 7
@@ -21,7 +21,7 @@ _STYLE = """
 
 
 def svg(title: str, panels: Mapping[str, Curves]) -> str:
-    """The document. The name of a panel says what its sizes count; all panels share the scale of the values."""
+    """Return an SVG document with one chart for each panel. A panel's name labels its x axis; the y axis is shared."""
     most = max(value for curves in panels.values() for points in curves.values() for _, value in points) * 1.1
     steps = (digit * 10**zeros for zeros in range(9) for digit in (1, 2, 5))
     step = next(step for step in steps if most / step <= _GRID_LINES)

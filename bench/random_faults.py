@@ -1,12 +1,11 @@
-"""Faults at random for as long as asked, each round with a seed of its own: looks for rare trouble, not for speed.
+"""Repeats the scenario `random_faults` with different seeds, to search for rare failures.
 
     python -m bench.random_faults                        # 10 minutes
     python -m bench.random_faults --minutes 60
-    python -m bench.random_faults --seed 4711 --once     # the same choices again
+    python -m bench.random_faults --seed 4711 --once     # repeat the choices of an earlier run
 
-Each run is the scenario `random_faults` on a new cluster. It ends with a check of every acknowledged record, of the
-replicas byte for byte, and of the leaders of each epoch. The first run that fails ends the search; its events and logs
-are kept.
+Each run has a new cluster. It ends with a check of every acknowledged record, of the replicas byte for byte, and of the
+leaders of each epoch. The first run that fails ends the search; its events and logs are kept.
 """
 
 import argparse
@@ -24,8 +23,8 @@ SCENARIO = Path(__file__).resolve().parent.parent / "scenarios" / "random_faults
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--minutes", type=float, default=10, help="how long (10)")
-    parser.add_argument("--seed", type=int, help="seed of the first run; the next ones count up (random)")
+    parser.add_argument("--minutes", type=float, default=10, help="duration of the search (default: 10)")
+    parser.add_argument("--seed", type=int, help="seed of the first run; later runs count up (default: random)")
     parser.add_argument("--once", action="store_true", help="one run only")
     options = parser.parse_args(argv)
     (scenario,) = load_file(SCENARIO)

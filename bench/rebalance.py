@@ -1,12 +1,12 @@
-"""What a busy member costs the others when the group's coordinator dies in a rebalance, for each protocol.
+"""Measures, for each group protocol, how long consumers stall when their coordinator dies during a rebalance.
 
     python -m bench.rebalance                # 5 runs of each: about 6 minutes
     python -m bench.rebalance --runs 1
 
-Two stock consumers (confluent-kafka) read six partitions, to each of which a record is written every 10 ms. A third
-consumer joins while the first one works on a record for 4 s, and 1 s later the group's coordinator is killed. Measured
-is the longest time between two records of the same partition, whichever member gets them: for the partitions of the
-second member, which has nothing to do with all that.
+Two stock consumers (confluent-kafka) read six partitions, each of which gets a record every 10 ms. A third consumer
+joins while the first one is busy with a record for 4 s, and 1 s later the group coordinator is killed. The result is
+the longest gap between two consumed records of one partition, whichever member gets them. Only the partitions of the
+second member count, because that member is neither busy nor new.
 """
 
 import argparse
@@ -35,7 +35,7 @@ PROTOCOLS: dict[str, dict[str, Any]] = {
 
 
 class Group:
-    """The members, and for each partition when a record arrived, and at which member."""
+    """A consumer group of threads, which records when each partition's records arrived and at which member."""
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self.arrived: defaultdict[int, list[tuple[float, int]]] = defaultdict(list)
@@ -76,14 +76,14 @@ def write(bootstrap: str, stop: threading.Event) -> None:
 
 
 def measure(cluster: Cluster, group_id: str, settings: dict[str, Any]) -> list[float]:
-    """The longest pause of each partition of the second member, in ms."""
+    """Run one rebalance, and return the longest gap in ms for each partition of the second member."""
     common = {"bootstrap.servers": cluster.bootstrap(), "group.id": group_id, "log_level": 0}
     group = Group({**common, "auto.offset.reset": "latest", **settings})
     group.join()
     group.join()
     while len(group.arrived) < PARTITIONS:
         time.sleep(0.1)
-    time.sleep(5)  # the second member has its part by now
+    time.sleep(5)  # wait until the second member has its assignment
     joined_s = time.monotonic()
     group.busy.set()
     group.join()
@@ -112,7 +112,7 @@ def main(argv: list[str] | None = None) -> int:
         writer.start()
         try:
             for run in range(options.runs):
-                for name, settings in PROTOCOLS.items():  # in turn
+                for name, settings in PROTOCOLS.items():  # alternate, so that other load affects all protocols
                     found[name].append(measure(cluster, f"{name.split(',')[0]}-{len(name)}-{run}", settings))
         finally:
             stop.set()

@@ -1,11 +1,11 @@
-"""Our recipes and kazoo's own, in turn on the same coordination server.
+"""Compares the locks and queues of `coordination.recipes` with kazoo's, on the same coordination server.
 
     python -m bench.recipes                  # about two minutes
     python -m bench.recipes --quick --json
 
-A handover is from one holder's release to the next one's grant, with every client waiting. `herd` is `SimpleLock`,
-where a release wakes all waiters; `Lock` wakes one. Queues are filled with 100-byte items and emptied by one client.
-Printed are medians over the rounds. All clients share this process, and the machine with the server.
+A handover is one release of a lock and its grant to the next client, while all other clients wait. `herd` is
+`SimpleLock`, where a release wakes all waiters; `Lock` wakes one. One client fills the queues with 100-byte items and
+empties them. The figures are medians over the rounds. All clients run in this process, on the server's machine.
 """
 
 import argparse
@@ -28,7 +28,7 @@ from coordination.recipes import Lock, LockingQueue, Queue, SimpleLock
 from coordination.testing.server import serve
 
 ITEM = b"x" * 100
-Measure = Callable[[str], float]  # of a server's connect string; per second
+Measure = Callable[[str], float]  # takes a connect string, and returns a rate per second
 
 
 def our_handovers(kind: type[Lock] | type[SimpleLock], clients: int, handovers: int) -> Measure:
@@ -76,7 +76,7 @@ def kazoo_handovers(clients: int, handovers: int) -> Measure:
 
 
 def rate(times_s: list[float], clients: int, handovers: int) -> float:
-    """Without the first grant of each client, when they are not all waiting yet."""
+    """Return the handovers per second, ignoring the first `clients` grants, when not all clients are waiting yet."""
     return handovers / (times_s[clients + handovers - 1] - times_s[clients - 1])
 
 
@@ -123,7 +123,7 @@ def kazoo_queue(name: str, items: int, *, take: bool) -> Measure:
 
 
 def lines(clients: int, handovers: int, items: int) -> list[tuple[str, str, dict[str, Measure]]]:
-    """Name, unit, and who is compared."""
+    """Return the measurements to run: name, unit, and a function for each implementation."""
     found: list[tuple[str, str, dict[str, Measure]]] = []
     for count in (clients, clients * 5):
         both = {"ours": our_handovers(Lock, count, handovers), "kazoo": kazoo_handovers(count, handovers)}
@@ -139,7 +139,7 @@ def lines(clients: int, handovers: int, items: int) -> list[tuple[str, str, dict
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
-    parser.add_argument("--tiny", action="store_true", help="sizes that only show that it runs")
+    parser.add_argument("--tiny", action="store_true", help="minimal sizes, as a smoke test")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(argv)
     rounds = 1 if options.tiny else 3 if options.quick else 7

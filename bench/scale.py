@@ -1,11 +1,11 @@
-"""The cost of an operation in small and large trees, and with few and many sessions; and the memory of both.
+"""Measures how the coordination server's CPU time and memory grow with the number of znodes and sessions.
 
     python -m bench.scale                      # up to 1,000,000 znodes and 10,000 sessions: some minutes
     python -m bench.scale --quick              # up to 100,000 and 1,000
     python -m bench.scale --svg docs/scale.svg # also draws the curves
 
-Only our server is measured, because the question is the shape of the curves. Reads and writes are spread over the whole
-tree. The server's processor time per operation is printed beside the rate, because other load affects it least.
+Apache ZooKeeper is not measured, because the subject is the shape of the curves. Reads and writes are spread over the
+whole tree. The server's CPU time per operation is printed next to the rate, because other load affects it least.
 """
 
 import argparse
@@ -33,15 +33,13 @@ PER_DIRECTORY = 1000
 FILL_WINDOW = 500
 PATHS_IN_CYCLE = 20
 CLIENTS, WINDOW = 10, 20
-PING_EVERY = 1000  # new sessions
+PING_EVERY = 1000  # idle sessions are pinged after this many new sessions
 NEVER = 10**9
 
 
 @dataclass(frozen=True)
 class Point:
-    """One measurement with `size` znodes or sessions: operations per second, and the server's
-    processor time for each.
-    """
+    """The rate and the server's CPU time per operation, measured with `size` znodes or sessions."""
 
     size: int
     per_second: float
@@ -80,7 +78,7 @@ def fill(port: int, begin: int, end: int) -> float:
 
 
 def workload(kind: str, znodes: int) -> load.Workload:
-    """Reads or writes of some znodes that are spread over the tree."""
+    """Return a workload of reads (`get`) or writes (`set`) on random znodes across the tree."""
     chosen = random.Random(znodes).choices(range(znodes), k=PATHS_IN_CYCLE)
     if kind == "get":
         frames = [encode(GetData(1, path_of(each), False)) for each in chosen]
@@ -98,7 +96,7 @@ def measure(server: Server, kind: str, znodes: int, size: int, seconds: float) -
         used_s = load.cpu_s(server.pid)
         rate = load.run(server.port, workload(kind, znodes), CLIENTS, WINDOW, seconds)
         used_s = load.cpu_s(server.pid) - used_s
-        # The generator's first round, which reads every reply, was work for the server, too.
+        # Include the requests with which the generator validates the replies: the server worked on those too.
         done = rate.per_second * seconds + CLIENTS * PATHS_IN_CYCLE
         points.append(Point(size, rate.per_second, used_s * 1e6 / done))
     return min(points, key=lambda point: point.cpu_us)
@@ -156,7 +154,7 @@ def ping(clients: list[RawClient]) -> None:
 
 
 def pauses(server: Server, until: Callable[[], bool]) -> Iterator[float]:
-    """Read one value after the other until `until()` is true, at least once, and yield the ms that each read took."""
+    """Read a znode repeatedly until `until()` is true, at least once, and yield the latency of each read in ms."""
     client = load.connect(server.port)
     count = 0
     while not count or count % 100 or not until():
@@ -179,9 +177,7 @@ def start_s(server: Server) -> float:
 
 
 def restarts(directory: Path, seconds: float, report: Report) -> None:
-    """Measure a restart from the log, the writing of a snapshot while the server serves, and a restart from the
-    snapshot.
-    """
+    """Measure a restart from the log, read latency while a snapshot is written, and a restart from that snapshot."""
     (directory / "often.cfg").write_text("maxClientCnxns=0\nsnapCount=1000\n")
     server = Server(directory / "data", directory / "often.out", ["--config", str(directory / "often.cfg")])
     report.figures["s to start from the log alone"] = start_s(server)
@@ -223,7 +219,7 @@ def run(znodes: int, sessions: int, seconds: float, say: Callable[[str], None]) 
 
 
 def svg(report: Report) -> str:
-    """Draw the processor time per operation over the size, with one panel for znodes and one for sessions."""
+    """Draw CPU time per operation against size, with one panel for znodes and one for sessions."""
     panels: dict[str, dict[str, list[tuple[int, float]]]] = {"znodes": {}, "sessions": {}}
     for name, points in report.curves.items():
         operation, _, beside = name.partition(" beside ")
@@ -233,10 +229,10 @@ def svg(report: Report) -> str:
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("--quick", action="store_true", help="a tenth of everything")
+    parser.add_argument("--quick", action="store_true", help="a tenth of the znodes and sessions")
     parser.add_argument("--znodes", type=int, default=1_000_000)
     parser.add_argument("--sessions", type=int, default=10_000)
-    parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of each measurement")
     parser.add_argument("--svg", type=Path, help="draw the curves into this file")
     options = parser.parse_args(argv)
     znodes, sessions = options.znodes, options.sessions

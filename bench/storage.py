@@ -1,12 +1,12 @@
-"""One workload on three kinds of storage: how much do they write, read and keep for each byte of a client?
+"""Compares the write, read and space amplification of three storage engines on one workload.
 
     python -m bench.storage                 # a minute; needs `pip install rocksdict` for the LSM store
     python -m bench.storage --writes 1000 --json
 
-Values of 100 bytes are written to random keys, 20 of them in each durable batch, and then read at random. The stores
-are our transaction log with snapshots (all data in memory), SQLite (a B+tree with a write-ahead log) and RocksDB (an
-LSM tree). Bytes are those of the process's read and write calls, so the kernel's cache does not hide them. The caches
-of SQLite and RocksDB are smaller than the data. Linux only.
+Values of 100 bytes are written to random keys, in durable batches of 20, and then read at random. The stores are the
+coordination server's transaction log with snapshots (all data in memory), SQLite (a B+tree with a write-ahead log) and
+RocksDB (an LSM tree). Bytes are counted at the process's read and write calls, so the page cache does not hide them.
+The caches of SQLite and RocksDB are smaller than the data. Linux only.
 """
 
 import argparse
@@ -44,7 +44,7 @@ class Store(Protocol):
 
 
 class LogAndSnapshots:
-    """The files of our coordination server: every txn goes to the log, and a snapshot is written now and then."""
+    """A store on the coordination server's files: every txn is appended to the log, with periodic snapshots."""
 
     def __init__(self, directory: Path, snapshot_every: int) -> None:
         self._files = TxnSnapLog.open(directory)
@@ -81,7 +81,7 @@ class LogAndSnapshots:
 
 
 class SQLite:
-    """A B+tree with a write-ahead log."""
+    """A store on SQLite: a B+tree with a write-ahead log."""
 
     def __init__(self, directory: Path) -> None:
         self._db = sqlite3.connect(directory / "data.sqlite", isolation_level=None)
@@ -103,14 +103,14 @@ class SQLite:
 
 
 class RocksDB:
-    """An LSM tree."""
+    """A store on RocksDB: an LSM tree."""
 
     def __init__(self, directory: Path) -> None:
         import rocksdict
 
         options = rocksdict.Options(raw_mode=True)
         options.create_if_missing(True)
-        # Small, so that this workload meets flushes and compactions.
+        # Small buffers, so that this workload causes flushes and compactions.
         options.set_write_buffer_size(CACHE_BYTES)
         options.set_target_file_size_base(CACHE_BYTES)
         options.set_max_bytes_for_level_base(4 * CACHE_BYTES)
@@ -138,7 +138,7 @@ class RocksDB:
 
 
 def transferred(kind: str) -> int:
-    """The bytes that this process has read (`rchar`) or written (`wchar`) so far."""
+    """Return the number of bytes that this process has read (`rchar`) or written (`wchar`) so far."""
     lines = Path("/proc/self/io").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith(kind))
 
@@ -165,7 +165,7 @@ def measure(store: Store, directory: Path, writes: int, keys: int) -> dict[str, 
     read = transferred("rchar") - read
     store.close()
     written = transferred("wchar") - written
-    # Blocks, because a log is preallocated with holes.
+    # Count allocated blocks, because a preallocated log is a sparse file.
     kept = sum(path.stat().st_blocks * 512 for path in directory.rglob("*") if path.is_file())
     return {
         "write_amplification": written / (writes * item_bytes),
@@ -178,7 +178,7 @@ def measure(store: Store, directory: Path, writes: int, keys: int) -> dict[str, 
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--writes", type=int, default=100_000, help="writes, and as many reads (100000)")
+    parser.add_argument("--writes", type=int, default=100_000, help="number of writes, and of reads (default: 100000)")
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of a table")
     options = parser.parse_args(argv)
     kinds: dict[str, Any] = {

@@ -1,4 +1,4 @@
-"""A broker dies and is back before its session has timed out."""
+"""A broker is killed and restarts before its session expires."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -13,18 +13,18 @@ from brokerdemo.scenario import Cluster, scenario
     metrics={"back_ms": "ms"},
 )
 async def bounce_before_expiry(cluster: Cluster) -> None:
-    """A leader restarts so fast that nobody has noticed its death, and still must not be taken for its earlier self.
+    """A leader restarts before its death is detected, and must not be mistaken for its previous incarnation.
 
-    Without death certificates, the session of a killed broker lives on for 6 s. The broker returns within one. Its
-    znode never seems to be away, but the new process has lost what the old one had in memory: its high watermarks and
-    the offsets of its followers. So it registers again. The znode gets another czxid, the controller sees that this is
-    another incarnation, and gives its partitions a new leader epoch.
+    Without death certificates, the session of a killed broker lives on for 6 s, and the broker is back within one
+    second. Its znode never appears to be missing, but the new process has lost the old one's memory: its high
+    watermarks and its followers' offsets. So it registers again. The znode gets a new czxid, from which the controller
+    recognises a new incarnation, and its partitions get a new leader epoch.
 
-    Watch for: writes go on long before the session timeout of the old process is over.
+    Watch for: writes continue long before the old process's session would have expired.
     """
     fault = await cluster.kill("leader:__prober/0")
     (restarted,) = await cluster.restart(fault.target)
-    if not cluster.external:  # others do not say why a broker counts as lost
+    if not cluster.external:  # an external cluster does not report why a broker was lost
         await cluster.event("broker_lost", broker=fault.target, by="bounced", since=fault.seq)
     await cluster.steady()
     assert restarted.in_sync_ms is not None

@@ -1,4 +1,4 @@
-"""Kill the coordination server; it starts again and nothing moves."""
+"""The coordination server is killed and restarted, and no leader changes."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -12,15 +12,15 @@ from brokerdemo.scenario import Cluster, scenario
     repeat=2,
 )
 async def coordination_restart(cluster: Cluster) -> None:
-    """All brokers depend on the coordination server. It is killed and started again, and no leader changes.
+    """All brokers depend on the coordination server. It is killed and restarted, and no leader changes.
 
-    The server writes every change to its log, and syncs the log, before it answers. Sessions are in the log, too. After
-    the restart it knows each session, gives it its full timeout again and waits for its client. The brokers reconnect
-    with their session ids and passwords, and their ephemeral znodes are still there. So no watch fires, no controller
-    is elected and no partition gets a new leader.
+    The server writes every change to its transaction log, and syncs the log, before it replies. Sessions are logged
+    too. After the restart it restores each session with a full timeout and waits for its client. The brokers reconnect
+    with their session ids and passwords, and their ephemeral znodes still exist. So no watch fires, no controller is
+    elected and no partition gets a new leader.
 
-    Watch for: no registration, no new leader, no new controller. Without durable sessions all five brokers would be
-    lost in one instant.
+    Watch for: no registration, no new leader, no new controller. Without durable sessions, all five brokers would be
+    lost at once.
     """
     before, controller = cluster.view.assignment(), (cluster.controller, cluster.controller_epoch)
     brokers = {broker: cluster.view.broker(broker)["epoch"] for broker in cluster.brokers}
@@ -30,7 +30,7 @@ async def coordination_restart(cluster: Cluster) -> None:
     await cluster.event("coordination_resumed", since=start)
     await cluster.steady()
 
-    # The cluster not only looks the same, it works: every broker learns of a change.
+    # Check that the cluster still works: a change of settings reaches every broker.
     change = await cluster.config.set("cluster", {"reassign.delay.ms": "9000"})
     assert sorted(change.applied_ms) == sorted(cluster.brokers)
 

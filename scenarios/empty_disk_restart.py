@@ -1,4 +1,4 @@
-"""A broker comes back with an empty disk."""
+"""A broker restarts with an empty disk."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -10,13 +10,13 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def empty_disk_restart(cluster: Cluster) -> None:
-    """The disk of a leader is replaced. The empty replica must not become a leader, or everything would be gone.
+    """A leader's disk is replaced. The empty replica must not be elected, or all records would be lost.
 
-    A replica counts as in sync because of what it had. If the broker returned quickly with an empty disk and were still
-    in the list, it could be elected, and the others would cut their logs to match it. So a replica in sync is one of a
-    certain incarnation: the new one has to copy everything first, and then joins the list again (KIP-903).
+    If the broker restarted quickly with an empty disk and were still in the ISR, it could be elected, and the followers
+    would truncate their logs to match it. So ISR membership belongs to one incarnation of a broker. The new incarnation
+    has to copy the whole log before it joins the ISR again (KIP-903).
 
-    Watch for: every record is still there, on the replaced disk as well.
+    Watch for: every record is still there, also on the replaced disk.
     """
     for broker in cluster.brokers:
         await cluster.restart(broker, clean=True)

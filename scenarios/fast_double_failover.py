@@ -1,4 +1,4 @@
-"""Leadership moves twice before the first leader is back: three different ends of one log."""
+"""Leadership moves twice before the first leader is back, so the three logs diverge."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -11,14 +11,14 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def fast_double_failover(cluster: Cluster) -> None:
-    """A leader is killed, then its successor, each with records that the others do not have.
+    """A leader is killed, then its successor, each with records that the other replicas lack.
 
-    Each of them was writing when it died, so the ends of the three logs differ, in records that nobody has
-    acknowledged. A follower that returns must cut its log where it parts from the leader's. The length of the logs does
-    not tell where that is, because other records may stand at the same offsets: the leader epochs do. With two changes
-    of leadership one comparison of epochs is not enough, and the follower repeats it (KIP-279).
+    Both were writing when they died, so the three logs end with different unacknowledged records. A returning follower
+    must truncate its log where it diverges from the leader's. Log lengths do not show that point, because different
+    records may have the same offsets; leader epochs do. After two leader changes one comparison of epochs is not
+    enough, so the follower repeats it (KIP-279).
 
-    Watch for: after the return of both, the three logs are the same, byte for byte.
+    Watch for: after both brokers have returned, the three logs are identical, byte for byte.
     """
     for _ in range(2):
         first = await cluster.kill("leader:__prober/0")

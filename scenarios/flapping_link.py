@@ -1,4 +1,4 @@
-"""A broker's links fail and heal again and again."""
+"""A broker's network links fail and recover repeatedly."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -17,13 +17,13 @@ FLAPS = 10
     },
 )
 async def flapping_link(cluster: Cluster) -> None:
-    """Each cut is shorter than the session timeout, so nobody acts on it, and that is right.
+    """A leader is cut off ten times, each time for less than the session timeout, and no failover happens.
 
-    TCP repeats what was lost, so a short cut is only a pause. A cluster that elected a new leader each time would do
-    little else, and each election costs more than the pause. The session timeout is the price of that patience: the
-    same time passes before a real partition is noticed.
+    TCP retransmits lost packets, so a short cut is only a delay. A cluster that elected a new leader each time would do
+    little else, and each election costs more than the delay. The price of this tolerance is that a real network
+    partition is detected only after the session timeout.
 
-    Watch for: ten cuts, no new leader, no new session. Each record is there once, in order.
+    Watch for: ten cuts, no new leader, no new session. Each record is stored once, in order.
     """
     for flap in range(FLAPS):
         async with cluster.cut("leader:__prober/0"):

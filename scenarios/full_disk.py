@@ -1,4 +1,4 @@
-"""The disk of a leader is full."""
+"""A leader's disk is full."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -10,14 +10,14 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def full_disk(cluster: Cluster) -> None:
-    """A broker that cannot write stops by itself, so that others lead its partitions.
+    """A broker that cannot write shuts down, so that other brokers lead its partitions.
 
-    A record that finds no space is rejected, and the producer sends it again. The broker still has its connections, so
-    it can do better than to die: it hands over its leaderships first, as in a planned stop. A disk that is merely slow
-    is the harder case, because nothing fails. Writes with acks=all then wait for the slow replica until it has fallen
-    so far behind that the leader takes it out of the ISR (`replica.lag.time.max.ms`).
+    A record that does not fit on the disk is rejected, and the producer retries it. The broker still has its
+    connections, so it first hands over its leaderships, as in a controlled shutdown. A disk that is only slow is the
+    harder case, because no write fails. Writes with acks=all then wait for the slow replica until it lags so far that
+    the leader removes it from the ISR (`replica.lag.time.max.ms`).
 
-    Watch for: producers wait a moment and lose nothing; the broker exits with code 7 and names its disk.
+    Watch for: producers wait briefly and lose nothing; the broker exits with code 7 and names its disk.
     """
     async with cluster.disk("leader:__prober/0", "full") as fault:
         recovery = await cluster.recovered(fault)

@@ -1,4 +1,4 @@
-"""The controller is cut off from everybody, and does not know that it was replaced."""
+"""The controller is cut off from all other processes, and does not know that it was replaced."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -10,12 +10,12 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"epoch_changes": "max==1"},
 )
 async def isolate_controller(cluster: Cluster) -> None:
-    """Two brokers believe that they are the controller. The epoch decides.
+    """Two brokers believe that they are the controller, and the controller epoch fences the old one.
 
-    No packet reaches the controller or leaves it. Its session times out, the others elect a new controller, and that
-    one finds new leaders for the partitions. Nobody can tell the old one. It is fenced by its own clock, and would
-    still be the controller as far as it knows. What it had sent before the cut healed arrives late: it is a write for
-    an old controller epoch, in a session that has ended, and is rejected.
+    No packet reaches the controller or leaves it. Its session expires, the other brokers elect a new controller, and
+    that one elects new partition leaders. Nobody can notify the old controller. It fences itself by its own clock, but
+    does not learn that it was replaced. Requests that it sent during the cut arrive late, with an old controller epoch
+    and an expired session, and are rejected.
 
     Watch for: the old controller resigns only after the link has healed, with its old epoch, and changes nothing.
     """
@@ -28,5 +28,5 @@ async def isolate_controller(cluster: Cluster) -> None:
     assert resigned["controller_epoch"] == epoch
     await cluster.steady()
     elected = next(e for e in await cluster.events(since=fault.seq) if e["event"] == "controller_elected")
-    assert elected["t_ns"] < resigned["t_ns"], "for a while there were two"
+    assert elected["t_ns"] < resigned["t_ns"], "for a while there were two controllers"
     assert cluster.controller == elected["broker"] != old

@@ -1,4 +1,4 @@
-"""A leader loses the coordination service, and nothing else."""
+"""A leader loses its connection to the coordination service, and keeps all others."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -16,12 +16,11 @@ from brokerdemo.scenario import Cluster, scenario
     metrics={"stopped_before_ms": "ms"},
 )
 async def isolate_leader_from_coordination(cluster: Cluster) -> None:
-    """Clients and followers still reach the leader. It has to stop by itself before another one leads.
+    """Clients and followers still reach the leader, so it must fence itself before a new leader is elected.
 
-    The coordination service will give the partition to another broker when the session of this one times out, and
-    cannot tell it. So the leader must not wait for bad news. When it has not heard from the service for two thirds of
-    its session timeout, it stops acknowledging. That is earlier than any successor can begin, whatever the network
-    does.
+    When the leader's session expires, its partition goes to another broker, and the old leader cannot be notified. So
+    it stops acknowledging writes when it has not heard from the coordination service for two thirds of its session
+    timeout. That is before any successor can start, whatever the network does.
 
     Watch for: `broker_fenced` of the old leader comes before `leader_started` of the new one.
     """

@@ -1,4 +1,4 @@
-"""The leader of the coordination servers is killed."""
+"""The leader of the coordination ensemble is killed."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -13,13 +13,13 @@ from brokerdemo.scenario import Cluster, scenario
     repeat=2,
 )
 async def kill_coordination_leader(cluster: Cluster) -> None:
-    """kill -9 of the coordination server that leads the other two, and the brokers do not wait for its return.
+    """The leader of three coordination servers is killed, and the brokers continue with the other two.
 
-    The two that are left elect a new leader, which has every change that was ever acknowledged: each was on the disks
-    of two of the three. Clients of all three are disconnected for a moment, because a server without a leader must not
-    answer. They come back to one that lives, with their session id and password.
+    The two remaining servers elect a new leader. It has every acknowledged change, because each was on the disks of two
+    of the three. All clients are disconnected briefly, because a server without a leader must not serve requests. They
+    reconnect to a live server with their session id and password.
 
-    Watch for: no registration, no new controller and no new leader of a partition, while records keep flowing.
+    Watch for: no registration, no new controller and no new partition leader, while writes continue.
     """
     before, controller = cluster.view.assignment(), (cluster.controller, cluster.controller_epoch)
     start = await cluster.now()

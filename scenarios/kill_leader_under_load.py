@@ -1,4 +1,4 @@
-"""A leader dies while a client writes: what the client sees of it."""
+"""A leader is killed while a client writes, and the outage is measured at the client."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -11,14 +11,14 @@ from brokerdemo.scenario import Cluster, scenario
     repeat=3,
 )
 async def kill_leader_under_load(cluster: Cluster) -> None:
-    """A client writes 200 records a second with acks=all; the broker that leads a partition is killed.
+    """A client writes 200 records a second with acks=all, and the leader of a partition is killed.
 
-    The client's connection breaks at once, but nobody can take its records until another replica leads. It asks the
-    other brokers who that is, and sends again what was not acknowledged. The record may have reached the followers
-    before the leader died: the new leader recognises its producer id and sequence number, and stores it once.
+    The client's connection breaks at once, but no broker can accept its records until another replica is elected. It
+    refreshes its metadata from the other brokers, and retries the unacknowledged records. A record may have reached the
+    followers before the leader died: the new leader recognises its producer id and sequence number, and stores it once.
 
-    Watch for: the first acknowledgement follows the new leader by a few milliseconds, and no record is lost or stored
-    twice.
+    Watch for: the first acknowledgement comes a few milliseconds after the election, and no record is lost or
+    duplicated.
     """
     fault = await cluster.kill("leader:__prober/0")
     recovery = await cluster.recovered(fault)

@@ -1,4 +1,4 @@
-"""Kill the controller: a new one is elected and finds new leaders."""
+"""The controller is killed; a new controller is elected and chooses new leaders."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -11,14 +11,14 @@ from brokerdemo.scenario import Cluster, scenario
     repeat=3,
 )
 async def kill_master(cluster: Cluster) -> None:
-    """The controller is killed. One other broker takes over at a higher controller epoch and repairs the partitions.
+    """The controller is killed. Another broker takes over with a higher controller epoch and elects new leaders.
 
-    Every broker tries to create the ephemeral znode /master, and those that fail watch it. When the session of the dead
-    controller is closed, the znode disappears and all of them try again; one succeeds. The same multi raises
-    /master_epoch, so every later write of the old controller is rejected. The new controller reads the whole state
-    again, because it cannot know how far the old one got.
+    Every broker tries to create the ephemeral znode /master, and watches it if it exists. When the dead controller's
+    session is closed, the znode is deleted and all brokers try again; one succeeds. The same multi increments
+    /master_epoch, so every later write of the old controller is rejected. The new controller reloads the whole state,
+    because it cannot know how far the old one got.
 
-    Watch for: one new epoch, not two, although every broker took part in the election.
+    Watch for: the epoch rises by one, although every broker took part in the election.
     """
     old, epoch = cluster.controller, cluster.controller_epoch
 

@@ -1,4 +1,4 @@
-"""Kill the controller and another broker in the same instant."""
+"""The controller and another broker are killed at the same time."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -12,13 +12,13 @@ from brokerdemo.scenario import Cluster, scenario
     repeat=3,
 )
 async def kill_master_and_worker(cluster: Cluster) -> None:
-    """The broker that would repair the loss of the other one is lost with it, and a new controller repairs both losses.
+    """A broker and the controller are killed together, and the new controller recovers from both failures.
 
-    The new controller has never seen the other broker go: when it is elected, that broker is simply not registered. It
-    finds out by comparing the partition states with the registered brokers, and does not wait for a watch. With three
-    replicas on five brokers, every partition keeps at least one replica that was in sync.
+    The new controller gets no watch event for the other broker, which is already unregistered when the election ends.
+    It detects the loss by comparing the partition states with the registered brokers. With three replicas on five
+    brokers, every partition keeps at least one in-sync replica.
 
-    Watch for: the same election and the same plan recover both faults.
+    Watch for: one controller election and one plan recover both faults.
     """
     master = cluster.controller
     worker = cluster.random.choice([broker for broker in cluster.live if broker != master])

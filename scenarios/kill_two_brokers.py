@@ -1,4 +1,4 @@
-"""Two of three replicas die: the cluster rejects writes rather than risk them."""
+"""Two of three replicas are killed, and the cluster rejects writes rather than risk losing them."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -11,13 +11,13 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def kill_two_brokers(cluster: Cluster) -> None:
-    """With one replica left in sync, min.insync.replicas=2 cannot be met: writes with acks=all are rejected.
+    """With one replica left in the ISR, min.insync.replicas=2 is not met, and writes with acks=all are rejected.
 
-    The last broker still leads, and consumers can read from it. It could take records, too, but its disk would be the
-    only one to hold them. So it answers NOT_ENOUGH_REPLICAS, and the client keeps its records and tries again. When the
-    others return and have caught up, the writes go on.
+    The last broker is still the leader, and consumers can read from it. It could accept records too, but its disk would
+    hold the only copy. So it responds with NOT_ENOUGH_REPLICAS, and the client retries. Writes continue when the other
+    brokers have returned and caught up.
 
-    Watch for: `writes_refused` while two brokers are away, then acknowledgements again, and nothing lost.
+    Watch for: `writes_refused` while two brokers are down, then acknowledgements again, and no lost records.
     """
     first, second, _last = cluster.brokers
     await cluster.recovered(await cluster.kill(first))

@@ -1,4 +1,4 @@
-"""Kill a broker that is not the controller, the most common failure."""
+"""A broker that is not the controller is killed: the most common failure."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -13,14 +13,14 @@ from brokerdemo.scenario import Cluster, scenario
 async def kill_worker(cluster: Cluster) -> None:
     """A broker that is not the controller is killed, and its partitions get new leaders.
 
-    The kernel tells the supervisor that the process has ended (pidfd). The supervisor then closes the dead broker's
-    session with the session's own id and password; this is called a death certificate. The coordination server deletes
-    the ephemeral znode /workers/N, the watch of the controller fires, and the controller writes new leaders for the
-    partitions that the broker led. Without the certificate all of this begins when the session times out; `brokerdemo
-    up --no-certificates` shows the difference.
+    The kernel notifies the supervisor that the process has exited (pidfd). The supervisor then closes the dead broker's
+    session, using the session's id and password; this is called a death certificate. The coordination server deletes
+    the ephemeral znode /workers/N, the controller's watch fires, and the controller elects new leaders for the
+    partitions that the broker led. Without the certificate, all this begins when the session expires; `brokerdemo up
+    --no-certificates` shows the difference.
 
-    Watch for: the controller stays the same, so the election takes no time. Only leadership moves; replicas stay where
-    they are until `reassign.delay.ms` has passed.
+    Watch for: the controller stays the same, so no time is spent on its election. Only leadership moves; replicas stay
+    where they are until `reassign.delay.ms` has passed.
     """
     controller, epoch = cluster.controller, cluster.controller_epoch
     victim = cluster.random.choice([broker for broker in cluster.live if broker != controller])

@@ -1,4 +1,4 @@
-"""The ISR shrinks to one replica, and that one loses power."""
+"""The ISR shrinks to the leader, which then loses power."""
 
 import trio
 
@@ -14,12 +14,12 @@ from brokerdemo.scenario import Cluster, scenario
 async def last_replica_standing(cluster: Cluster) -> None:
     """Two followers die, one after the other. Then the leader loses power, and with it every unsynced record.
 
-    It is the only member of the last ISR, so Kafka before version 4 would elect it again, and the followers would
-    discard acknowledged records that they still have. Here the controller remembers when each replica left the ISR. It
-    asks the replicas where their logs end, waits for those that may have more, and elects the most complete log. This
-    is the problem of KIP-966.
+    The leader is the only member of the last ISR, so Kafka before version 4 would elect it again, and the followers
+    would truncate acknowledged records that they still have. Here the controller remembers when each replica left the
+    ISR. It asks the replicas for their log end offsets, waits for replicas that may have more, and elects the most
+    complete log. KIP-966 describes this problem.
 
-    Watch for: the old leader returns first and does not lead; the follower that died last has every record.
+    Watch for: the old leader returns first and is not elected; the follower that died last has every record.
     """
     leader = cluster.leader("__prober", 0)
     assert leader is not None

@@ -1,4 +1,4 @@
-"""A leader loses its followers, and keeps everything else."""
+"""A leader is cut off from its followers only."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -11,11 +11,11 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"leader_moves": "max==0", "acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def leader_without_followers(cluster: Cluster) -> None:
-    """Every broker is alive, and the leader alone. Writes with acks=all wait, and are then rejected.
+    """All brokers are alive, but the leader cannot reach its followers. Writes with acks=all wait, then fail.
 
-    The followers cannot fetch, so no record is on all replicas in sync, and nothing is acknowledged. After
-    replica.lag.time.max.ms the leader takes them out of the ISR. If that were all, it would go on alone, and its disk
-    would hold the only copy. min.insync.replicas=2 forbids it: clients are told that too few replicas are in sync.
+    The followers cannot fetch, so no record reaches all in-sync replicas, and none is acknowledged. After
+    replica.lag.time.max.ms the leader removes the followers from the ISR. It could then continue alone, with the only
+    copy on its disk, but min.insync.replicas=2 forbids that: clients get NOT_ENOUGH_REPLICAS.
 
     Watch for: no election. The controller sees three live brokers and has no reason to act.
     """

@@ -12,11 +12,11 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def lost_disk(cluster: Cluster) -> None:
-    """The empty replica is still listed as in sync, and it is the only one alive. It must not lead.
+    """The only live replica is empty but still listed in the ISR. It must not be elected.
 
-    If it led, the two complete replicas would cut their logs to match it when they return. So a returning broker has to
-    prove that it has the directory that it last used, with everything in it. Without that proof the partition stays
-    offline. The first member of the last ISR that has the proof leads at once.
+    If it became the leader, the two complete replicas would truncate their logs to match it when they return. So a
+    returning broker has to prove that it still has its previous data directory, with all of its records. Without that
+    proof the partition stays offline. The first member of the last ISR that has the proof is elected at once.
 
     Watch for: `status` names the brokers that the partition waits for, and every record is still there afterwards.
     """

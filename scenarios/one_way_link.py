@@ -1,4 +1,4 @@
-"""A broker hears the coordination service, which does not hear the broker."""
+"""A broker still receives from the coordination service, but its own packets are lost."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -12,14 +12,14 @@ from brokerdemo.scenario import Cluster, scenario
     metrics={"stopped_before_ms": "ms"},
 )
 async def one_way_link(cluster: Cluster) -> None:
-    """A link that works in one direction only tells the broker that all is well, while its session times out.
+    """A link fails in one direction, so the broker keeps receiving messages while its session expires.
 
-    The broker's heartbeats are lost, and the events that it watches still arrive. If any word from the service counted
-    as a sign of life, the broker would go on as the leader until another one led, too. Only an answer counts: it proves
-    that the service has heard the question.
+    The broker's heartbeats are lost, but its watch events still arrive. If any message from the service counted as a
+    sign of life, the broker would still act as the leader when its successor starts. So only a reply counts, because it
+    proves that the service received the request.
 
-    Watch for: the same order as with a link that is cut in both directions. First the old leader stops, then another
-    one leads.
+    Watch for: the same order as when the link is cut in both directions. The old leader stops before the new one
+    starts.
     """
     async with cluster.cut("leader:__prober/0", "coordination", one_way=True) as fault:
         await cluster.recovered(fault)

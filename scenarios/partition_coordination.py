@@ -1,4 +1,4 @@
-"""The leader of the coordination servers is cut off from the other two."""
+"""The leader of the coordination ensemble is cut off from the other two servers."""
 
 from brokerdemo.errors import ClusterError
 from brokerdemo.scenario import Cluster, scenario
@@ -18,13 +18,13 @@ from brokerdemo.scenario import Cluster, scenario
     },
 )
 async def partition_coordination(cluster: Cluster) -> None:
-    """One server on one side, two on the other. Only the side with a majority may go on.
+    """A network partition separates one coordination server from the other two. Only the majority may continue.
 
-    The old leader cannot commit anything, because each change has to be on the disks of two of the three. It notices
-    that no majority answers, steps down, and disconnects its clients. The other two elect a leader among themselves.
-    The brokers find their way to them with the same sessions, and no partition has to move.
+    The old leader cannot commit, because each change has to be on the disks of two of the three servers. It notices
+    that it has lost its quorum, steps down, and disconnects its clients. The other two elect a new leader. The brokers
+    reconnect to them with the same sessions, so no partition changes its leader.
 
-    Watch for: a setting is changed while the cut lasts. It comes from the new leader, and all brokers apply it.
+    Watch for: a setting is changed during the cut. The new leader commits it, and all brokers apply it.
     """
     async with cluster.cut("coordination-leader", "coordination"):
         change = None

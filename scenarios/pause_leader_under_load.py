@@ -1,4 +1,4 @@
-"""A leader is paused for longer than its session, and comes back as a zombie."""
+"""A leader is paused for longer than its session timeout, and resumes as a zombie."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -16,14 +16,14 @@ SESSION_TIMEOUT_MS = 800
     },
 )
 async def pause_leader_under_load(cluster: Cluster) -> None:
-    """A leader that hangs keeps its clients waiting for the session timeout, and must not harm them when it wakes up.
+    """A paused leader blocks its clients for the session timeout, and must not acknowledge writes when it resumes.
 
-    Nothing proves that a paused process is gone, so its partitions get new leaders when its session times out. The
-    client still has requests with the old leader. When that one goes on, it finds those requests in its sockets, and
-    believes for a moment that it leads. It cannot acknowledge them: its followers have left it for the new leader, so
-    its high watermark stands still, and its own epoch is over.
+    Nothing proves that a paused process is dead, so its partitions get new leaders only when its session expires. The
+    client still has requests in flight to the old leader. When that broker resumes, it reads those requests from its
+    sockets and briefly believes that it is the leader. It cannot acknowledge them: its followers now fetch from the new
+    leader, so its high watermark does not advance, and its leader epoch is stale.
 
-    Watch for: writes wait about as long as the session timeout; each record is stored once, by the new leader.
+    Watch for: writes wait for about the session timeout; each record is stored once, by the new leader.
     """
     async with cluster.paused("leader:__prober/0") as fault:
         recovery = await cluster.recovered(fault)

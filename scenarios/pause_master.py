@@ -1,4 +1,4 @@
-"""Pause the controller for longer than its session timeout."""
+"""The controller is paused for longer than its session timeout."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -17,16 +17,16 @@ SESSION_TIMEOUT_MS = 600
     repeat=2,
 )
 async def pause_master(cluster: Cluster) -> None:
-    """A stopped process keeps its connections and is silent, so only the session timeout can detect it.
+    """A paused process keeps its connections open but sends nothing, so only the session timeout detects it.
 
-    A long garbage collection, a frozen machine and a cut network look the same. The coordination server receives no
-    heartbeats, waits for the session timeout, and deletes the ephemeral znodes. A new controller takes over. Then the
-    old one resumes in the middle of its work and still believes that it is the controller. Its writes check the version
-    of /master_epoch and are rejected. It notices that its session has ended, reports that (`broker_fenced`), and
-    registers again as an ordinary broker.
+    A long garbage collection, a frozen machine and a network partition look the same. The coordination server receives
+    no heartbeats, expires the session, and deletes its ephemeral znodes. A new controller takes over. Then the old one
+    resumes in the middle of its work and still believes that it is the controller. Its writes check the version of
+    /master_epoch and are rejected. It notices that its session has expired, reports `broker_fenced`, and registers
+    again as an ordinary broker.
 
-    Watch for: the recovery takes the session timeout and a little more. A shorter timeout makes it faster, but then
-    healthy brokers are lost after short pauses.
+    Watch for: the recovery takes slightly longer than the session timeout. A shorter timeout makes it faster, but then
+    healthy brokers lose their sessions after short pauses.
     """
     zombie, epoch = cluster.controller, cluster.controller_epoch
 
@@ -37,7 +37,7 @@ async def pause_master(cluster: Cluster) -> None:
         assert cluster.controller_epoch > epoch
 
     # After it resumes it must notice that it was replaced, and must not act as the controller.
-    if not cluster.external:  # others do not say what their brokers notice
+    if not cluster.external:  # an external cluster does not report this event
         await cluster.event("broker_fenced", broker=zombie, since=fault.seq)
     await cluster.event("broker_registered", broker=zombie, since=fault.seq)
     await cluster.steady()

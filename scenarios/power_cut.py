@@ -10,12 +10,13 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def power_cut(cluster: Cluster) -> None:
-    """Replication does not help when all replicas lose their page caches together. Only a sync does.
+    """Replication does not help when all replicas lose their page caches together. Only fsync does.
 
     With `flush.messages=1` and `acks=all`, a record is acknowledged when every in-sync replica has synced it. After the
-    cut each broker repairs its logs, which may end in the middle of a batch, and the most complete one leads.
+    power cut each broker recovers its logs, which may end in the middle of a batch, and the replica with the most
+    complete log is elected.
 
-    Watch for: nothing is lost. Without the setting, `brokerdemo timeline` counts the lost records after the restart.
+    Watch for: no record is lost. Without the setting, `brokerdemo timeline` counts the lost records after the restart.
     """
     await cluster.configure("topic:__prober", {"flush.messages": "1"})
     before = await cluster.check()  # its writes are acknowledged after a sync, which covers all earlier records

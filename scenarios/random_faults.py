@@ -1,4 +1,4 @@
-"""Faults at random, several at a time, and a check of everything after each round."""
+"""Random faults, several at a time, with a full check after each round."""
 
 from collections.abc import Awaitable, Callable
 
@@ -11,7 +11,7 @@ ROUNDS = 2
 FAULTS_PER_ROUND = 6
 AGAIN = "made-again"
 PAUSE_S_MAX = 0.4
-"""Between two faults. A failover takes about 50 ms, so some faults hit the middle of one."""
+"""The longest pause between two faults. A failover takes about 50 ms, so some faults interrupt one."""
 
 
 @scenario(
@@ -23,21 +23,21 @@ PAUSE_S_MAX = 0.4
     timeout="90s",
 )
 async def random_faults(cluster: Cluster) -> None:
-    """Brokers are killed, paused and cut off, lose power and lose a disk, in any order, while a client writes.
+    """Brokers are killed, paused and cut off, lose power and lose a disk, in random order, while a client writes.
 
-    Meanwhile a topic is deleted and made again, and must never be taken for the one before it.
+    Meanwhile a topic is deleted and recreated, and must never be confused with its predecessor.
 
-    No story can tell all the orders in which things break. The seed of a run fixes which faults come, and in which
-    order; the processes decide the rest. Each round ends with all brokers back. Then every acknowledged record must be
-    at its offset, once and in order; the replicas must be the same, byte for byte; and no leader epoch may have had two
-    leaders.
+    Hand-written scenarios cannot cover every order of failures. The seed of a run fixes the faults and their order; the
+    timing of the processes decides the rest. Each round ends with all brokers running. Then every acknowledged record
+    must be at its offset, once and in order; the replicas must be identical, byte for byte; and no leader epoch may
+    have had two leaders.
 
-    Watch for: nothing. To look for rare trouble over hours, run `python -m bench.random_faults --minutes 60`.
+    Watch for: all checks pass. To search for rare failures, run `python -m bench.random_faults --minutes 60`.
     """
     await cluster.configure("topic:__prober", {"flush.messages": "1"})
     await cluster.check()  # all records so far are synced now
     for _ in range(ROUNDS):
-        # At most one disk is lost in a round, and the next round begins when it is filled again.
+        # A round loses at most one disk, and the next round begins when that broker has caught up.
         faults = [*cluster.random.choices(FAULTS, k=FAULTS_PER_ROUND - 1), lose_disk]
         cluster.random.shuffle(faults)
         async with trio.open_nursery() as nursery:
@@ -49,7 +49,7 @@ async def random_faults(cluster: Cluster) -> None:
 
 
 async def one(fault: Callable[[Cluster, int], Awaitable[None]], cluster: Cluster, broker: int) -> None:
-    """Inject one fault. It may meet a broker that another one has just hit, or that cannot catch up for now."""
+    """Inject one fault, and ignore errors: another fault may have just hit the broker, or keep it from catching up."""
     try:
         await fault(cluster, broker)
     except (ClusterError, NotInTime):

@@ -1,4 +1,4 @@
-"""Replicas move to other brokers while brokers die."""
+"""Replicas are reassigned while brokers are killed."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -12,13 +12,13 @@ from brokerdemo.scenario import Cluster, scenario
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
 )
 async def reassign_while_killing(cluster: Cluster) -> None:
-    """A broker dies for good and its replicas are copied to others; one of those dies during the copying.
+    """A broker dies and its replicas are reassigned. A second broker dies while they are being copied.
 
     With reassign.delay.ms=0 the controller replaces the replicas of a dead broker at once. A new replica first copies
-    the log and joins the in-sync replicas, and only then is the old one dropped from the assignment. So at every moment
-    as many copies exist as before, and the death of a broker that was copying only sends its replicas elsewhere.
+    the log and joins the ISR; only then is the old one removed from the assignment. So a reassignment never reduces the
+    number of copies, and if its target dies, the replicas are assigned to another broker.
 
-    Watch for: partitions are under-replicated for a moment, and no acknowledged record is lost.
+    Watch for: partitions are briefly under-replicated, and no acknowledged record is lost.
     """
     first = await cluster.kill("leader:__prober/0")
     await cluster.event("assignment_planned", since=first.seq)

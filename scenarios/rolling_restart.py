@@ -1,4 +1,4 @@
-"""Restart every broker, one after the other, as for an upgrade."""
+"""All brokers are restarted one after the other, as for an upgrade."""
 
 from brokerdemo.scenario import Cluster, scenario
 
@@ -18,12 +18,12 @@ from brokerdemo.scenario import Cluster, scenario
     timeout="45s",
 )
 async def rolling_restart(cluster: Cluster) -> None:
-    """Each broker hands over its leaderships, stops, and is in sync again before the next one stops.
+    """Each broker hands over its leaderships, restarts, and is back in the ISR before the next one stops.
 
     A broker that receives SIGTERM first asks the controller to move its leaderships to other replicas. Then it closes
-    its session, so its ephemeral znode disappears at once and no timeout has to detect anything. When it returns, it
-    registers under its old id: its data directory holds the proof that the id belongs to it. Waiting for full ISRs
-    between two restarts keeps the cluster able to lose one more broker at any time.
+    its session, so its ephemeral znode is deleted at once, without a timeout. After the restart it registers with its
+    old id, which its data directory proves to be its own. Waiting for full ISRs between two restarts keeps the cluster
+    able to lose one more broker at any time.
 
     Watch for: no partition is ever offline, every replica is in sync at the end, and no record is lost.
     """

@@ -18,19 +18,19 @@ DELAY_MS = 50
     metrics={"write_ms": "ms"},
 )
 async def slow_follower(cluster: Cluster) -> None:
-    """The slowest replica in sync sets the pace of every write with acks=all.
+    """The slowest in-sync replica determines the latency of every write with acks=all.
 
-    A follower that is 50 ms away still has everything that the leader had a moment ago. So it stays in the ISR, and
-    each record waits for it: once for the way to the follower, and once for the fetch that confirms it. Kafka's answer
-    is replica.lag.time.max.ms: a follower that has not caught up for that long leaves the ISR, and is waited for no
-    more.
+    A follower with 50 ms of latency still keeps up with the leader, so it stays in the ISR. Each record then waits
+    twice: for the fetch response to reach the follower, and for the next fetch request, which confirms the record.
+    Kafka's remedy is replica.lag.time.max.ms: a follower that has not caught up for that long is removed from the ISR,
+    and writes no longer wait for it.
 
-    Watch for: writes take more than 100 ms instead of 3, and no broker is at fault. A metric of the ISR shows nothing.
+    Watch for: writes take more than 100 ms instead of 3, although all brokers are healthy and the ISR is complete.
     """
     leader = cluster.leader("__prober", 0)
     follower = next(broker for broker in cluster.brokers if broker != leader)
     async with cluster.slow(follower, leader, f"{DELAY_MS}ms") as fault:
-        await cluster.load("100/s")  # the client starts again, and reports the first acknowledgement of each partition
+        await cluster.load("100/s")  # restarts the client, which reports the first acknowledgement of each partition
         await cluster.event("first_ack", topic="__prober", partition=0)
     checked = await cluster.event("records_checked", fault=fault.id, since=fault.seq)
     cluster.metric("write_ms", checked["unavailable_ms"])

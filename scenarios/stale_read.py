@@ -1,4 +1,4 @@
-"""A follower that lags answers from the past, and `sync` brings it up to date."""
+"""A lagging coordination server returns stale data, and `sync` brings it up to date."""
 
 import time
 from contextlib import AsyncExitStack
@@ -15,16 +15,16 @@ from brokerdemo.scenario import Cluster, scenario
     metrics={"old_by_ms": "ms", "sync_ms": "ms"},
 )
 async def stale_read(cluster: Cluster) -> None:
-    """One client changes a price, is told that it is changed, and another client still reads the old price.
+    """One client changes a price and gets the acknowledgement, and another client still reads the old price.
 
-    A write needs two of the three coordination servers, and a read only the one that the client is connected to. This
-    makes reads fast. Here the third server is paused while the price changes. A client asks it for the price
-    meanwhile, and it answers as soon as it goes on, before it has heard of the change. Nothing is broken: each client
-    still sees all changes in their order, only later.
+    A write needs two of the three coordination servers, but a read only the server that the client is connected to,
+    which makes reads fast. Here the third server is paused while the price changes. A client sends it a read, which it
+    serves as soon as it resumes, before it has received the change. This is correct behaviour: each client still sees
+    all changes in order, only later.
 
-    A client that needs the newest value sends `sync` before the read. The server then first catches up with the leader.
+    A client that needs the latest value sends `sync` before the read. The server then first catches up with the leader.
 
-    Watch for: how old the answer was, and what `sync` costs.
+    Watch for: how stale the value was, and how long `sync` takes.
     """
     async with AsyncExitStack() as stack:
         clients = {

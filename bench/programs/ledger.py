@@ -1,4 +1,4 @@
-"""Books each order in an SQLite file with kafka-python. The variant `check` tests that each is booked once."""
+"""Stores each order in an SQLite file, with kafka-python. The variant `check` verifies that each is stored once."""
 
 import os
 import sqlite3
@@ -25,7 +25,7 @@ def main() -> None:
     while True:
         if not (orders := [order for records in consumer.poll(100, max_records=4).values() for order in records]):
             continue
-        with suppress(KafkaError):  # after a rebalance the orders come again
+        with suppress(KafkaError):  # after a rebalance the orders are delivered again
             if VARIANT == "commit_first":
                 consumer.commit()
             database.executemany("insert or ignore into booked values (?)", [(order.value,) for order in orders])

@@ -1,4 +1,4 @@
-"""Writes twelve payments with confluent-kafka, and ends. It promises each of them exactly once."""
+"""Writes twelve payments with confluent-kafka and exits. Each payment must be stored exactly once."""
 
 import json
 import os

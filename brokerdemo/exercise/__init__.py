@@ -1,14 +1,14 @@
-"""Exercises that check themselves: the student predicts, something breaks, and the result is judged from outside.
+"""Self-checking exercises: the student predicts the effect of a fault, then solves a task that a check tests.
 
-    texts       finds the exercises, reads their texts, and makes the question sheet
-    markdown    renders these texts for a terminal or a page
-    judge       sets an exercise up, and runs its check
-    processes   the referee: runs a student's program in processes, and pauses and kills them
-    program     the main function of these processes
-    proxy       sits between them and the coordination server; delays and loses requests
-    history     what the proxy has seen, for the check's assertions and for the diagram of a failure
-    two_leaders an experiment for the lecture: what a leader without its fence loses
-    progress    what a student has done so far, and the report about a class
+    texts        finds the exercises, parses their texts, and generates the question sheet
+    markdown     renders the texts for a terminal or as HTML
+    judge        sets up an exercise, runs its check, and returns the verdict
+    referee      runs a student's program in several processes, and pauses and kills them
+    program      the main function of those processes
+    proxy        forwards their requests to the coordination server, and delays or drops some
+    history      records what the proxy sees, for a check's assertions and for the diagram of a failure
+    two_leaders  an experiment for the lecture: how many records a leader without fencing loses
+    progress     a student's progress file, and the report about a class
 
 An exercise is a folder below `exercises/`; docs/teaching.md says how to write one.
 """

@@ -1,7 +1,7 @@
-"""The history of a check: the requests of the student's programs, their watch events, and what the referee did.
+"""The history of a check: the requests of the student's programs, their watch events, and the injected faults.
 
-An outcome can be right by luck, so checks also assert how it came about: who held which ephemeral znode, and who had a
-watch. After a failure, `History.excerpt` selects the steps that the student sees as a sequence diagram.
+A result can be correct by chance, so checks also assert how it was reached: which program held which ephemeral znode,
+and which had a watch. After a failure, `History.excerpt` selects the steps that the student sees as a sequence diagram.
 """
 
 from collections import Counter, defaultdict
@@ -41,7 +41,7 @@ _VALUE_SHOWN_MAX = 20
 
 @dataclass
 class Step:
-    """An arrow of the diagram, or a note about `sender` if there is no `receiver`. `result` arrives later."""
+    """An arrow in the sequence diagram, or a note about `sender` if `receiver` is None. The reply sets `result`."""
 
     sender: str
     receiver: str | None
@@ -99,7 +99,7 @@ class Session(NamedTuple):
 
 
 def operations_of(request: object) -> list[Operation]:
-    """Return what a request does to znodes. The list is empty for a ping, for example."""
+    """Return the znode operations of a request. The list is empty for a request without any, such as a ping."""
     if isinstance(request, requests.Multi | requests.MultiRead):
         return [operation for part in request.operations for operation in operations_of(part)]
     if type(request) not in _VERBS:
@@ -121,23 +121,23 @@ class History:
     def __init__(self) -> None:
         self.steps: list[Step] = []
         self.calls: defaultdict[str, list[Call]] = defaultdict(list)
-        """The requests of each program that have reached the server."""
+        """The requests of each program that were forwarded to the server."""
         self.watch_events = Counter[str]()
-        """How many each program has received."""
+        """The number of watch events that each program has received."""
         self.sessions: dict[int, Session] = {}
         self._ephemerals: dict[str, tuple[int, Operation]] = {}
         self._watches: defaultdict[int, set[tuple[str, str]]] = defaultdict(set)
-        """For each session, the path and the kind of its watches: data, children or persistent."""
+        """The watches of each session, as (path, kind). The kind is `data`, `children` or `persistent`."""
         self._excerpt_start = 0
 
-    # --- questions of a check
+    # --- queries for checks
 
     def watched_by(self, program: str) -> set[str]:
         """Return the paths on which a program has a watch that has not fired."""
         return {path for session in self.sessions_of(program) for path, _kind in self._watches[session]}
 
     def ephemerals_of(self, program: str) -> set[Operation]:
-        """Return the creates of the ephemeral znodes that a program owns now."""
+        """Return the create operations of the ephemeral znodes that a program currently owns."""
         sessions = self.sessions_of(program)
         return {create for session, create in self._ephemerals.values() if session in sessions}
 
@@ -151,7 +151,7 @@ class History:
         return self.steps[-1]
 
     def note(self, program: str, text: str) -> None:
-        """Record something that the referee does to a program."""
+        """Record a fault, or another action of the referee on a program."""
         self.add(program, None, text).is_fault = True
 
     def sent(self, call: Call) -> None:
@@ -195,7 +195,7 @@ class History:
             watches.add((operation.path, "children" if operation.verb == "children" else "data"))
 
     def notified(self, program: str, session: int, event: replies.WatcherEvent) -> None:
-        """Record a watch event, which ends the one-shot watches that caused it."""
+        """Record a watch event, and remove the one-shot watches that it triggered."""
         self.watch_events[program] += 1
         self.add(SERVER, program, f"event: {event.path} {_EVENTS.get(event.type, 'changed')}")
         if event.type != opcodes.EVENT_CHILDREN_CHANGED:
@@ -203,18 +203,18 @@ class History:
         if event.type in (opcodes.EVENT_CHILDREN_CHANGED, opcodes.EVENT_DELETED):
             self._watches[session].discard((event.path, "children"))
 
-    # --- what the student sees
+    # --- the excerpt for the sequence diagram
 
     def begin_excerpt(self, victim: str = "") -> None:
-        """Let the excerpt begin here, or with the last steps of the program that a fault is about to hit."""
+        """Start the excerpt at the next step or, if `victim` is given, at the last few steps of that program."""
         own = [index for index, step in enumerate(self.steps) if step.sender == victim][-STEPS_BEFORE_FAULT:]
         self._excerpt_start = own[0] if own else len(self.steps)
 
     def excerpt(self, steps_max: int, programs: Collection[str] = ()) -> list[Message]:
-        """Return the steps that led to the verdict, about `steps_max` at most, of these programs or of all.
+        """Return about `steps_max` steps that led to the verdict, restricted to `programs` if any are given.
 
-        A program that loops would fill the diagram, so a step is left out once it has been shown twice since the last
-        fault. If there are still too many, other programs' steps before the fault are left out, and then the middle.
+        A program that loops would fill the diagram, so a step is shown at most twice between two faults. If there are
+        still too many steps, those of other programs before the fault are dropped, and then those in the middle.
         """
         others = self.calls.keys() - programs if programs else set()
         shown: list[Message] = []

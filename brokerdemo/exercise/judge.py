@@ -1,8 +1,8 @@
-"""Sets an exercise up, runs its check, and proves that the check can tell right answers from wrong ones.
+"""Sets up an exercise, runs its check on an answer, and tests that the check tells right answers from wrong ones.
 
-`check.py` of an exercise has `async def check(trial)`, which raises `Failed` or returns values for the sentence of the
-verdict `passed`. With `CLUSTER = UpOptions(...)` the student works on a cluster that stays, and `async def
-set_up(cluster)` may break something in it.
+An exercise's `check.py` defines `async def check(trial)`, which raises `Failed` or returns the values for the sentence
+of the verdict `passed`. If it defines `CLUSTER = UpOptions(...)`, the student works on a cluster that keeps running
+between commands, and an optional `async def set_up(cluster)` may inject faults into it.
 """
 
 import os
@@ -37,35 +37,35 @@ STEPS_ON_PAGE = 201
 
 @dataclass(frozen=True)
 class Trial:
-    """One check of one answer. The seed decides what is broken, and in which order."""
+    """The context of one check of one answer. The seed determines the faults and their order."""
 
     exercise: Exercise
     seed: int
     file: Path
-    """The student's program; the commands of one who works in the shell are no part of a check."""
+    """The student's program. Unused in exercises that are solved in the shell, where the check inspects the cluster."""
     output: Path
-    """Where its output goes."""
+    """The file that receives the output of the student's program."""
     cluster: Cluster = field(repr=False)
-    """The cluster that the student works on; without one, none of its methods works."""
+    """The cluster that the student works on. Its methods fail if the exercise has no cluster."""
     rng: random.Random = field(repr=False)
     report: Callable[[str], None] = field(repr=False, default=lambda _text: None)
-    """Shows the progress of a long check."""
+    """A callback that shows the progress of a long check."""
     history: History = field(repr=False, default_factory=History)
     advice: dict[str, str] = field(default_factory=dict)
-    """Sentences about likely mistakes, by kind. They follow the verdict if the check fails."""
+    """Hints about likely mistakes, by kind. They are appended to the verdict if the check fails."""
 
 
 @dataclass(frozen=True)
 class Verdict:
-    """What a check has found."""
+    """The result of a check: the name of the verdict, and the sentence that explains it to the student."""
 
     name: str
     sentence: str
     seed: int
     steps: Sequence[Message] = ()
-    """The few steps that led to a failure."""
+    """The steps that led to a failure, for the diagram in the terminal."""
     more_steps: Sequence[Message] = ()
-    """A longer excerpt of the history, for a page."""
+    """A longer excerpt of the same history, for the HTML report."""
 
     @property
     def passed(self) -> bool:
@@ -91,7 +91,7 @@ def cluster_of(exercise: Exercise) -> UpOptions | None:
 
 
 def set_up(exercise: Exercise, seed: int, cluster: str) -> None:
-    """Bring a cluster that has just started into the state that the exercise begins with."""
+    """Run the exercise's `set_up` function, if it has one, on a newly started cluster."""
     module = _check_module(exercise)
     if hasattr(module, "set_up"):
         trio.run(module.set_up, _connected(cluster, random.Random(seed)))
@@ -106,7 +106,7 @@ def check(
     cluster: str = "",
     report: Callable[[str], None] = lambda _text: None,
 ) -> Verdict:
-    """Judge an answer: the program in `file`, or what the student did with the cluster."""
+    """Run the exercise's check on the program in `file` or on the student's cluster, and return the verdict."""
     rng = random.Random(seed)
     connected = _connected(cluster or cluster_name(exercise), rng)
     trial = Trial(exercise, seed, file.absolute(), output, connected, rng, report)
@@ -141,7 +141,7 @@ def _connected(cluster: str, rng: random.Random) -> Cluster:
 
 
 def _first(error: BaseException) -> BaseException:
-    """The first exception in a group, or `error` itself; a verdict comes before all others."""
+    """Return the first leaf exception of a group, preferring a `Failed`, or `error` itself if it is not a group."""
     errors = leaves(error)
     return next((leaf for leaf in errors if isinstance(leaf, Failed)), errors[0])
 
@@ -150,9 +150,9 @@ def _first(error: BaseException) -> BaseException:
 
 
 def submissions(folder: Path, file: Path) -> dict[str, Path | None]:
-    """Return the answer of each student in a folder, by name; None for a student who has not submitted `file`.
+    """Return the submitted file of each student in `folder`, by name, or None for a student who lacks `file`.
 
-    A student is a subfolder with `file` somewhere in it, or a single file with the same suffix.
+    A submission is a subfolder that contains `file` at any depth, or a single file with the same suffix.
     """
     answers: dict[str, Path | None] = {}
     for entry in sorted(folder.iterdir()):
@@ -165,16 +165,16 @@ def submissions(folder: Path, file: Path) -> dict[str, Path | None]:
     return answers
 
 
-# --- proving an exercise
+# --- testing the check of an exercise
 
 
 @dataclass(frozen=True)
 class Proof:
-    """One answer that comes with an exercise, and whether the check said what it must."""
+    """The verdict on one of an exercise's sample answers, and the verdicts that were expected."""
 
     answer: str
     expected: tuple[str, ...]
-    """Verdicts that are right; the start file may fail for any reason."""
+    """The acceptable verdicts. Empty for the template file, which may fail for any reason."""
     verdict: Verdict
 
     @property
@@ -183,7 +183,7 @@ class Proof:
 
 
 def prove(exercise: Exercise, seeds: range, output: Path) -> Iterator[Proof]:
-    """Judge the start file, each wrong answer, each other right answer and the solution with each seed.
+    """Check the template, each wrong answer, each alternative right answer and the solution, with each seed.
 
     The first line of a wrong answer names its verdict, or several if the seed decides: `# sold_twice: why it is wrong`.
     """
@@ -202,7 +202,7 @@ def prove(exercise: Exercise, seeds: range, output: Path) -> Iterator[Proof]:
 
 @contextmanager
 def _prepared(exercise: Exercise, seed: int, answer: Path, output: Path) -> Iterator[str]:
-    """A cluster of its own if the exercise needs one, on which the commands of `answer` were typed."""
+    """Start a cluster if the exercise needs one, run the commands in `answer` on it, and yield its name or ""."""
     options = cluster_of(exercise)
     if options is None:
         yield ""

@@ -1,4 +1,4 @@
-"""The small part of Markdown that exercises use: paragraphs, lists, code and emphasis, for a terminal or a page.
+"""Renders the subset of Markdown that exercises use (paragraphs, lists, code, emphasis) as text or as HTML.
 
 It is deliberately stricter than CommonMark about emphasis, because questions contain arithmetic such as `2*3*4`.
 """
@@ -13,13 +13,13 @@ from typing import Literal
 _FENCE = re.compile(r" {0,3}(```|~~~)")
 _MARKER = re.compile(r" {0,3}([-*+]|\d+[.)]|[a-z]\.)\s+")
 _INTERRUPTS = re.compile(r"[-*+]|1[.)]")
-"""The markers that begin a list inside a paragraph. Any other, such as `8.`, is the end of a sentence there."""
+"""The list markers that can interrupt a paragraph. Other markers, such as `8.`, are read as the end of a sentence."""
 _INLINE = re.compile(r"`([^`]+)`|(?<![\w*)])(\*\*?)(?=[^\s*])([^*]*[^\s*])\2(?![\w*(])")
 
 
 @dataclass
 class Block:
-    """A paragraph, an item of a list with its `marker`, or lines of code."""
+    """A paragraph, a list item with its `marker`, or a code block."""
 
     kind: Literal["paragraph", "item", "code"]
     text: str
@@ -28,7 +28,7 @@ class Block:
 
 
 def lines_of(markdown: str) -> Iterator[tuple[str, bool]]:
-    """Yield each line, and whether it is fenced code. The fences themselves become empty lines."""
+    """Yield each line, and whether it is inside a code fence. The fences themselves become empty lines."""
     fence = ""
     for line in markdown.expandtabs(4).split("\n"):
         if (match := _FENCE.match(line)) and fence in ("", match[1]):
@@ -56,7 +56,7 @@ def blocks(markdown: str) -> list[Block]:
         elif marker and (blank_lines or last.kind != "paragraph" or _INTERRUPTS.fullmatch(marker[1])):
             indent = len(line) - len(line.lstrip())
             if last.kind == "item" and not blank_lines and indent > last.indent and marker[1].endswith("."):
-                last.text += " " + line.strip()  # an item's next line that begins with the end of a sentence
+                last.text += " " + line.strip()  # a continuation line that only looks like a marker, such as "8."
             else:
                 result.append(Block("item", line[marker.end() :], marker[1], indent))
         elif blank_lines or last.kind == "code":
@@ -68,7 +68,7 @@ def blocks(markdown: str) -> list[Block]:
 
 
 def wrapped(markdown: str, width: int) -> Iterator[str]:
-    """Yield the lines of a text for a terminal. Code keeps its lines; paragraphs and items are filled."""
+    """Yield the lines of a text for a terminal. Paragraphs and list items are wrapped; code is not."""
     previous = None
     for block in blocks(markdown):
         if previous and not previous == block.kind == "item":
@@ -92,7 +92,7 @@ def to_html(text: list[Block]) -> str:
 
 
 def inline_html(text: str) -> str:
-    """Return one line as HTML, with its code spans and its emphasis."""
+    """Convert one line of Markdown, with code spans and emphasis, to HTML."""
 
     def element(match: re.Match[str]) -> str:
         if match[1]:

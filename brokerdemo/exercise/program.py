@@ -1,10 +1,10 @@
-"""One process that runs a student's program, as if on a host of its own: it has its own clock and its own folder.
+"""The process that runs a student's program. It simulates a separate host, with its own clock and directory.
 
-It gets the student's file, the `check.py` of the exercise, and a socket to the check. It calls `call(function, zk,
-ask)` of `check.py` in a loop with the student's function, and the check answers each `ask("verb", ...)`. That call
-blocks the process, so a process that is paused during it resumes at exactly this point.
+Its arguments are the student's file, the exercise's `check.py`, and a socket to the check. It calls `call(function, zk,
+ask)` of `check.py` in a loop with the student's function, and the check answers each `ask("verb", ...)`. `ask` blocks
+the process, so a process that is paused during it resumes at exactly that point.
 
-* An uncaught error of the coordination service ends the session, and the next call gets a new one.
+* An uncaught error of the coordination service closes the session, and the next call gets a new one.
 * Any other error is reported to the check, and ends the process.
 * On SIGUSR1 the process reports its position in the student's file, even from an endless loop.
 """
@@ -44,7 +44,7 @@ ERROR_CHARACTERS_MAX = 300
 
 
 class Ask:
-    """The connection to the check. Call it to ask a question."""
+    """The process's connection to the check. Calling it sends a request and blocks until the check answers."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
@@ -58,7 +58,7 @@ class Ask:
         except OSError:
             line = b""
         if not line:
-            os._exit(0)  # the check is over
+            os._exit(0)  # the check has finished
         answer, error = json.loads(line)
         if error:
             raise ValueError(error)
@@ -70,7 +70,7 @@ class Ask:
 
 
 def load(path: Path) -> ModuleType:
-    """Import a file under its own name, whatever the name of another module."""
+    """Import a file as the module `exercise_<stem>`, so that it cannot shadow another module."""
     spec = importlib.util.spec_from_file_location(f"exercise_{path.stem}", path)
     assert spec is not None
     assert spec.loader is not None
@@ -80,7 +80,7 @@ def load(path: Path) -> ModuleType:
 
 
 def other_clocks(ahead_s: float) -> ModuleType:
-    """The module `time` of another host. No clock tells in which order two hosts did something."""
+    """Return a copy of the module `time` whose clocks are `ahead_s` seconds ahead, as on another host."""
     clocks = ModuleType("time")
     vars(clocks).update(vars(time))
     for name in ("time", "monotonic", "perf_counter"):
@@ -94,7 +94,7 @@ def _ahead(clock: Callable[[], float], by: float) -> float:
 
 
 def load_with(clocks: ModuleType, file: Path) -> ModuleType:
-    """Import the student's file so that it sees these clocks. The libraries keep the real ones."""
+    """Import the student's file with `clocks` as its module `time`. Libraries keep the real module."""
 
     class Datetime(datetime.datetime):
         @classmethod
@@ -110,7 +110,7 @@ def load_with(clocks: ModuleType, file: Path) -> ModuleType:
 
 
 def function_of(program: ModuleType, name: str, *, is_async: bool = True) -> Callable[..., Any]:
-    """Return the student's function. Raise `Unfinished` if the file has none of this name."""
+    """Return the student's function called `name`. Raise `Unfinished` if the file does not define it."""
     found = getattr(program, name, None)
     if found is None:
         raise Unfinished(f"{os.path.basename(str(program.__file__))} has no function `{name}`")
@@ -127,7 +127,7 @@ def function_of(program: ModuleType, name: str, *, is_async: bool = True) -> Cal
 
 
 class Unfinished(Exception):
-    """A file lacks what the task asks for."""
+    """The student's file lacks the function that the task requires, or does not define it with `async def`."""
 
 
 async def run(function: Callable[..., Any], check: ModuleType, hosts: str, ask: Ask, file: str) -> None:
@@ -138,7 +138,7 @@ async def run(function: Callable[..., Any], check: ModuleType, hosts: str, ask: 
                     await check.call(function, zk, ask)
                     await trio.lowlevel.checkpoint()
         except* coordination.CoordinationError as errors:
-            if errors.subgroup(coordination.SessionExpiredError) is None:  # the referee causes that one
+            if errors.subgroup(coordination.SessionExpiredError) is None:  # the referee expires sessions on purpose
                 advice = f"Your program did not catch {describe(errors, file)}, and was restarted with a new session."
                 ask.notify("advice", "uncaught", advice)
 
@@ -166,7 +166,7 @@ _ADVICE = {
     r"can't be used in 'await'|can't be awaited": "This is an ordinary call: remove the `await` before it.",
     r"'await' outside|'async (with|for)' outside": "A function that uses `await` has to begin with `async def`.",
 }
-"""Advice for beginners, by a pattern in the message of an error."""
+"""Advice for beginners, keyed by a regular expression that matches an error message."""
 
 
 def report_missing_awaits(ask: Ask, file: str) -> None:
@@ -183,7 +183,7 @@ def report_missing_awaits(ask: Ask, file: str) -> None:
 
 
 def _waiting_lines(file: str) -> Iterator[int]:
-    """Yield, for each task that waits in `file`, the innermost line."""
+    """Yield the innermost line in `file` of each trio task that is suspended there."""
     with suppress(RuntimeError):  # trio is not running yet
         tasks = [trio.lowlevel.current_root_task()]
         while tasks and (task := tasks.pop()):
@@ -192,7 +192,7 @@ def _waiting_lines(file: str) -> Iterator[int]:
 
 
 def report_position(ask: Ask, file: str) -> None:
-    """On SIGUSR1, tell the check at which line of `file` this process is, or 0 if it is at none or at several."""
+    """Install a SIGUSR1 handler that reports the current line in `file` to the check, or 0 if it is not unique."""
 
     def notify(signum: int, frame: FrameType | None) -> None:
         running = [line for at, line in traceback.walk_stack(frame) if at.f_code.co_filename == file][:1]

@@ -1,7 +1,7 @@
-"""`progress.ndjson` in the student's folder: predictions, hints and verdicts. Nothing is sent anywhere.
+"""The file `progress.ndjson`, which records a student's predictions, hints and verdicts. It is never uploaded.
 
-A line has `at`, `exercise` and `did`: `began` (`seed`), `predicted` (`choice`, `right`), `hinted`, `checked`
-(`verdict`, `seed`) or `solution`.
+Each line is a JSON object with `at`, `exercise` and `did`. `did` is `began` (with `seed`), `predicted` (with `choice`
+and `right`), `hinted`, `checked` (with `verdict` and `seed`) or `solution`.
 """
 
 import json
@@ -24,7 +24,7 @@ _FIELDS: dict[str, dict[str, type]] = {"predicted": {"choice": str, "right": int
 
 @dataclass(frozen=True)
 class Done:
-    """What one student did with one exercise."""
+    """The entries of one student's progress file for one exercise."""
 
     lines: Sequence[Mapping[str, Any]]
 
@@ -45,7 +45,7 @@ class Done:
 
     @property
     def failures(self) -> list[str]:
-        """The verdicts before the first pass."""
+        """The verdicts of the failed checks before the first one that passed."""
         return self.verdicts[: self.verdicts.index(PASSED)] if self.passed else self.verdicts
 
     @property
@@ -69,7 +69,7 @@ class Progress:
         try:
             text = read_text(file) if file.exists() or file != FILE else ""
             for number, line in enumerate(text.split("\n"), 1):
-                # Earlier releases appended to a last line that had no line end.
+                # Earlier releases could append an entry to a last line that lacked its newline.
                 entries = re.split(r'(?<=\})(?=\{"at")', line) if line.strip() else []
                 self._lines += [_entry(entry, file, number) for entry in entries]
         except TextFileError as error:
@@ -77,7 +77,7 @@ class Progress:
             raise ClusterError(Code.USAGE, f"{file} is not a progress file", str(error), do) from None
 
     def names(self) -> list[str]:
-        """The exercises that were begun, the last one at the end."""
+        """Return the names of the exercises that the student has started, the most recently used one last."""
         return list(dict.fromkeys(line["exercise"] for line in reversed(self._lines)))[::-1]
 
     def of(self, exercise: str) -> Done:
@@ -94,7 +94,7 @@ class Progress:
 
 
 def _entry(text: str, file: Path, number: int) -> Mapping[str, Any]:
-    """Parse one line, and check the fields that the commands read."""
+    """Parse one entry of the progress file, and validate the fields that the commands read."""
     entry = parse_json(text, file, line=number)
     if not isinstance(entry, dict):
         raise TextFileError(file, "not a JSON object", number)
@@ -105,10 +105,10 @@ def _entry(text: str, file: Path, number: int) -> Mapping[str, Any]:
 
 
 def class_report(students: Sequence[Progress]) -> Iterator[tuple[str, int, int, str, str, str]]:
-    """Yield a row for each exercise that somebody has begun.
+    """Yield a row for each exercise that at least one student has started.
 
-    Its columns are the name, how many have begun and passed, the failed checks per student, the most frequent reason
-    for them, and the most frequent wrong prediction.
+    The columns are the exercise, the number of students who started it, the number who passed, the failed checks per
+    student, the most frequent failing verdict, and the most frequent wrong prediction.
     """
     for name in sorted({name for student in students for name in student.names()}):
         done = [student.of(name) for student in students if name in student.names()]

@@ -1,7 +1,7 @@
-"""A proxy between the student's programs and the coordination server. It records the history, and forces the schedule.
+"""A proxy between the student's programs and the coordination server, which records and reorders their requests.
 
-A race that happens once in a thousand runs must happen in every check. So a check can hold back the requests of one
-program until another one has had its turn, act just before a request, and lose a request or its reply.
+A race that occurs once in a thousand runs must occur in every check. So a check can hold back one program's requests
+until another has had its turn, act just before a request, and drop a request or its reply.
 """
 
 import math
@@ -24,11 +24,11 @@ Hook = Callable[[Call], Awaitable[None]]
 
 
 class Lose(Exception):
-    """Raised by a hook: the request or reply is lost, and the connection with it."""
+    """Raised by a hook to drop the request or reply, and to close the connection."""
 
 
 class Proxy:
-    """Gives each program an address of its own, so that every connection is known to be that program's."""
+    """Listens on a separate port for each program, so that each connection can be attributed to its program."""
 
     def __init__(self, server: str, history: History, nursery: trio.Nursery, on_change: Callable[[], None]) -> None:
         self.history = history
@@ -46,7 +46,7 @@ class Proxy:
         self._holds_changed = trio.Event()
 
     def address_for(self, program: str) -> str:
-        """Return the connect string of a program."""
+        """Return the connect string for a program. The first call starts its listener."""
         if program not in self._addresses:
             listening = socket.create_server(("127.0.0.1", 0))
             self._addresses[program] = f"127.0.0.1:{listening.getsockname()[1]}"
@@ -84,7 +84,7 @@ class Proxy:
 
 
 class _Connection:
-    """One connection of a program, and the one to the server that belongs to it."""
+    """One connection from a program, paired with the proxy's connection to the server."""
 
     def __init__(self, proxy: Proxy, program: str, client: trio.SocketStream, server: trio.SocketStream) -> None:
         self._proxy = proxy
@@ -95,7 +95,7 @@ class _Connection:
         self._sending = trio.Lock()
         self._session = 0
         self._unanswered: dict[int, tuple[Call, int]] = {}
-        """The call and its opcode, by xid."""
+        """The call and opcode of each request in flight, by xid."""
 
     async def run(self) -> None:
         """Forward in both directions until either side closes, which raises EOFError."""
@@ -106,7 +106,7 @@ class _Connection:
             await self._send(await anext(requests := _Frames(self._client)))  # the ConnectRequest
             async for request in requests:
                 if INT_INT.unpack_from(request)[0] == opcodes.XID_PING:
-                    await self._send(request)  # pings overtake, so that a program that is held keeps its session
+                    await self._send(request)  # pings bypass the queue, so that a held program keeps its session
                 else:
                     waiting.send_nowait(request)
 
@@ -151,7 +151,7 @@ class _Connection:
 
 
 class _Frames:
-    """The frames that arrive on a stream, without their lengths. Raises EOFError at the end of the stream."""
+    """Iterates over the frames of a stream, without their length prefixes. Raises EOFError when the stream ends."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream

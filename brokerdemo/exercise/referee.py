@@ -1,10 +1,10 @@
-"""The referee: runs a student's program in processes, answers their questions, and pauses or kills them.
+"""The referee: runs a student's program in several processes, answers their requests, and pauses or kills them.
 
-A program can survive random faults by luck. The referee knows what each process is doing, because every step that
-counts is a question to the check or a request through the proxy, so it can choose the worst moment.
+A program can survive random faults by chance. The referee knows what each process is doing, because every relevant step
+is a request to the check or passes through the proxy, so it can inject a fault at the worst moment.
 
-No verdict depends on the load of the machine. Sessions are long, and the referee expires a victim's session itself. Its
-time limits count only the time in which the processes get to run.
+Verdicts do not depend on the load of the machine. Session timeouts are long, and the referee expires a victim's session
+itself. Its time limits count only the time in which the processes get to run.
 """
 
 import json
@@ -28,18 +28,18 @@ from coordination.testing.process import Process
 from coordination.testing.server import serve
 
 WITHIN_S = 10
-"""After this time a program counts as stuck."""
+"""A program that makes no progress for this long counts as stuck."""
 EXPIRING_TIMEOUT_MAX_MS = 10_000
-"""A session with a longer timeout outlives a fault, as it would outlive the patience of users."""
+"""The referee does not expire a session with a longer timeout, because users would not wait that long."""
 TICK_S = 0.25
 SILENT_S = 2
-"""A process that has sent nothing for this long is not merely in the middle of a loop."""
+"""A process must have sent nothing for this long before its current line is reported as the place where it is stuck."""
 POSITION_WITHIN_S = 1
 CLOCKS_DIFFER_S = 600
 
 
 class Position(NamedTuple):
-    """Where a process is in the student's file. `line` is 0 if there is no such line, or if there are several."""
+    """A process's current line in the student's file. `line` is 0 if there is no such line, or if there are several."""
 
     line: int
     code: str
@@ -48,10 +48,11 @@ class Position(NamedTuple):
 
 
 class Programs:
-    """The processes of a check, by name.
+    """The processes that run the student's program during a check, by name.
 
-    `world` has a method for each question of a process: `async def buy(self, name, *args)`. Its optional `SHOWN` maps
-    the questions that belong in the diagram to their texts, such as `{"buy": "buy {0} items"}`.
+    `world` simulates their environment. It has a method for each request that a process can send with `ask`, such as
+    `async def buy(self, name, *args)`. Its optional `SHOWN` maps the requests that appear in the sequence diagram to
+    their labels, such as `{"buy": "buy {0} items"}`.
     """
 
     def __init__(self, trial: Trial, world: object, hosts: str, folder: Path, nursery: trio.Nursery) -> None:
@@ -71,9 +72,9 @@ class Programs:
         self._questions = Counter[str]()
         self._positions: dict[str, Position] = {}
         self._active_at_s: dict[str, tuple[int, float]] = {}
-        """How many requests and questions each process had made, and when that number last changed."""
+        """For each process, the number of requests to the server and the check, and when that number last changed."""
 
-    # --- starting, and faults
+    # --- starting processes and injecting faults
 
     def start(self, name: str, hosts: str = "") -> None:
         """Start a process, or restart it after a kill. Its clock is ahead of the clocks of all earlier processes."""
@@ -97,10 +98,10 @@ class Programs:
         self._nursery.start_soon(self._serve, name, process, trio.SocketStream(trio.socket.from_stdlib_socket(here)))
 
     async def start_with_newest_ahead(self, names: Sequence[str], has_begun: Callable[[], object]) -> None:
-        """Start processes, and hold back all but the last one until `has_begun()`.
+        """Start processes, and hold back the requests of all but the last one until `has_begun()` is true.
 
-        The last one has the highest session id, the highest process id and the latest clock. None of these orders the
-        owners of a lock, and the next owner proves it.
+        The last process has the highest session id, the highest process id and the latest clock, and gets the lock
+        first. This exposes a program that uses one of those values as its fencing token.
         """
         *others, newest = names
         for name in others:
@@ -157,10 +158,10 @@ class Programs:
             raise Failed(verdict, **values, also=self.where_stuck())
 
     async def wait(self, holds: Callable[[], object], seconds: float) -> bool:
-        """Wait until `holds()` is true, for at most `seconds`, and return whether it is.
+        """Wait until `holds()` is true, for at most `seconds`, and return its final value.
 
-        The time that Python takes to start does not count. After each tick every process has to report its position,
-        so the limit stretches on a machine that is too busy to run them.
+        The start-up time of the processes does not count. After each tick the referee waits for every process to report
+        its position, so the limit stretches on a machine that is too busy to run them.
         """
         await self._wait_for(lambda: not self._starting - self._paused or holds())
         for tick in range(round(seconds / TICK_S)):
@@ -173,9 +174,9 @@ class Programs:
         return bool(holds())
 
     async def polling(self, seconds: float) -> Counter[str]:
-        """Leave the processes alone, and return how many requests each program sends although nothing happens.
+        """Return how many requests each program sends during `seconds` in which nothing changes.
 
-        A program may still be finishing its work in the first period, so the result is that of a second one.
+        A program may still be finishing its work, so if there are any requests, a second period is measured instead.
         """
         for _ in range(2):
             before = self._requests()
@@ -188,7 +189,7 @@ class Programs:
         return Counter({name: len(calls) for name, calls in self.history.calls.items()})
 
     async def metric(self, name: str) -> int:
-        """Return a metric of the coordination server, by its name in the four letter word `mntr`."""
+        """Return the metric `zk_<name>` from the coordination server's four letter word `mntr`."""
         host, _, port = self.hosts.rpartition(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
             await stream.send_all(b"mntr")
@@ -215,9 +216,9 @@ class Programs:
             await self._wait_for(lambda: (running & self._processes.keys()) - self._paused <= self._positions.keys())
 
     def where_stuck(self) -> str:
-        """Return a sentence with the line at which the program is stuck, or nothing if no line is certainly to blame.
+        """Return a sentence that names the line at which the program is stuck, or "" if that line is not certain.
 
-        A line is blamed if a process executes it without ever getting to a request, or if all processes wait at it.
+        A line is named if a process keeps executing it without sending a request, or if all processes wait at it.
         """
         since_s = trio.current_time() - min(SILENT_S, WITHIN_S / 2)
         silent = [position for name, position in self._positions.items() if self._active_at_s[name][1] <= since_s]
@@ -226,11 +227,11 @@ class Programs:
             stuck = silent
         return f" Your program is stuck at line {stuck[0].line}: {stuck[0].code}" if stuck and stuck[0].line else ""
 
-    # --- the questions of a process
+    # --- requests from a process to the check
 
     async def _serve(self, name: str, process: Process, stream: trio.SocketStream) -> None:
         buffer = b""
-        with suppress(trio.BrokenResourceError):  # it was killed
+        with suppress(trio.BrokenResourceError):  # the process was killed
             async with stream:
                 while data := await stream.receive_some():
                     *lines, buffer = (buffer + data).split(b"\n")
@@ -243,7 +244,7 @@ class Programs:
             raise Failed("ended")
 
     async def _answer(self, name: str, verb: str, *args: Any) -> tuple[object, str] | None:
-        """Return the answer to a question and an error text, or None if the process expects no answer."""
+        """Handle one request from a process. Return the answer and an error text, or None if it expects no answer."""
         if verb == "started":
             self._starting.discard(name)
         elif verb == "position":
@@ -268,7 +269,7 @@ class Programs:
 
 @asynccontextmanager
 async def running(trial: Trial, names: Iterable[str], world: object) -> AsyncIterator[Programs]:
-    """Start a coordination server and a process for each name, and end all of them after the block."""
+    """Start a coordination server and one process for each name, and stop all of them after the block."""
     with serve(options=["--4lw", "mntr"]) as server, tempfile.TemporaryDirectory(prefix="exercise-") as folder:
         async with trio.open_nursery() as nursery:
             programs = Programs(trial, world, server.connect, Path(folder), nursery)

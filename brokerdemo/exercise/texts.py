@@ -1,4 +1,4 @@
-"""Finds the exercises, reads their texts, and makes the sheet with their questions.
+"""Finds the exercises, parses their texts, and generates the question sheet.
 
 `exercise.md` has a title and the sections Question, Task, Hints, Verdicts and Explanation. A question ends with a list
 of answers, with `- [x]` before the right one. A verdict is `- name: sentence`; the check fills in each `{value}` in it.
@@ -31,7 +31,7 @@ def read(path: Path) -> str:
 
 
 class Choice(NamedTuple):
-    """One answer to the question of an exercise."""
+    """One possible answer to the multiple-choice question of an exercise."""
 
     text: str
     is_right: bool
@@ -39,7 +39,7 @@ class Choice(NamedTuple):
 
 @dataclass(frozen=True)
 class Exercise:
-    """A folder like `07_lock`."""
+    """An exercise, read from a folder such as `exercises/07_lock`."""
 
     directory: Path
 
@@ -53,17 +53,17 @@ class Exercise:
 
     @property
     def start(self) -> Path | None:
-        """The file that a student begins with. Exercises that are solved in the shell have none."""
+        """The template file that a student starts from, or None for an exercise that is solved in the shell."""
         return next(self.directory.glob("start.*"), None)
 
     @property
     def file(self) -> Path | None:
-        """The student's copy of it, in the current folder."""
+        """The path of the student's copy of the template, relative to the current directory, such as `lock.py`."""
         return Path(self.name.partition("_")[2]).with_suffix(self.start.suffix) if self.start else None
 
     @property
     def solution(self) -> Path:
-        """A program, or the commands to type."""
+        """The file with the model solution: a program or a list of commands."""
         for path in self.directory.glob("solution.*"):
             return path
         raise self.error("there is no solution.py, solution.sh or solution.txt", "")
@@ -74,7 +74,7 @@ class Exercise:
 
     @property
     def right(self) -> list[Path]:
-        """Right answers that differ from the solution."""
+        """The files with correct answers other than the model solution."""
         return sorted(self.directory.glob("right/*.*"))
 
     def error(self, reason: str, file: str = "exercise.md") -> ClusterError:
@@ -84,7 +84,7 @@ class Exercise:
 
     @cached_property
     def _sections(self) -> dict[str, str]:
-        """The text below each heading, by the heading in lower case. The title has the heading ''."""
+        """The text of each section, keyed by its heading in lower case. The title is under the key ''."""
         sections, heading = {"": ""}, ""
         for line, is_fenced in lines_of(read(self.directory / "exercise.md")):
             if not is_fenced and (match := re.fullmatch(r"##(?!#)\s*(.*?)[\s:#]*", line)):
@@ -104,13 +104,13 @@ class Exercise:
 
     @property
     def question(self) -> str:
-        """The question without its answers."""
+        """The text of the question, without the list of possible answers."""
         first_choice = r"^ {0,3}(?:[-*+]|\w+[.)])\s+\[\s*[xX]?\s*\]"
         return re.split(first_choice, self.text("Question"), maxsplit=1, flags=re.MULTILINE)[0].strip("\n")
 
     @property
     def choices(self) -> list[Choice]:
-        """The answers to the question. Raises `ClusterError` unless one of them is marked as right."""
+        """The possible answers to the question. Raises `ClusterError` unless one is marked as right."""
         matches = (_CHOICE.fullmatch(item.text) for item in self._items("Question"))
         choices = [Choice(" ".join(match[2].split()), bool(match[1])) for match in matches if match]
         if not any(choice.is_right for choice in choices):
@@ -131,7 +131,7 @@ class Exercise:
         return hints
 
     def verdict(self, name: str, /, **values: object) -> str:
-        """Return the sentence of a verdict with its values. Raise `ClusterError` if the exercise lacks it."""
+        """Return the sentence of a verdict with `values` filled in. Raise `ClusterError` if the exercise lacks it."""
         items = (item.text.partition(":") for item in self._items("Verdicts"))
         sentences = COMMON | {key.strip("`* "): " ".join(text.split()) for key, _, text in items}
         if name not in sentences:
@@ -156,9 +156,9 @@ COMMON = {
 
 
 class Failed(Exception):
-    """An answer is wrong. `verdict` names the sentence that says what was seen, and `values` fill it in.
+    """Raised by a check for a wrong answer. `verdict` names a sentence in `exercise.md`, and `values` fill it in.
 
-    `also` follows the sentence. If `involved` names programs, the diagram shows only these.
+    `also` is appended to the sentence. If `involved` names programs, the sequence diagram shows only their steps.
     """
 
     def __init__(self, verdict: str, *, also: str = "", involved: Collection[str] = (), **values: object) -> None:
@@ -170,7 +170,7 @@ class Failed(Exception):
 
 
 def exercises() -> list[Exercise]:
-    """Return all exercises by number. A folder in ./exercises replaces the built-in one of the same name."""
+    """Return all exercises, sorted by number. A folder in ./exercises overrides a built-in one of the same name."""
     room = Path(__file__).resolve().parent
     found: dict[str, Exercise] = {}
     for place in (Path.cwd() / "exercises", room.parent.parent / "exercises", room / "exercises"):
@@ -187,7 +187,7 @@ def find(word: str) -> Exercise:
     raise ClusterError(Code.NOT_FOUND, f"there is no exercise {word!r}", "", "brokerdemo exercise")
 
 
-# --- the questions of all exercises as one HTML page: slides on a screen, and a sheet to fill in on paper
+# --- the question sheet: one HTML page that works as slides on a screen and as a form on paper
 
 _PAGE = """<!doctype html>
 <html lang="en">

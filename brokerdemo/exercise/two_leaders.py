@@ -1,6 +1,6 @@
 """An experiment for a lecture: a client writes while the leader of its partition is cut off and replaced.
 
-Without the fence (`up --unsafe no-fence`) the old leader keeps acknowledging records that the new one never gets.
+Without fencing (`up --unsafe no-fence`) the old leader keeps acknowledging records that the new leader never gets.
 """
 
 import itertools
@@ -29,7 +29,10 @@ class Count(NamedTuple):
 
 
 def run(place: StateDir, acks: str, report: Callable[[str], None]) -> Count:
-    """Write to demo/0 during the fault, then read it back and count the lost records. Raises `ClusterError`."""
+    """Write to demo/0 while its leader is cut off, then read it back and count the lost records.
+
+    Raise `ClusterError` if the cluster is not healthy or confluent-kafka is not installed.
+    """
     cluster = Cluster(AsyncControlClient(place.socket_path), rng=random.Random())
     try:
         return trio.run(_run, cluster, "demo", acks, report)
@@ -73,10 +76,10 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
         async with cluster.cut(f"leader:{topic}/0", "coordination"):
             report(f"Broker {old} leads {topic}/0, and is cut off from the coordination service.")
             await cluster.until(lambda view: view.leader(topic, 0) not in (old, None), within=f"{WITHIN_S}s")
-            report(f"Broker {cluster.view.leader(topic, 0)} is the new leader. Broker {old} has not been told.")
+            report(f"Broker {cluster.view.leader(topic, 0)} is the new leader. Broker {old} does not know it.")
             await trio.sleep(TWO_LEADERS_S)
         nursery.cancel_scope.cancel()
-    report(f"The link is healed. Broker {old} becomes a follower, and drops what the new leader lacks.")
+    report(f"The link is healed. Broker {old} becomes a follower, and truncates its diverging records.")
     await cluster.steady(within=f"{WITHIN_S}s")
     producer.flush(WITHIN_S)
     return Count(len(acknowledged), len(acknowledged - _read(settings, topic)))

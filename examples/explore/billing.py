@@ -17,7 +17,7 @@ def delivered(error, _record):
 
 
 def commit():
-    with suppress(KafkaException):  # after a rebalance the orders come again
+    with suppress(KafkaException):  # after a rebalance the orders are delivered again
         consumer.commit(asynchronous=False)
 
 

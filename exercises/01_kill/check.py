@@ -1,4 +1,4 @@
-"""The student kills a leader in a cluster that needs the session timeout. The check repeats it with proof of death."""
+"""Checks that the student has killed a leader, and compares the outage with and without death certificates."""
 
 import os
 from dataclasses import replace

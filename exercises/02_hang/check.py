@@ -1,4 +1,4 @@
-"""Every broker is paused for a moment, as on a busy machine. Then a leader hangs until it is noticed."""
+"""Tests the student's session timeout: every broker must survive a short pause, and a hung leader must be detected."""
 
 from typing import Any
 
@@ -27,7 +27,7 @@ async def check(trial: Trial) -> dict[str, Any]:
         await cluster.event("fault_healed", fault=fault.id)
     if lost := [event for event in await cluster.events(since=begin) if event["event"] == "broker_lost"]:
         raise Failed("too_short", broker=lost[0]["broker"], busy_ms=BUSY_MS, timeout_ms=timeout_ms)
-    if (silent_ms := BUSY_MS + timeout_ms // 3) > timeout_ms:  # it has survived by luck
+    if (silent_ms := BUSY_MS + timeout_ms // 3) > timeout_ms:  # the brokers survived only by chance
         raise Failed("too_close", timeout_ms=timeout_ms, busy_ms=BUSY_MS, silent_ms=silent_ms)
     trial.report("a leader hangs")
     async with cluster.paused("leader:demo/0") as fault:

@@ -1,2 +1,2 @@
-# Longer than a busy machine keeps a process waiting, and shorter than users want to wait.
+# Longer than the pauses of a busy machine, and shorter than the longest wait that users accept.
 brokerdemo config set cluster session.timeout.ms=2000

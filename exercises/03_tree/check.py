@@ -1,4 +1,4 @@
-"""A shell runs the student's commands and is killed. Its requests, and the tree before and after, are judged."""
+"""Runs the student's commands in a ZooKeeper shell, kills the shell, and compares the znodes before and after."""
 
 import re
 import subprocess
@@ -59,7 +59,7 @@ def judge(znode: str, stays: bool, before: Collection[str], after: Collection[st
 
 
 async def below(zk: coordination.Client, path: str) -> list[str]:
-    """Return the paths of all znodes below this one, except those of the service itself."""
+    """Return the paths of all znodes below `path`, except the internal ones of the service and the check."""
     found = []
     for name in sorted(await zk.children(path)):
         child = f"{path.rstrip('/')}/{name}"

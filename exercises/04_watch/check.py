@@ -1,4 +1,4 @@
-"""The price changes at the worst moments: just before the program sets its watch, and while it shows the last price."""
+"""Changes the price at the worst moments: just before the program sets its watch, and while it shows a price."""
 
 from typing import Any, ClassVar
 
@@ -13,7 +13,7 @@ PROGRAM = "program"
 ROUNDS = 6
 SHOWN_WITHIN_S = 3
 QUIET_S = 3.5
-"""Longer than SHOWN_WITHIN_S, so a program that polls is either seen polling or too slow."""
+"""How long the price stays unchanged. It exceeds SHOWN_WITHIN_S, so polling is either detected or too slow."""
 
 
 async def call(follow: Any, zk: Any, ask: Any) -> None:
@@ -62,7 +62,7 @@ class Screen:
         return self.shown[-1] if self.shown else ""
 
     def is_current(self) -> bool:
-        """Return whether the screen has the newest price, and the program would hear of the next one."""
+        """Return whether the screen shows the latest price and the program has a watch for the next change."""
         return self.last == str(self.price) and bool(self._history.watched_by(PROGRAM) & {"/price", "/"})
 
 

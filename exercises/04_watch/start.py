@@ -1,5 +1,5 @@
 async def follow(zk, show):
-    """Show the price, and each new one."""
+    """Show the current price, and show it again after each change."""
     while True:
         value, _stat = await zk.get("/price")
         show(value)

@@ -1,4 +1,4 @@
-"""The proxy loses one request or one reply of the front door, and the back door counts before the front can check."""
+"""Drops a request or reply of the front door's program, and lets the back door count before the front door retries."""
 
 import itertools
 import re
@@ -16,7 +16,7 @@ SESSION_TIMEOUT_MS = 10_000
 FRONT, BACK = "front door", "back door"
 VISITORS_AT_ONCE = 20
 OVERTAKES_WITHIN_S = 1
-"""A right program may use a lock, and then the back door cannot overtake the front door."""
+"""A correct program may use a lock, in which case the back door cannot overtake the front door."""
 
 
 async def call(add_one: Any, zk: Any, ask: Any) -> None:
@@ -33,7 +33,7 @@ class Museum:
     def __init__(self, programs: Any, zk: Any) -> None:
         self.came = Counter[str]()
         self.lose = ""
-        """What the front door loses next, together with its connection: `request` or `reply`."""
+        """What to drop next on the front door's connection: `request`, `reply`, or "" for nothing."""
         self.writes_before_loss = 0
         self.losses = 0
         self._waiting = Counter[str]()
@@ -79,7 +79,10 @@ class Museum:
         return all(self._counted[door] == self.came[door] for door in doors)
 
     async def admit_at_front(self, *, is_overtaken: bool) -> None:
-        """Let a visitor in at the front door. When that door is held back, let the back door count one first."""
+        """Admit a visitor at the front door.
+
+        With `is_overtaken`, the back door counts one while the front is held back.
+        """
         programs = self._programs
         programs.history.begin_excerpt()
         self.let_in(FRONT)

@@ -4,7 +4,7 @@ import coordination
 
 
 async def add_one(zk):
-    """Count one visitor, and leave a name by which this program can find out whether it was counted."""
+    """Count one visitor, and create a uniquely named znode that shows whether the count took effect."""
     name = f"/counted/{uuid.uuid4()}"
     while not await zk.exists(name):
         value, stat = await zk.get("/visitors")
@@ -12,4 +12,4 @@ async def add_one(zk):
         try:
             await zk.multi([count, coordination.Create(name)])
         except (coordination.MultiError, coordination.ConnectionLossError):
-            pass  # the other door was faster, or nobody knows: look for the name
+            pass  # the other door was faster, or the outcome is unknown: check for the znode

@@ -1,4 +1,7 @@
-"""Ten clients and one lock. Each owner keeps it until all others wait with a watch, and two leave the queue early."""
+"""Counts the watch events of ten clients that share one lock.
+
+Each owner keeps the lock until all other clients wait with a watch, and two clients leave the queue early.
+"""
 
 import random
 from collections import defaultdict
@@ -18,7 +21,7 @@ QUIET_S = 0.5
 
 
 async def call(one_by_one: Any, _zk: Any, ask: Any) -> None:
-    """Run all clients in this process, each with a session of its own, as the check commands."""
+    """Run all clients in this process, each with its own session, and follow the check's commands."""
     scopes = defaultdict[str, trio.CancelScope](trio.CancelScope)
     may_finish = defaultdict[str, trio.Event](trio.Event)
 
@@ -50,7 +53,7 @@ async def call(one_by_one: Any, _zk: Any, ask: Any) -> None:
 
 
 def shuffle_children(zk: Any) -> None:
-    """Let `zk.children` return names in no order, as ZooKeeper's server does, and never with the lowest first."""
+    """Patch `zk.children` to return the names unsorted, as ZooKeeper does, and never with the lowest first."""
     sorted_children = zk.children
 
     async def children(path: str) -> list[str]:
@@ -62,7 +65,7 @@ def shuffle_children(zk: Any) -> None:
 
 
 class Room:
-    """The place where one client at a time may work."""
+    """The critical section: tracks which client is working and which clients wait for the lock."""
 
     def __init__(self, programs: Any) -> None:
         self.commands: list[tuple[str, ...]] = []
@@ -134,7 +137,7 @@ async def check(trial: Any) -> dict[str, Any]:
             room.commands.append(("arrive", client, programs.proxy.address_for(client)))
             await programs.until(lambda client=client: room.owners and trial.history.sessions_of(client), "stuck")
             await room.until_all_wait()
-        # One client loses its predecessor twice, and is still not the first.
+        # One client loses its predecessor twice, and is still not at the head of the queue.
         place = trial.rng.randrange(2, len(CLIENTS) - 1)
         for client in (CLIENTS[place], CLIENTS[place - 1]):
             await room.leave(client)

@@ -1,4 +1,4 @@
-"""A shop outside of the coordination service. It sees whose customer has paid, and strikes at exactly that point."""
+"""Simulates a shop that buyers access under the student's lock, and pauses or kills a buyer in the middle of a sale."""
 
 from typing import Any, ClassVar
 
@@ -19,7 +19,7 @@ async def call(exclusively: Any, zk: Any, shop: Any) -> None:
     async def buy(token: int | None = None) -> bool:
         seen = shop("look")
         try:
-            await trio.sleep(0.002)  # the customer looks for the money
+            await trio.sleep(0.002)  # the payment takes a moment
         except trio.Cancelled:
             shop("cancel")
             raise
@@ -36,7 +36,7 @@ class Shop:
         self.stock = 1_000
         self.sold = 0
         self.fault = ""
-        """What happens to the next buyer whose customer pays: `slow`, `paused` or `killed`."""
+        """The fault to inject into the next buyer that takes a payment: `slow`, `paused` or `killed`."""
         self.victim = ""
         self.selling: dict[str, int] = {}
         """The buyers that are inside `buy`, and the stock that each has read."""
@@ -45,7 +45,7 @@ class Shop:
         self._programs = programs
 
     def _has_session(self, buyer: str) -> bool:
-        """Return False for a victim of a fault, which cannot know yet that it has lost the lock."""
+        """Return whether the buyer has a live session. A buyer without one may not know yet that it lost the lock."""
         return bool(self._programs.history.sessions_of(buyer))
 
     async def look(self, buyer: str) -> int:

@@ -1,4 +1,4 @@
-"""Each znode gets a number that is higher than all before it. The shop rejects a lower one than it has seen."""
+"""The lock with a fencing token: the znode's czxid rises with each owner, and the shop rejects a lower one."""
 
 import coordination
 

@@ -1,4 +1,4 @@
-"""The lock of most courses: the znode /lock is the lock, and it is deleted when its owner dies."""
+"""The textbook lock: whoever creates the ephemeral znode /lock owns it, until it is deleted or the owner dies."""
 
 import coordination
 

@@ -1,4 +1,4 @@
-"""The shop sees who works on which order. It delays a program at each of its requests, then kills and pauses some."""
+"""Tracks which program works on which order. Delays a program at each of its requests, then kills and pauses some."""
 
 from collections import Counter
 from typing import Any, ClassVar
@@ -14,7 +14,7 @@ PROGRAMS = SLOW, FAST, THIRD = ("Program 1", "Program 2", "Program 3")
 ORDERS_AT_ONCE = 12
 REQUESTS_PER_ORDER_MAX = 20
 TURN_S = 1
-"""How long a program gets for its turn. It may rightly do nothing, and wait for a program that is held back."""
+"""The time that a program gets for its turn. A correct program may spend it waiting for one that is held back."""
 DELETED_WITHIN_S = 3
 
 
@@ -38,11 +38,11 @@ class Shop:
         self.finished: set[str] = set()
         self.twice = 0
         self.fault = ""
-        """What happens to the next program that begins an order: `paused` or `killed`."""
+        """The fault to inject into the next program that begins an order: `paused` or `killed`."""
         self.victim = ""
         self.calls = Counter[str]()
         self._workers: dict[str, str] = {}
-        """The program that began each order last."""
+        """For each order, the last program that began to work on it."""
         self._victims: dict[str, tuple[str, str]] = {}
         """For each order that was in the queue during a fault, the victim and the fault."""
         self._deleted: set[str] = set()
@@ -98,9 +98,9 @@ class Shop:
 
 
 async def overtake(programs: Any, shop: Shop, requests: int) -> bool:
-    """Let one program send so many requests for a new order, then give another one a turn before the first continues.
+    """Hold one program back after `requests` requests for a new order, and give another program a turn meanwhile.
 
-    Return whether the first one was done with the order before it was held back.
+    Return whether the first program had finished the order before it was held back.
     """
     proxy, history = programs.proxy, programs.history
     for program in PROGRAMS:
@@ -113,7 +113,7 @@ async def overtake(programs: Any, shop: Shop, requests: int) -> bool:
         history.note(SLOW, "is slow: its next request is delayed")
         calls = shop.calls[FAST]
         proxy.release(FAST)
-        await programs.wait(lambda: shop.calls[FAST] >= calls + 2, TURN_S)  # at least one whole call
+        await programs.wait(lambda: shop.calls[FAST] >= calls + 2, TURN_S)  # at least one complete call
         history.note(SLOW, "continues")
     calls = shop.calls[SLOW]
     proxy.release(SLOW)

@@ -2,7 +2,7 @@ import coordination
 
 
 async def take_one(zk, work):
-    """Work on the first order that nobody else works on. It stays in the queue until the work is done."""
+    """Claim the first unclaimed order and work on it. The order stays in the queue until the work is done."""
     for name in sorted(await zk.children("/orders")):
         try:
             await zk.create("/taken/" + name, ephemeral=True)

@@ -28,7 +28,7 @@ class Tasks:
         self.master = ""
         """The program that wrote the assignments last."""
         self._mandate: set[Any] = set()
-        """The znodes that made it the master."""
+        """The ephemeral znodes that the current master owned when it wrote the assignments."""
         self._killed = ""
         self._programs = programs
         self._history = programs.history
@@ -91,7 +91,7 @@ class Tasks:
             raise Failed("no_master")
 
     def current_master(self) -> str:
-        """Return the owner of `/master`, which need not have written yet, or else the last writer."""
+        """Return the owner of `/master`, even if it has not written the assignments yet, or else their last writer."""
         owners = (worker for worker in WORKERS if any(create.path == "/master" for create in self.claims(worker)))
         return next(owners, self.master)
 
@@ -120,7 +120,7 @@ async def check(trial: Any) -> dict[str, Any]:
         loser = ""
         for _ in range(ELECTIONS_LOST):
             master = tasks.current_master()
-            if loser in ("", master):  # in a fair election its turn comes
+            if loser in ("", master):  # a fair election eventually makes it the master
                 loser = trial.rng.choice([worker for worker in WORKERS if worker != master])
             programs.proxy.hold(loser, lambda call: "/master" in call.paths("create"))
             await tasks.kill(master)
@@ -129,7 +129,7 @@ async def check(trial: Any) -> dict[str, Any]:
             await tasks.until_each_runs_once()
             await tasks.start_missing()
 
-        # Now it is the only one left.
+        # Kill all other programs, so that the loser must become the master.
         for worker in sorted(set(WORKERS) - {loser}, key=lambda worker: worker == tasks.current_master()):
             await tasks.kill(worker)
         await programs.until(tasks.has_candidate, "gave_up", program=loser)

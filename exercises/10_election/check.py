@@ -1,4 +1,4 @@
-"""A diary outside of the coordination service. It pauses or kills the leader while that is writing a line."""
+"""Simulates the diary that the leader writes to, and pauses or kills the leader while it writes a line."""
 
 from collections import Counter
 from typing import Any, ClassVar
@@ -35,12 +35,12 @@ class Diary:
         self.leaders = 0
         self.rejected = 0
         self.fault = ""
-        """What happens to the next program that begins a line: `paused` or `killed`."""
+        """The fault to inject into the next program that begins a line: `paused` or `killed`."""
         self.victim = ""
         self.is_back = False
-        """Whether the victim has finished the line that it had begun."""
+        """Whether the paused program has resumed and tried to write its line."""
         self._ignored = Counter[str]()
-        """For each program, the rejections in a row after its client knew that the session had expired."""
+        """For each program, the consecutive rejected writes since its client noticed that the session had expired."""
         self._leader = ""
         self._epoch: int | None = None
         self._deposed: dict[str, int | None] = {}

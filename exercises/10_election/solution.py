@@ -2,7 +2,7 @@ import coordination
 
 
 async def lead(zk, write):
-    """Become the leader, and write as long as you lead. Each leader has a higher epoch than those before it."""
+    """Become the leader, and write for as long as this program leads. Each new leader has a higher epoch."""
     while True:
         try:
             _path, stat = await zk.create2("/leader", ephemeral=True)

@@ -2,7 +2,7 @@ import coordination
 
 
 async def lead(zk, write):
-    """Become the leader, and write as long as you lead."""
+    """Become the leader, and write for as long as this program leads."""
     while True:
         try:
             await zk.create("/leader", ephemeral=True)

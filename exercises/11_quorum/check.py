@@ -1,4 +1,4 @@
-"""Three coordination servers. The second one has missed the last write, and the third one hangs for good."""
+"""Sets up three coordination servers: the second has missed the last write, and the third stays paused."""
 
 from typing import Any
 
@@ -13,20 +13,20 @@ ZNODE, VALUE = "/last-write", b"server 2 has missed this"
 
 
 def servers(cluster: Cluster) -> dict[str, dict[str, Any]]:
-    """State and role of each server, by its number."""
+    """Return the state and role of each coordination server, by its number."""
     members = cluster.view.status["coordination"]["members"]
     return {name.rpartition(":")[2]: member for name, member in members.items()}
 
 
 def leader_of(cluster: Cluster) -> str | None:
-    """The number of the server that lives and leads."""
+    """Return the number of the live coordination server that is the leader, or None."""
     roles = {number: server.get("role") for number, server in servers(cluster).items() if server["state"] == "live"}
     return next((number for number, role in roles.items() if role == "leader"), None)
 
 
 async def set_up(cluster: Cluster) -> None:
     await cluster.steady()
-    # A server that is only paused finds the write in its socket when it wakes up. This one has left its leader before.
+    # Cut server 2 off before pausing it. Otherwise it would find the write in its socket when it resumes.
     cut = await cluster.begin("cut", "coordination:2")
     await cluster.event("coordination_looking", process="coordination:2", within="20s")
     await cluster.pause("coordination:2")
@@ -45,7 +45,7 @@ async def check(trial: Trial) -> dict[str, Any]:
     if len(live) < 2:
         raise Failed("no_quorum")
     try:
-        # A server may first look for the one that hangs, for as long as ZooKeeper's `initLimit`.
+        # A server may first try to reach the paused one, for as long as ZooKeeper's `initLimit`.
         await cluster.until(lambda: leader_of(cluster) is not None, "a leader", within="40s")
     except NotInTime:
         raise Failed("no_quorum") from None

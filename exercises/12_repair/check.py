@@ -1,4 +1,4 @@
-"""One of four faults, by the seed. The cluster must be healthy again, and no healthy broker may be interrupted."""
+"""Injects one of four faults, chosen by the seed, and checks that it is repaired without restarting healthy brokers."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ FAULTS = ("dead", "hangs", "cut", "disk")
 
 async def set_up(cluster: Cluster) -> None:
     await cluster.steady()
-    # A follower that cannot copy is noticed soon, and its replicas stay where they are.
+    # Remove a lagging follower from the ISR quickly, and do not reassign its replicas.
     await cluster.config.set("cluster", {"replica.lag.time.max.ms": "1000", "reassign.delay.ms": "3600000"})
     match cluster.random.choice(FAULTS):
         case "dead":

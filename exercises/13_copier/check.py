@@ -28,7 +28,10 @@ KILLS = [
     ("EndTxn", False),
     ("EndTxn", True),
 ]
-"""A request, and whether it takes effect before the kill. A request that the program never sends is skipped."""
+"""The kill points: a request type, and whether the request takes effect first.
+
+Types that are never sent are skipped.
+"""
 MEANINGS = {
     "Produce": "write the copies",
     "OffsetCommit": "commit the offset",
@@ -42,7 +45,7 @@ POLL_S = 0.05
 
 
 class Copier:
-    """The student's program between the two topics. The check writes numbers to `in`, and reads `out`."""
+    """Runs the student's copier, writes numbers to the topic `in`, and reads its copies from the topic `out`."""
 
     def __init__(self, trial: Trial, brokers: str, folder: str) -> None:
         from confluent_kafka import Consumer, Producer, TopicPartition
@@ -67,7 +70,7 @@ class Copier:
         self._consumer.close()
 
     async def restart(self) -> None:
-        """Start the program again. If it was in a group, do not wait for the timeout of its dead member."""
+        """Restart the program, and remove its dead member from any consumer group to avoid waiting for the timeout."""
         self.process.kill()
         host, _, port = self._brokers.rpartition(":")
         async with admin.connected([(host, int(port))]) as client:
@@ -92,7 +95,7 @@ class Copier:
                 self.copies.append(int(value))
 
     async def until_copied(self, is_struck: Callable[[], object] = lambda: False) -> None:
-        """Read `out` until it has the last number, or until the fault has struck."""
+        """Read `out` until it contains the last number, or until `is_struck()` reports that the fault was injected."""
         for _ in range(round(STUCK_S / POLL_S)):
             await self.read()
             is_running = self.process.is_running
@@ -133,7 +136,7 @@ class Copier:
 
 
 def runs(numbers: Any) -> str:
-    """Return a text such as `0-19, 10-29`."""
+    """Format a sequence of numbers as ranges, such as `0-19, 10-29`."""
     spans: list[list[int]] = []
     for number in numbers:
         if spans and number == spans[-1][1] + 1:

@@ -13,7 +13,7 @@ consumer = Consumer(
     }
 )
 producer = Producer({"bootstrap.servers": brokers})
-consumer.assign([TopicPartition("in", 0)])  # begins where the last commit ended
+consumer.assign([TopicPartition("in", 0)])  # starts at the committed offset
 
 while True:
     messages = [message for message in consumer.consume(20, timeout=0.05) if not message.error()]

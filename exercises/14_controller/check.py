@@ -1,4 +1,4 @@
-"""Random histories of one partition. Each choice is compared with what the real controller may do."""
+"""Simulates random failures of one partition, and compares the student's leader elections with the controller's."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ async def call(choose: Any, zk: Any, ask: Any) -> None:
 
 
 class Partition:
-    """One partition: who has how many messages, who is in sync, and who lives."""
+    """A simulated partition: the number of records of each replica, the ISR, and the live brokers."""
 
     def __init__(self, rng: Any) -> None:
         self.choices = 0
@@ -32,7 +32,7 @@ class Partition:
         self.leader: int | None = self.replicas[0]
 
     def _happen(self) -> None:
-        """A broker dies or returns, or the leader takes messages and gives up who does not follow."""
+        """Kill or restart a random broker. If the leader is alive, it then shrinks the ISR and appends records."""
         broker = self._rng.choice(self.replicas)
         if broker in self.live:
             self.live.remove(broker)

@@ -1,4 +1,4 @@
-"""Three small services: one hangs, one closes, and a new one opens."""
+"""Registers shops for service discovery. One hangs, one closes and a new one opens while the student's client calls."""
 
 from collections import Counter
 from typing import Any, ClassVar
@@ -25,7 +25,7 @@ async def call(customer: Any, zk: Any, ask: Any) -> None:
 
 
 class Shops:
-    """The shops, and who was called since the last change."""
+    """The simulated shops, and the number of calls that each has received since the last change."""
 
     SHOWN: ClassVar = {"call": "call shop {0}"}
 

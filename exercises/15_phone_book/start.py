@@ -2,7 +2,7 @@ from coordination.discovery import ServiceDiscovery
 
 
 async def customer(zk, call):
-    """Call shops again and again."""
+    """Call shops in a loop."""
     async with ServiceDiscovery(zk) as discovery:
         shops = await discovery.query_for_instances("shop")
     while True:

@@ -1,4 +1,4 @@
-# missed, nothing: The watch comes first, and the program shows what it has read before.
+# missed, nothing: The program waits for a change, and then shows the value from before it.
 async def follow(zk, show):
     while True:
         value, _stat = await zk.get("/price")

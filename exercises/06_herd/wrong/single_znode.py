@@ -1,4 +1,4 @@
-# herd: One znode for all wakes all.
+# herd: All programs watch the same znode, so each release wakes all of them.
 import coordination
 
 

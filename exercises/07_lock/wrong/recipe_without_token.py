@@ -1,4 +1,4 @@
-# sold_twice_after_hang: A better lock has the same fault. It cannot stop a buyer who has paid already.
+# sold_twice_after_hang: The recipe has the same flaw: no lock can stop a sale that has already begun.
 from coordination.recipes import Lock
 
 

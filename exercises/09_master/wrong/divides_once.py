@@ -7,7 +7,7 @@ import coordination
 
 
 async def member(zk, me, run):
-    """Be a worker called `me`, and the master if there is no other. `run(tasks)` says what this program runs now."""
+    """Work as the worker `me`, and as the master if there is none. `run(tasks)` sets this program's tasks."""
     await zk.create("/workers/" + me, ephemeral=True)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(work, zk, me, run)
@@ -15,7 +15,7 @@ async def member(zk, me, run):
 
 
 async def work(zk, me, run):
-    """Run what the master has assigned, also after each change."""
+    """Run the tasks that the master assigns to this worker, and follow each change."""
     async with zk.watch_data("/assignments") as watch:
         async for value, _stat in watch:
             run(json.loads(value).get(me, []))
@@ -32,7 +32,7 @@ async def lead(zk):
 
 
 async def divide(zk, workers):
-    """Write who runs what."""
+    """Divide the tasks among the workers, and write the result to /assignments."""
     assignments = {worker: [] for worker in workers}
     for number, task in enumerate(sorted(await zk.children("/tasks"))):
         if workers:

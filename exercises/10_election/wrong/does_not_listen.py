@@ -1,4 +1,4 @@
-# deaf: Late lines are rejected, and this program writes them for ever.
+# deaf: The program ignores that its writes are rejected, and never steps down.
 import coordination
 
 

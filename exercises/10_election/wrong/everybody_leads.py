@@ -1,4 +1,4 @@
-# two_leaders: An election needs something that only one can have.
+# two_leaders: There is no election: every program acts as the leader.
 async def lead(zk, write):
     while await write():
         pass

@@ -1,2 +1,2 @@
-# no_quorum: Server 1 was well, and it is still alone.
+# no_quorum: Server 1 was healthy, and after its restart it is still alone.
 brokerdemo restart coordination:1

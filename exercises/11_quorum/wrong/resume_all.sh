@@ -1,3 +1,3 @@
-# third: It works, and it needs the server that cannot be saved.
+# third: This works, but it uses server 3, which the task rules out.
 brokerdemo resume coordination:2
 brokerdemo resume coordination:3

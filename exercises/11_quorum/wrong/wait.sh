@@ -1,2 +1,2 @@
-# no_quorum: One of three servers cannot go on alone, however long one waits.
+# no_quorum: One of three servers cannot form a quorum, however long one waits.
 brokerdemo status

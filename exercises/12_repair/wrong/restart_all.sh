@@ -1,2 +1,2 @@
-# interrupted: It repairs a dead broker and one that hangs, lets users of the others wait, and leaves a cut link cut.
+# interrupted: It repairs a crash or a hang, but interrupts the healthy brokers and does not repair a cut link.
 brokerdemo restart all

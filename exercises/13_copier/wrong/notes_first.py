@@ -1,4 +1,4 @@
-# missing: What is noted and not yet written is lost.
+# missing: Records whose offset is committed before they are written are lost in a crash.
 import os
 
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -14,7 +14,7 @@ consumer = Consumer(
     }
 )
 producer = Producer({"bootstrap.servers": brokers})
-consumer.assign([TopicPartition("in", 0)])  # begins where the last commit ended
+consumer.assign([TopicPartition("in", 0)])  # starts at the committed offset
 
 while True:
     messages = [message for message in consumer.consume(20, timeout=0.05) if not message.error()]

@@ -1,4 +1,4 @@
-# twice: The transaction has only the copies in it.
+# twice: The transaction contains the copies, but not the offset.
 import os
 
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -15,7 +15,7 @@ consumer = Consumer(
 )
 producer = Producer({"bootstrap.servers": brokers, "transactional.id": "copier"})
 producer.init_transactions()
-consumer.assign([TopicPartition("in", 0)])  # begins where the last commit ended
+consumer.assign([TopicPartition("in", 0)])  # starts at the committed offset
 
 while True:
     messages = [message for message in consumer.consume(20, timeout=0.05) if not message.error()]

@@ -1,3 +1,3 @@
-# dead: The list says who has everything, and not who lives.
+# dead: The ISR says which replicas have every record, not which are alive.
 def choose(replicas, isr, live):
     return isr[0]

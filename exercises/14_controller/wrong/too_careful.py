@@ -1,3 +1,3 @@
-# waits: One broker that has everything is enough.
+# waits: One live in-sync replica is enough.
 def choose(replicas, isr, live):
     return isr[0] if all(broker in live for broker in isr) else None

@@ -1,4 +1,4 @@
-# new, hangs, closed: It takes the first one that answers, and never looks again.
+# new, hangs, closed: The program keeps the first shop that answers, and never looks up another.
 from coordination.discovery import ServiceDiscovery
 
 

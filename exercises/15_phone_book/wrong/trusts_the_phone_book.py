@@ -1,4 +1,4 @@
-# hangs: The phone book is right: that shop still has a session.
+# hangs: A shop that hangs still has its session, so it stays in the phone book.
 from coordination.discovery import ServiceDiscovery, ServiceProvider
 
 
