@@ -17,7 +17,7 @@ from bench import (
     throughput,
 )
 
-# Nobody's figures are wanted here, so however slow the machine is at the moment, it is not a failure.
+# The figures are not checked, so a slow machine must not fail these tests.
 pytestmark = pytest.mark.timeout(300)
 
 
@@ -70,7 +70,7 @@ def test_recipes(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_failover(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))  # not among the clusters of whoever runs the tests
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))  # keep away from the developer's own clusters
     assert failover.main(["--tiny", "--json"]) == 0
     result = printed(capsys)
     assert result["schema"] == "brokerdemo.bench.failover/1"
@@ -104,7 +104,7 @@ def test_scale(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
 
 
 def test_the_generator_notices_errors() -> None:
-    """The generator only looks at lengths, so an error must have another length."""
+    """The generator counts bytes instead of decoding replies, so a reply of the wrong length must fail the run."""
     wrong = load.Workload("get", load.reads().requests, (100,))
     with (
         load.null_server(load.reads()) as port,

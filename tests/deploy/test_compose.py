@@ -1,6 +1,4 @@
-"""docker-compose.yml and Dockerfile: their structure, and that every option they pass exists and means what they
-want.
-"""
+"""Static checks of docker-compose.yml and the Dockerfile: their structure, and the options that they pass."""
 
 import functools
 import json
@@ -24,7 +22,7 @@ COMPOSE: dict[str, Any] = yaml.safe_load(TEXT)
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
 ZOOS = [name for name in SERVICES if name.startswith("zoo")]
 BROKERS = [name for name in SERVICES if name.startswith("broker-")]
-# Instructions with their words; continued lines joined.
+# The Dockerfile's instructions, split into words, with continuation lines joined.
 DOCKERFILE = [
     line.split(maxsplit=1)
     for line in re.sub(r"\\\n", " ", (ROOT / "Dockerfile").read_text()).splitlines()
@@ -33,9 +31,7 @@ DOCKERFILE = [
 
 
 def parses(line: list[str]) -> typer.Context:
-    """The command line's own parser over `line`; nothing is run. Exits (SystemExit, UsageError) on what it does not
-    know.
-    """
+    """Parse a command line without running it. Raise SystemExit or UsageError if it is invalid."""
     arguments = cli.globals_first(line)
     command = typer.main.get_command(cli.build(arguments[0]))
     sub = getattr(command, "commands", {}).get(arguments[0], command)
@@ -45,7 +41,7 @@ def parses(line: list[str]) -> typer.Context:
 
 @functools.cache
 def settings_of(service: str) -> dict[str, str]:
-    """What `brokerdemo up` makes of the service's command."""
+    """Return the settings that `brokerdemo up` derives from the command of a Compose service."""
     words = [*shlex.split(SERVICES[service]["command"]), "--print-config", "--json"]
     ran = subprocess.run(
         [sys.executable, "-m", "brokerdemo", *words], capture_output=True, text=True, timeout=30, check=True
@@ -69,13 +65,13 @@ def test_a_server_of_the_ensemble(name: str) -> None:
     servers = dict(entry.split("=", 1) for entry in environment["ZOO_SERVERS"].split())
     assert servers == {f"server.{i}": f"zoo{i}:2888:3888;2181" for i in (1, 2, 3)}
     assert {volume.split(":")[1] for volume in service["volumes"]} == {"/data", "/datalog"}
-    # The health check asks `srvr`, which the whitelist must let through.
+    # The health check sends `srvr`, so the whitelist must allow it.
     assert "srvr" in service["healthcheck"]["test"][1]
     assert "srvr" in environment["ZOO_4LW_COMMANDS_WHITELIST"].split(",")
 
 
 def test_our_servers_take_the_place_of_apaches(tmp_path: Path) -> None:
-    """Their script is run up to the start, and the server reads what it has written."""
+    """Run the service's script up to the start of the server, and parse the configuration that it has written."""
     ours = yaml.safe_load((ROOT / "docker-compose.coordination.yml").read_text())["services"]
     assert list(ours) == ZOOS
     (script,) = ours["zoo2"]["command"]
@@ -111,7 +107,7 @@ def test_a_broker(name: str) -> None:
         assert depends[zoo] == {"condition": "service_healthy"}
 
 
-def test_the_topic_is_made_once_when_there_are_replicas_for_it() -> None:
+def test_the_topic_is_created_once_after_enough_brokers_have_started() -> None:
     topics = {name: settings_of(name)["topic"] for name in BROKERS}
     makers = [name for name, topic in topics.items() if topic != "none"]
     assert len(makers) == 1
@@ -120,7 +116,7 @@ def test_the_topic_is_made_once_when_there_are_replicas_for_it() -> None:
 
 
 @pytest.mark.parametrize("name", BROKERS)
-def test_the_health_check_is_a_command_there_is(name: str) -> None:
+def test_the_health_check_is_a_valid_command(name: str) -> None:
     kind, program, *line = SERVICES[name]["healthcheck"]["test"]
     assert (kind, program) == ("CMD", "brokerdemo")
     assert parses(line).params["check"] is True

@@ -1,6 +1,4 @@
-"""The compose file's own five commands, run as processes side by side on a real ensemble: one cluster out of five
-hosts.
-"""
+"""Runs the five broker commands of docker-compose.yml as local processes on a real ensemble, as one cluster."""
 
 import json
 import os
@@ -35,7 +33,7 @@ def brokerdemo(home: Path, *words: str, codes: tuple[int, ...] = (0,)) -> str:
 
 
 def on_this_host(service: str, zoo: apache.Ensemble, home: Path) -> list[str]:
-    """The service's command with the container's addresses and directories replaced by this machine's."""
+    """Return the service's command, with the container's addresses and directories replaced by local ones."""
     words = shlex.split(COMPOSE["services"][service]["command"])
     here = {
         "--connect": zoo.connect,
@@ -48,17 +46,17 @@ def on_this_host(service: str, zoo: apache.Ensemble, home: Path) -> list[str]:
 
 
 def at_once(do: Callable[[Any], object], items: Iterable[Any]) -> None:
-    """All of them side by side, as hosts do; raises the first failure."""
+    """Call `do` on all items concurrently, and raise the first failure."""
     with ThreadPoolExecutor() as pool:
         list(pool.map(do, items))
 
 
 def take_down(homes: dict[str, Path]) -> None:
-    at_once(lambda home: brokerdemo(home, "down", "--force", codes=(0, 3)), homes.values())  # 3: it is not running
+    at_once(lambda home: brokerdemo(home, "down", "--force", codes=(0, 3)), homes.values())  # exit code 3: not running
 
 
 async def until_gone(connect: str, broker: int) -> None:
-    """Returns once the broker's registration is gone and it leads nothing."""
+    """Wait until the broker is unregistered and leads no partition."""
     with trio.fail_after(20):
         async with coordination.connect(connect) as zk:
             async with zk.watch_exists(znodes.worker_path(broker)) as changes:
@@ -81,7 +79,7 @@ def test_five_hosts_are_one_cluster(tmp_path: Path) -> None:
     with apache.ensemble(3, tick_time_ms=tick_time_ms) as zoo:
         try:
             *first, last = BROKERS
-            for stage in (first, [last]):  # as `depends_on` says
+            for stage in (first, [last]):  # the order of `depends_on`
                 at_once(lambda name: brokerdemo(homes[name], *on_this_host(name, zoo, homes[name]), "-d"), stage)
             seen = [json.loads(brokerdemo(home, "status", "--json")) for home in homes.values()]
             for status in seen:
@@ -93,8 +91,8 @@ def test_five_hosts_are_one_cluster(tmp_path: Path) -> None:
             at_once(
                 lambda name: brokerdemo(homes[name], *COMPOSE["services"][name]["healthcheck"]["test"][2:]), BROKERS
             )
-            # A broker dies on one host: its supervisor proves it, and the controller, on another, hands its partitions
-            # on.
+            # A broker dies on one host. Its supervisor closes its session, and the controller, on another host, elects
+            # new leaders.
             brokerdemo(homes["broker-2"], "kill", "2", "--no-wait")
             trio.run(until_gone, zoo.connect, 2)
             said = [json.loads(line) for line in brokerdemo(homes["broker-2"], "events", "--json").splitlines()]

@@ -21,7 +21,7 @@ IMPORT = re.compile(r"^ *(?:from (\w+)[\w.]* import |import (\w+)[\w.]*(?: as \w
 
 
 def in_build_context(path: Path) -> bool:
-    """Apply .dockerignore as Docker does: the last pattern that matches the path or one of its parents decides."""
+    """Return whether Docker includes the path: the last pattern in .dockerignore for it or a parent decides."""
     included = True
     for line in (ROOT / ".dockerignore").read_text().splitlines():
         if line and not line.startswith("#") and any(fnmatch(one, line.lstrip("!")) for one in (path, *path.parents)):

@@ -1,4 +1,4 @@
-"""Our server and Apache ZooKeeper with the same settings, for all tests of this directory."""
+"""Starts the coordination server and Apache ZooKeeper with the same settings, for the differential tests."""
 
 import itertools
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ PROPERTIES = {
     "zookeeper.extendedTypesEnabled": "true",
     "zookeeper.enforceQuota": "true",
     "zookeeper.DigestAuthenticationProvider.superDigest": generate_digest(SUPER),
-    # Nothing is removed behind a program's back: that would take zxids at a time of its own.
+    # Keep the servers from deleting containers in the background, which would use zxids at unpredictable times.
     "znode.container.checkIntervalMs": str(SESSION_TIMEOUT_MS),
 }
 

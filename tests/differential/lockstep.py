@@ -1,8 +1,8 @@
-"""Sends the same requests to two servers, step by step, and finds the first difference in what they answer.
+"""Sends the same requests to two servers, step by step, and finds the first difference in their replies.
 
-A step is over when each connection has received its replies, and the reply to a ping behind them. After that no event
-of the step can arrive, neither from ZooKeeper's chain of processors nor from ours. The replies are compared as tokens
-(`tokens.py`).
+A step is complete when each connection has received its replies, and the reply to a ping sent after them. From then on,
+neither server can deliver another watch event of that step. Messages are normalised by `tokens.py` before they are
+compared.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -17,7 +17,7 @@ from coordination.wire.requests import Auth, CloseSession, Ping, SetWatches, enc
 
 from .tokens import Names, Token, as_compared
 
-# No session may expire in the middle of another program: its end takes a zxid.
+# Long enough that no session expires during a later program: the expiry would use a zxid.
 SESSION_TIMEOUT_MS = 3_600_000
 ANSWER_TIMEOUT_S = 20.0
 CLOSED = "connection closed"
@@ -38,20 +38,20 @@ class Raw:
 
 @dataclass(slots=True)
 class Send:
-    """One connection sends these requests at once."""
+    """A step in which connection `who` sends these requests in one write."""
 
     who: int
     requests: Sequence[Any]
     ends: bool = False
-    """The server closes the connection behind its replies, and the step waits for that.
+    """If true, the server is expected to close the connection after its replies, and the step waits for that.
 
-    A ping in between might be answered by ZooKeeper or not, and a later one might cost it its replies.
+    No ping is sent then: ZooKeeper may or may not answer it, and it can make ZooKeeper drop the pending replies.
     """
 
 
 @dataclass(slots=True)
 class Reconnect:
-    """Connection `who` attaches to its session again. `politely`: the old connection is closed first."""
+    """A step in which connection `who` resumes its session. With `politely`, the old connection is closed first."""
 
     who: int
     politely: bool = True
@@ -67,7 +67,7 @@ class Ended(Exception):
 
 
 class Link(RawClient):
-    """A connection that numbers its requests itself, and remembers what each xid asked for."""
+    """A connection that assigns xids itself, and remembers the opcode of each xid."""
 
     def __init__(self, port: int, **hello: Any) -> None:
         super().__init__(port, SESSION_TIMEOUT_MS, answer_timeout_s=ANSWER_TIMEOUT_S, **hello)
@@ -78,7 +78,7 @@ class Link(RawClient):
         try:
             self.sock.sendall(data)
         except OSError:
-            pass  # the end of the connection is seen when the answer is read
+            pass  # the next read notices the closed connection
 
     def answer(self) -> bytes:
         found = self.frame()
@@ -89,17 +89,17 @@ class Link(RawClient):
 
 @dataclass
 class Side:
-    """One of the two servers."""
+    """One of the two compared servers, with the test's connections to it."""
 
     name: str
     port: int
     links: dict[int, Link] = field(default_factory=dict)
     names: Names = field(default_factory=Names)
 
-    # --- moves
+    # --- executing steps
 
     def begin(self, top: str) -> None:
-        """Create a znode for the program, and count zxids from here."""
+        """Create the root znode of a new program, and count zxids from this point."""
         self.end()
         with RawClient(self.port) as client:
             created = client.call(create(top))
@@ -112,7 +112,7 @@ class Side:
         self.links.clear()
 
     def play(self, step: Step) -> dict[int, list[Token]]:
-        """Execute a step, and return what every connection has received."""
+        """Execute a step, and return the normalised messages that each connection has received."""
         told: dict[int, list[Token]] = {}
         if isinstance(step, Reconnect):
             told[step.who] = [self._reconnect(step)]
@@ -220,7 +220,7 @@ class Difference:
 
 @dataclass
 class Pair:
-    """Our server and Apache ZooKeeper."""
+    """The two compared servers: the coordination server and Apache ZooKeeper."""
 
     sides: tuple[Side, Side]
     programs: Iterator[int]
@@ -251,9 +251,7 @@ class Pair:
 
 
 def shrunk(first: Difference, steps: int, fails: Callable[[list[int]], Difference | None]) -> Difference:
-    """Return the difference with fewer steps: leave out halves, quarters and so on, as long as there
-    is a difference.
-    """
+    """Shrink a failing program by removing halves, quarters and so on of its steps, and return its difference."""
     kept, found = list(range(min(first.at + 1, steps))), first
     size = max(1, len(kept) // 2)
     while True:

@@ -1,11 +1,11 @@
-"""Random programs of several clients, with valid and invalid requests. A program is determined by its seed.
+"""Generates random programs for several clients, with valid and invalid requests. A seed determines the program.
 
-(1) Every opcode that a client may send occurs, and every operation that a multi may contain.
-(2) A request that ends the connection stands at the end of its step. Auth requests, which ZooKeeper answers out of
-    order, stand at the beginning.
-(3) No program writes the usage of a quota, because ZooKeeper stops if it is not a number.
-(4) No program sets an ACL on the znodes that all programs share, because the tree outlives the program.
-(5) No write follows a setACL in the same step: ZooKeeper 3.9.5 checks it against the old ACL or the new one.
+* Every opcode that a client may send occurs, and so does every operation that a multi may contain.
+* A request that closes the connection is the last of its step. An auth request, which ZooKeeper answers out of
+  order, is the first.
+* No program writes the usage of a quota, because ZooKeeper crashes if it is not a number.
+* No program sets an ACL on the znodes that all programs share, because the tree outlives the program.
+* No write follows a setACL in the same step: ZooKeeper 3.9.5 may check it against the old ACL or the new one.
 """
 
 import random
@@ -140,7 +140,8 @@ class Maker:
         if roll < 0.05:
             return Send(who, [self._auth()])
         if roll < 0.08:
-            # As super: of what a client may not read ours tells nothing here, ZooKeeper 3.9.5 does (CVE-2026-59739).
+            # Authenticate as the super user. Otherwise ZooKeeper 3.9.5 sends events for znodes that the client may not
+            # read (CVE-2026-59739), and our server does not.
             return Send(0, [requests.Auth(0, "digest", SUPER.encode()), self._set_watches(), *self._some()])
         if roll < 0.10:
             return Send(who, [*self._some(), requests.CloseSession(0)])
@@ -193,7 +194,7 @@ class Maker:
     def _create_ttl(self) -> Any:
         flags, ttl_ms = self._of(((5, 6), (6, 3), (0, 1), (4, 1))), self._of(_TTLS)
         if flags < 5:
-            ttl_ms = 1  # with -1 it is a znode whose owner ZooKeeper cannot write down
+            ttl_ms = 1  # with -1, ZooKeeper cannot serialise the znode's owner
         return requests.CreateTtl(0, self.path(), self.data(), self.acl(), flags, ttl_ms)
 
     def _delete(self) -> Any:
@@ -283,7 +284,7 @@ class Maker:
         return requests.WhoAmI(0)
 
     def _quota(self) -> Any:
-        """One step of setting a quota. The steps come in any order."""
+        """Return one of the requests that set, read or delete a quota. They may come in any order."""
         below = self.random.choice(("", "/a"))
         where = f"/zookeeper/quota{self.top}{below}" + self.random.choice(("", "/zookeeper_limits", "/zookeeper_stats"))
         if self.random.random() < 0.15:

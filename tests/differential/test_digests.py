@@ -1,7 +1,7 @@
-"""The digests of the tree are the same on both servers.
+"""The coordination server and Apache ZooKeeper compute the same digests of the data tree.
 
-Random programs fill a tree on one server. The other one starts on a copy of its files, and compares the digest after
-every txn and of every snapshot.
+Random programs fill a tree on one server. The other server starts from a copy of its files, and verifies the digest of
+every txn and every snapshot.
 """
 
 import shutil
@@ -25,9 +25,9 @@ pytestmark = [pytest.mark.peers, pytest.mark.timeout(300)]
 
 PROGRAMS = 40
 SMALL = 300  # a snapCount that gives several snapshots
-# Digests are of paths as bytes; Java takes those of its default character set, which must not be ASCII here.
+# Digests cover the bytes of paths. Java encodes them in its default character set, which must be UTF-8 here.
 JVM = (*apache.QUICK_JVM, "-Dfile.encoding=UTF-8")
-# Containers and TTL nodes shall go, too.
+# Let the servers delete containers and TTL znodes, to cover those txns too.
 SETTINGS = {**PROPERTIES, "znode.container.checkIntervalMs": "200"}
 
 
@@ -66,13 +66,13 @@ def play(name: str, port: int, seeds: range) -> None:
             for step in Maker(seed, f"/p{seed}").program():
                 side.play(step)
         except Ended:
-            pass  # a program may end its own connections
+            pass  # a program may close its own connections
         finally:
             side.end()
 
 
 def replayed(data_dir: Path) -> tuple[Pipeline, int]:
-    """Return the tree that our code builds from these files, and the number of digests that were compared."""
+    """Replay these files with the project's code, and return the pipeline and the number of verified digests."""
     store = TxnSnapLog.open(data_dir)
     pipeline = Pipeline(Settings(digest_enabled=True), 0)
     compared = 0
@@ -99,7 +99,7 @@ def hashes(port: int) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("snap_count", [100_000, SMALL])
-def test_ours_finds_what_theirs_wrote_down(tmp_path: Path, snap_count: int) -> None:
+def test_our_server_verifies_zookeepers_digests(tmp_path: Path, snap_count: int) -> None:
     with theirs(tmp_path / "theirs", snapCount=str(snap_count)) as zoo:
         play("Apache ZooKeeper", zoo.port, range(PROGRAMS))
         told, wrong = hashes(zoo.port), mismatches(zoo.port)
@@ -107,8 +107,8 @@ def test_ours_finds_what_theirs_wrote_down(tmp_path: Path, snap_count: int) -> N
     shutil.copytree(tmp_path / "theirs" / "version-2", tmp_path / "copy" / "version-2")
     pipeline, compared = replayed(tmp_path / "copy")
     assert pipeline.digest is not None
-    # ZooKeeper 3.9.5 foretells a few digests wrongly (creations decided behind rejected requests), and reports it while
-    # it serves. Ours must find the same ones, no more.
+    # ZooKeeper 3.9.5 precomputes a few digests wrongly (for creates queued behind rejected requests), and reports those
+    # mismatches while it serves. Our code must find the same ones, and no others.
     assert pipeline.digest.mismatches == wrong if snap_count > SMALL else pipeline.digest.mismatches <= wrong
     assert compared > (500 if snap_count > SMALL else 0)
     found = {f"{each.zxid:x}": str(each.signed) for each in pipeline.digest.history()}
@@ -117,7 +117,7 @@ def test_ours_finds_what_theirs_wrote_down(tmp_path: Path, snap_count: int) -> N
 
 
 @pytest.mark.parametrize("snap_count", [100_000, SMALL])
-def test_theirs_finds_what_ours_wrote_down(tmp_path: Path, snap_count: int) -> None:
+def test_zookeeper_verifies_our_digests(tmp_path: Path, snap_count: int) -> None:
     with ours(tmp_path / "ours", {"snapCount": str(snap_count)}) as one:
         play("ours", one.port, range(PROGRAMS))
         told = hashes(one.port)
@@ -130,7 +130,7 @@ def test_theirs_finds_what_ours_wrote_down(tmp_path: Path, snap_count: int) -> N
     assert len(found) > 5 or snap_count == SMALL
 
 
-def test_both_report_a_wrong_digest_and_go_on(tmp_path: Path) -> None:
+def test_both_report_a_wrong_digest_and_keep_running(tmp_path: Path) -> None:
     with ours(tmp_path / "ours", {}) as one:
         play("ours", one.port, range(2))
         one.kill()

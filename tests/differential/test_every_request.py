@@ -1,13 +1,13 @@
-"""Single requests on both servers, including malformed ones, special znodes, reconnects and expired sessions.
+"""Compares both servers on hand-picked requests: malformed ones, special znodes, reconnects and expired sessions.
 
 Our server differs from Apache ZooKeeper 3.9.5 on purpose in these cases, which are left out:
 
 * ZooKeeper executes deleteContainer (20) and createSession (-10) for any client.
 * Its setWatches reports znodes that the client may not read.
-* It may check a write behind a setACL against the old ACL.
-* Its answer to a path that is null or not UTF-8 depends on Java. Ours is MarshallingError.
-* It stops after createTTL with -1 and a mode without TTL, after limits for /zookeeper/quota itself, and after a usage
-  that is not a number.
+* It may check a write that follows a setACL against the old ACL.
+* Its reply to a path that is null or not UTF-8 depends on Java. Ours is MarshallingError.
+* It crashes after createTTL with -1 and a mode without TTL, after limits for /zookeeper/quota itself, and after a
+  quota usage that is not a number.
 """
 
 from collections.abc import Callable, Sequence
@@ -80,7 +80,7 @@ def string(text: str) -> bytes:
 
 @pytest.mark.parametrize("payload", [b"", SHORT], ids=["empty", "only a path"])
 @pytest.mark.parametrize("opcode", CLIENTS_OPCODES)
-def test_a_request_cut_short(pair: Pair, opcode: int, payload: bytes) -> None:
+def test_a_truncated_request(pair: Pair, opcode: int, payload: bytes) -> None:
     agree(pair, lambda top: [one(Raw(opcode, payload)), one(WhoAmI(0))])
 
 
@@ -161,7 +161,7 @@ BODIES: dict[str, tuple[int, bytes]] = {
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_an_odd_body(pair: Pair, name: str) -> None:
+def test_an_unusual_request_body(pair: Pair, name: str) -> None:
     agree(pair, lambda top: [one(Raw(*BODIES[name])), one(WhoAmI(0))])
 
 
@@ -181,7 +181,7 @@ def test_every_mode_with_every_opcode_that_creates(pair: Pair, flags: int) -> No
     agree(pair, program)
 
 
-def test_what_stands_behind_a_failed_part(pair: Pair) -> None:
+def test_the_results_after_a_failed_operation_in_a_multi(pair: Pair) -> None:
     def program(top: str) -> list[Step]:
         bad_acl = create(top + "/b", acl=(Acl(31, "ip", "no address"),))
         return each(
@@ -233,7 +233,7 @@ SPECIAL = ("", "/", "//", "a", "/a/", "/a//b", "/./a", "/..", "/zookeeper", QUOT
 
 
 @pytest.mark.parametrize("path", [*SPECIAL, *(f"/{chr(each)}" for each in ODD_CHARACTERS)])
-def test_a_path_that_is_none_or_special(pair: Pair, path: str) -> None:
+def test_an_invalid_or_special_path(pair: Pair, path: str) -> None:
     def program(top: str) -> list[Step]:
         asked = each(
             Exists(0, path, False),
@@ -269,7 +269,7 @@ def test_authentication(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["world", "auth", "super", "x509", "sasl", "", "nosuch"])
-def test_a_scheme_nobody_can_prove(pair: Pair, scheme: str) -> None:
+def test_authentication_with_an_unsupported_scheme(pair: Pair, scheme: str) -> None:
     agree(pair, lambda top: [one(Auth(0, scheme, b"x")), one(WhoAmI(0))])
 
 
@@ -322,7 +322,7 @@ def test_quotas_hard_and_soft(pair: Pair) -> None:
     agree(pair, program)
 
 
-def test_a_closing_session_takes_its_ephemerals_and_tells(pair: Pair) -> None:
+def test_closing_a_session_deletes_its_ephemerals_and_fires_watches(pair: Pair) -> None:
     def program(top: str) -> list[Step]:
         return [
             *each(create(top + "/p"), create(top + "/p/e", 1), create(top + "/f", 1), create(top + "/q-", 3)),
@@ -340,7 +340,7 @@ def test_a_closing_session_takes_its_ephemerals_and_tells(pair: Pair) -> None:
 @pytest.mark.parametrize("politely", [True, False])
 @pytest.mark.parametrize("wrong_password", [True, False])
 @pytest.mark.parametrize("zxid_ahead", [True, False])
-def test_attaching_again(pair: Pair, politely: bool, wrong_password: bool, zxid_ahead: bool) -> None:
+def test_resuming_a_session(pair: Pair, politely: bool, wrong_password: bool, zxid_ahead: bool) -> None:
     def program(top: str) -> list[Step]:
         return [
             *each(Auth(0, "digest", b"alice:a"), create(top + "/e", 1), GetData(0, top + "/e", True)),
@@ -359,7 +359,7 @@ def test_attaching_again(pair: Pair, politely: bool, wrong_password: bool, zxid_
     agree(pair, program)
 
 
-def test_watches_are_found_and_taken_off_by_kind(pair: Pair) -> None:
+def test_check_watches_and_remove_watches_by_type(pair: Pair) -> None:
     def program(top: str) -> list[Step]:
         a = top + "/a"
         steps: list[Step] = list(each(create(a)))
@@ -382,7 +382,7 @@ def test_watches_are_found_and_taken_off_by_kind(pair: Pair) -> None:
     agree(pair, program)
 
 
-def test_reconfig_of_a_server_alone(pair: Pair) -> None:
+def test_reconfig_of_a_standalone_server(pair: Pair) -> None:
     agree(
         pair, lambda top: each(Reconfig(0, None, None, "x", -1), Reconfig(0, "a", "b", None, 0), GetData(0, top, True))
     )

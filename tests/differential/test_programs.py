@@ -1,4 +1,4 @@
-"""Random programs of requests: they keep their own rules, and two servers answer them alike."""
+"""Random request programs get the same replies from the coordination server and from Apache ZooKeeper."""
 
 import os
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from .programs import Maker
 TOP = "/p0"
 
 
-def test_no_program_sets_an_acl_on_what_the_next_one_needs() -> None:
+def test_no_program_sets_an_acl_on_a_shared_znode() -> None:
     paths = {
         request.path
         for seed in range(200)
@@ -24,7 +24,7 @@ def test_no_program_sets_an_acl_on_what_the_next_one_needs() -> None:
     }
     assert TOP in paths
     shared = {path for path in paths if path and path.startswith("/") and TOP not in path}
-    assert shared <= {"//"}  # which is no path
+    assert shared <= {"//"}  # an invalid path
 
 
 FIRST, _, COUNT = os.environ.get("BROKERDEMO_DIFFERENTIAL", "0:60").partition(":")
@@ -32,10 +32,10 @@ FIRST, _, COUNT = os.environ.get("BROKERDEMO_DIFFERENTIAL", "0:60").partition(":
 
 @pytest.mark.peers
 @pytest.mark.parametrize("seed", range(int(FIRST), int(FIRST) + int(COUNT or 1)))
-def test_the_same_answers(pair: Pair, seed: int) -> None:
-    """Random programs of several clients get the same answers from both servers.
+def test_both_servers_send_the_same_replies(pair: Pair, seed: int) -> None:
+    """Random programs of several clients get the same replies from both servers.
 
-    BROKERDEMO_DIFFERENTIAL=first:count, such as 1000:500, runs other programs.
+    Set BROKERDEMO_DIFFERENTIAL=first:count, such as 1000:500, to run other seeds.
     """
 
     def program(top: str) -> Sequence[Step]:

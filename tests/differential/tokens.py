@@ -1,10 +1,9 @@
-"""Turns the messages of a server into tokens, which can be compared with those of another server.
+"""Normalises a server's messages into tokens, which can be compared with another server's.
 
-(1) zxids are counted from the start of the program, sessions are numbered, and a time is replaced by the txn that it
-    belongs to.
-(2) Names of children, ephemeral znodes and identities are sorted, because ZooKeeper returns them in the order of a hash
-    table.
-(3) A message that cannot be decoded is compared byte by byte.
+* zxids are counted from the start of the program, sessions are numbered, and a timestamp is replaced by whether it
+  matches its txn's.
+* Names of children, ephemeral znodes and identities are sorted, because ZooKeeper returns them in hash order.
+* A message that cannot be decoded is compared byte by byte.
 """
 
 import time
@@ -47,7 +46,7 @@ class Stat(NamedTuple):
 
 @dataclass
 class Names:
-    """Replaces session ids, zxids and times, which differ between the servers."""
+    """Normalises session ids, zxids and timestamps, which differ between the two servers."""
 
     base_zxid: int = 0
     session_names: dict[int, str] = field(default_factory=dict)
@@ -55,14 +54,14 @@ class Names:
     named: int = 0
 
     def begin(self, base_zxid: int) -> None:
-        """Count zxids from here."""
+        """Start a new program: count zxids from `base_zxid`, and number sessions from 0."""
         self.base_zxid = base_zxid
         self.named = 0
 
     # --- frames
 
     def hello(self, response: ConnectResponse | None) -> Token:
-        """The response to a ConnectRequest. None: the server closed the connection instead."""
+        """Return the token for a ConnectResponse. `response` is None if the server closed the connection instead."""
         if response is None:
             return ("hello", "connection closed")
         if response.session_id not in self.session_names and response.session_id:
@@ -79,7 +78,7 @@ class Names:
         )
 
     def token(self, opcode_of: Mapping[int, int], frame: bytes) -> Token:
-        """A watch event, the reply to a ping, or another reply. `opcode_of`: the opcode sent with each xid."""
+        """Return the token for a watch event or a reply. `opcode_of` maps each xid to the opcode of its request."""
         xid, zxid, err = (
             int.from_bytes(frame[:4], signed=True),
             int.from_bytes(frame[4:12], signed=True),
@@ -103,10 +102,10 @@ class Names:
     def _body(self, opcode: int | None, buf: bytes, pos: int, end: int) -> tuple[Any, int]:
         return _BODIES[opcode](self, buf, pos, end)  # type: ignore[index]
 
-    # --- what is in them
+    # --- fields
 
     def zxid(self, zxid: int) -> Any:
-        """Return a zxid relative to the start of the program. All older ones are the same."""
+        """Return a zxid relative to the start of the program. All earlier zxids are represented as `before`."""
         if zxid <= 0:
             return zxid
         return f"+{zxid - self.base_zxid}" if zxid > self.base_zxid else "before"
@@ -181,7 +180,7 @@ def _data(names: Names, buf: bytes, pos: int, end: int) -> tuple[Any, int]:
 def _acl(names: Names, buf: bytes, pos: int, end: int) -> tuple[Any, int]:
     acls, pos = get_acls(buf, pos, end)
     stat, pos = names.stat(buf, pos, end)
-    # `auth` stands for a connection's identities, which are a set in ZooKeeper.
+    # The scheme `auth` expands to the connection's identities, which ZooKeeper keeps in an unordered set.
     shown = sorted(acls) if {entry.scheme for entry in acls} == {"digest"} else list(acls)
     return (shown, stat), pos
 
@@ -241,7 +240,7 @@ _BODIES: dict[int | None, Decode] = {
 
 
 def as_compared(told: list[Token]) -> list[Token]:
-    """Sort the deletions of one txn by path, because a closing session's ephemeral znodes are a set in ZooKeeper."""
+    """Sort the watch events of each txn, because ZooKeeper deletes a session's ephemeral znodes in hash order."""
     out: list[Token] = []
     run: list[Token] = []
 

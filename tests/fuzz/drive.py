@@ -19,7 +19,7 @@ def main(argv: list[str]) -> int:
         from tests.fuzz.targets import FILE_TARGETS, TARGETS
     targets = TARGETS | FILE_TARGETS
     if len(argv) < 2 or argv[1] not in targets:
-        print(f"Say which target: {', '.join(targets)}.", file=sys.stderr)
+        print(f"Choose a target: {', '.join(targets)}.", file=sys.stderr)
         return 2
     atheris.Setup([argv[0], *argv[2:]], targets[argv[1]])
     atheris.Fuzz()

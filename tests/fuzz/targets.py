@@ -1,7 +1,7 @@
-"""Fuzz targets for the protocol, and for files, settings, tokens and the shell.
+"""Fuzz targets for the ZooKeeper protocol, the server's files and settings, SASL tokens and the shell.
 
-A target returns, or raises what its reader documents for bad input. Any other exception is a bug. Hypothesis uses the
-targets in `test_targets.py`, and Atheris through `drive.py`.
+A target feeds bytes to a parser, and ignores the error that the parser documents for bad input. Any other exception is
+a bug. Hypothesis runs the targets in `test_targets.py`, and Atheris through `drive.py`.
 """
 
 import tracemalloc
@@ -38,7 +38,7 @@ HELLO = frame(ConnectRequest(0, 0, 10_000, 0, bytes(16), read_only=False).encode
 
 
 def decoders(data: bytes) -> None:
-    """The decoders of all requests: a record, or a rejection."""
+    """Feed `data` to the decoder of every request. Each must return a record or raise RemoteProtocolError."""
     for decode in DECODERS.values():
         try:
             decode(1, data, 0, len(data))
@@ -51,7 +51,7 @@ def decoders(data: bytes) -> None:
 
 
 def stream(data: bytes) -> None:
-    """The bytes of a client: the events do not depend on how the bytes are cut, and little memory is used."""
+    """Feed `data` to a server connection, whole and in pieces. The events must match, and buffering must be bounded."""
     whole = ServerConnection(LIMIT_BYTES)
     events = whole.receive_data(data)
     cut = ServerConnection(LIMIT_BYTES)
@@ -61,7 +61,7 @@ def stream(data: bytes) -> None:
         pieces += cut.receive_data(data[at : at + step])
         assert cut._buffer.pending_bytes <= LIMIT_BYTES + 4 + step
     if events and isinstance(events[-1], FourLetterWord):
-        # What follows a word is its argument only if it comes with it.
+        # The bytes after a four letter word are its argument only if they arrive in the same read.
         assert [type(each) for each in pieces] == [type(each) for each in events]
     else:
         assert pieces == events
@@ -71,7 +71,7 @@ def stream(data: bytes) -> None:
 
 
 def replies(data: bytes) -> None:
-    """The bytes that a client receives: the events do not depend on how the bytes are cut."""
+    """Feed `data` to a client connection, whole and in pieces. The events must match."""
     found = []
     for step in (len(data) + 1, 1 + len(data) // 37):
         client = ClientConnection(LIMIT_BYTES)
@@ -89,7 +89,7 @@ def replies(data: bytes) -> None:
 
 
 def machine(data: bytes) -> None:
-    """A whole server without sockets: replies are valid frames, the tree is consistent, and the log can be replayed."""
+    """Feed `data` to a server without sockets, and check its reply frames, its tree and a replay of its log."""
     pipeline = Pipeline(Settings(frame_bytes_max=LIMIT_BYTES, extended_types=True), 1)
     pipeline.set_clock(0, 1)
     log: list[bytes] = []
@@ -128,7 +128,7 @@ def _process_outputs(pipeline: Pipeline, log: list[bytes]) -> None:
 
 
 def peak_bytes(target: Callable[[bytes], None], data: bytes) -> int:
-    """Return the largest amount of memory that the target has used at a time."""
+    """Return the peak memory that `target(data)` allocates."""
     tracemalloc.start()
     try:
         target(data)
@@ -146,7 +146,7 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
 
 
 def log_file(data: bytes) -> None:
-    """A log with random content: only good records are returned, and the end lies inside the file."""
+    """Parse `data` as a transaction log. Only valid records may be returned, and the end must lie inside the file."""
     buffer = HEADER_BYTES + data
     end: list[End] = []
     last_zxid, stop = 0, len(HEADER_BYTES)
@@ -163,7 +163,7 @@ def log_file(data: bytes) -> None:
 
 
 def txn_payload(data: bytes) -> None:
-    """Txns of every type with random content."""
+    """Decode `data` as a txn entry, and as the body of every txn type."""
     with suppress(RemoteProtocolError):
         txn.decode_entry(data)
     for type_ in (*range(-12, 25), 100):
@@ -172,7 +172,7 @@ def txn_payload(data: bytes) -> None:
 
 
 def snapshot(data: bytes) -> None:
-    """A snapshot with a valid checksum and random content."""
+    """Parse `data` as a snapshot, both as it is and with a valid header and checksum added."""
     with suppress(ValueError):
         _read_snapshot(data)
     sealed = SNAPSHOT_HEADER + data
@@ -190,7 +190,7 @@ def _read_snapshot(buffer: bytes) -> None:
 
 
 def settings(data: bytes) -> None:
-    """zoo.cfg and --props: used, or rejected with a ConfigError."""
+    """Parse `data` as zoo.cfg and as --props. The only allowed error is ConfigError."""
     text = data.decode("utf-8", "replace")
     values = parse_properties(text)
     half = len(values) // 2
@@ -200,7 +200,7 @@ def settings(data: bytes) -> None:
 
 
 def setting(data: bytes) -> None:
-    """One existing key with a random value."""
+    """Parse a configuration in which one known key has a random value."""
     key, _, value = data.partition(b"=")
     names = (
         "clientPort",
@@ -220,14 +220,14 @@ def setting(data: bytes) -> None:
 
 
 def login_file(data: bytes) -> None:
-    """A JAAS file."""
+    """Parse `data` as a JAAS login file."""
     text = data.decode("utf-8", "replace")
     with suppress(sasl.JaasError):
         sasl.digest_users(text)
 
 
 def token(data: bytes) -> None:
-    """DIGEST-MD5: a random token instead of the response, and random bytes inside an almost valid one."""
+    """Send `data` to a DIGEST-MD5 server, as the client's response and as part of an almost valid response."""
     with suppress(SaslError):
         parse_directives(data)
     for said in (
@@ -243,7 +243,7 @@ def token(data: bytes) -> None:
 
 
 def quota(data: bytes) -> None:
-    """Limits and usage: numbers that can be encoded again, or a rejection."""
+    """Parse `data` as a quota. It must be rejected, or survive being encoded and parsed again."""
     with suppress(MarshallingError):
         found = quotas.parse(data)
         assert quotas.parse(quotas.encode(found)) == {"count": -1, "bytes": -1} | found
@@ -251,7 +251,7 @@ def quota(data: bytes) -> None:
 
 
 def names(data: bytes) -> None:
-    """Ids of ACLs, addresses, certificates."""
+    """Parse `data` as an ACL id, an IP address, a distinguished name and a certificate."""
     text = data.decode("utf-8", "replace")
     for scheme in (DigestScheme(), IpScheme(), X509Scheme()):
         scheme.is_valid(text)
@@ -263,7 +263,7 @@ def names(data: bytes) -> None:
 
 
 def line(data: bytes) -> None:
-    """Lines of the shell: words, the options of each verb, and connect strings."""
+    """Parse `data` as a line of the shell, as the options of each command, and as a connect string."""
     text = data.decode("utf-8", "replace")
     words = split_line(text)
     for verb in VERBS.values():

@@ -1,4 +1,4 @@
-"""Random bytes, and almost valid input, are rejected without an unexpected exception and without much memory."""
+"""Random and almost valid input causes no unexpected exception and no large allocation in any parser."""
 
 import subprocess
 import sys
@@ -70,7 +70,7 @@ REQUEST_BYTES = st.lists(REQUESTS.map(requests.encode), max_size=8).map(b"".join
 
 @st.composite
 def nearly_right(draw: st.DrawFn, seeds: st.SearchStrategy[bytes]) -> bytes:
-    """Valid input with a few bytes changed, removed or added."""
+    """Draw a valid input from `seeds`, and change, remove or add a few bytes."""
     data = bytearray(draw(seeds))
     for _ in range(draw(st.integers(0, 4))):
         at = draw(st.integers(0, len(data)))
@@ -129,7 +129,7 @@ def test_memory_is_bounded_by_what_was_sent(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("target", sorted(targets.TARGETS))
-def test_the_coverage_guided_fuzzer_finds_nothing_at_once(target: str, tmp_path: Path) -> None:
+def test_a_short_atheris_run_finds_no_error(target: str, tmp_path: Path) -> None:
     pytest.importorskip("atheris", reason="atheris is not installed (pip install atheris); it is an optional tool")
     command = [sys.executable, "-m", "tests.fuzz.drive", target, str(tmp_path), "-runs=2000", "-max_len=400"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
@@ -186,7 +186,7 @@ SEEDS: dict[str, list[bytes]] = {
 
 
 @pytest.mark.parametrize("target", sorted(FILE_TARGETS))
-def test_the_rejection_that_was_promised(target: str) -> None:
+def test_bad_input_raises_only_the_documented_error(target: str) -> None:
     @settings(max_examples=25, deadline=None)
     @given(st.binary(max_size=200) | nearly_right(st.sampled_from(SEEDS[target])))
     def anything(data: bytes) -> None:

@@ -1,4 +1,4 @@
-"""A stock Kafka client in a process of its own: the side of the test, and what its program needs to end in time."""
+"""Runs a stock Kafka client in a subprocess. The test uses `ClientProcess`; the subprocess watches `stop`."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ from pathlib import Path
 PATIENCE_S = 60
 
 stop = threading.Event()
-"""Set in the program when its standard input ends."""
+"""Set in the subprocess when its standard input is closed."""
 
 
 def stop_at_end_of_input() -> None:
@@ -20,7 +20,7 @@ def stop_at_end_of_input() -> None:
 
 
 class ClientProcess:
-    """Runs a module of this folder, and takes each line that it prints."""
+    """Runs a module of this folder in a subprocess, and passes each line of its output to `take`."""
 
     def __init__(self, module: str, *arguments: str) -> None:
         command = [sys.executable, "-m", f"tests.kafka_clients.{module}", *arguments]
@@ -38,7 +38,7 @@ class ClientProcess:
         raise AssertionError(f"the client printed {line!r}")
 
     def finish(self) -> None:
-        """Let the program end, and read what it printed."""
+        """Close the subprocess's standard input, wait for it to exit, and read its remaining output."""
         assert self.process.stdin is not None
         self.process.stdin.close()
         assert self.process.wait(PATIENCE_S) == 0, f"{self.process.args} failed"

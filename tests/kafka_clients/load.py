@@ -1,7 +1,7 @@
-"""`load CLIENT BOOTSTRAP TOPIC`: a stock Kafka producer that goes on through faults.
+"""`load CLIENT BOOTSTRAP TOPIC`: a stock Kafka producer that keeps writing through faults.
 
-It sends 0, 1, 2 ... to partition 0 until its standard input ends, and prints the offset and value of each acknowledged
-record. The producer is idempotent, so that a record must be stored once and in its order.
+It sends 0, 1, 2 ... to partition 0 until its standard input is closed, and prints the offset and value of each
+acknowledged record. The producer is idempotent, so each record must be stored once and in order.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from typing import Any
 from .client_process import stop, stop_at_end_of_input
 
 PAUSE_S = 0.02  # between two records
-# A broker that hangs keeps its connections. By default a client waits 30 or 60 s for its response.
+# A paused broker keeps its connections open, and by default a client waits 30 or 60 s for a response.
 REQUEST_TIMEOUT_MS = 3000
 
 

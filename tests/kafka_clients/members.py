@@ -1,6 +1,6 @@
 """`members CLIENT BOOTSTRAP TOPIC GROUP`: a stock Kafka consumer that is a member of a group.
 
-It prints the value of each record that it is given, until its standard input ends; then it leaves the group.
+It prints the value of each record that it receives. When its standard input is closed, it leaves the group.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ def confluent_kafka(bootstrap: str, topic: str, group: str, protocol: str = "cla
             "group.id": group,
             "group.protocol": protocol,
             "auto.commit.interval.ms": COMMIT_MS,
-            "enable.auto.offset.store": False,  # by default an offset counts as read before the program has the record
+            "enable.auto.offset.store": False,  # by default the offset is stored before the record is processed
             "auto.offset.reset": "earliest",
             "log_level": 0,
         }
@@ -45,7 +45,7 @@ def confluent_kafka(bootstrap: str, topic: str, group: str, protocol: str = "cla
             try:
                 consumer.store_offsets(message)
             except Exception as error:
-                # A rebalance has taken the partition away: the next member reads the record again.
+                # A rebalance has revoked the partition; its next owner reads the record again.
                 print(error, file=sys.stderr)
     consumer.close()
 

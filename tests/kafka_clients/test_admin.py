@@ -1,4 +1,4 @@
-"""The admin clients of applications: what they change is in force at once, and mistakes get Kafka's error codes."""
+"""Stock admin clients on a real cluster: changes take effect at once, and invalid requests get Kafka's error codes."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.brokers(n=3)
 
 
 class Admin:
-    """confluent-kafka's client, with plain values in and out."""
+    """A wrapper around confluent-kafka's AdminClient that takes and returns plain values."""
 
     def __init__(self, brokers: Brokers) -> None:
         self.client = confluent.AdminClient({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
@@ -32,7 +32,7 @@ class Admin:
         return found
 
     def alter(self, kind: Any, name: str, **settings: str | None) -> None:
-        """Underscores stand for dots; None removes a setting."""
+        """Change settings of a resource. Underscores in a name stand for dots, and None deletes a setting."""
         operation = confluent.AlterConfigOpType
         entries = [
             confluent.ConfigEntry(
@@ -74,7 +74,7 @@ def test_settings(brokers: Brokers, admin: Admin, kafka_python: KafkaAdminClient
     assert (retention.value, retention.source) == ("5000", confluent.ConfigSource.DYNAMIC_TOPIC_CONFIG.value)
     assert retention.synonyms.keys() == {"retention.ms", "log.retention.ms"}
 
-    # The older request replaces all settings: segment.bytes is back at its default.
+    # AlterConfigs replaces all settings, so segment.bytes is back at its default.
     replacement = confluent.ConfigResource(TOPIC, topic, {"retention.ms": "6000"})
     with pytest.warns(DeprecationWarning, match="alter_configs"):
         admin.client.alter_configs([replacement])[replacement].result(WITHIN_S)
@@ -91,7 +91,9 @@ def test_settings(brokers: Brokers, admin: Admin, kafka_python: KafkaAdminClient
     assert settings["broker.id"].is_read_only
 
 
-def test_moves_can_be_cancelled_and_survive_the_controller(brokers: Brokers, kafka_python: KafkaAdminClient) -> None:
+def test_reassignments_can_be_cancelled_and_survive_a_controller_failover(
+    brokers: Brokers, kafka_python: KafkaAdminClient
+) -> None:
     topic = brokers.topic("orders", partitions=3, rf=1)
     view = brokers.view()
     # The partition moves between the two brokers that are not the controller.
@@ -99,7 +101,7 @@ def test_moves_can_be_cancelled_and_survive_the_controller(brokers: Brokers, kaf
     (here,) = view.replicas(topic, number)
     (there,) = set(view.live) - {here, view.controller}
     partition = TopicPartition(topic, number)
-    assert kafka_python.list_partition_reassignments() == {}  # now the client knows the controller, and asks no other
+    assert kafka_python.list_partition_reassignments() == {}  # the client has cached the controller now
     with brokers.paused(there):
         assert kafka_python.alter_partition_reassignments({partition: [there]}) == {partition: None}
         moving = {"replicas": [there, here], "adding_replicas": [there], "removing_replicas": [here]}
@@ -108,14 +110,14 @@ def test_moves_can_be_cancelled_and_survive_the_controller(brokers: Brokers, kaf
         brokers.until(lambda v: v.replicas(topic, number) == (here,), "the old replica is alone again")
     brokers.steady()
     assert kafka_python.alter_partition_reassignments({partition: [there]}) == {partition: None}
-    kafka_python.close()  # it would leave a socket open that it cannot connect to the dead broker
+    kafka_python.close()  # otherwise it leaks a socket while it tries to reach the dead broker
     brokers.kill("controller")
     brokers.until(lambda v: v.replicas(topic, number) == (there,), "the next controller completes the move")
 
 
 def test_deleted_records_do_not_come_back(brokers: Brokers, admin: Admin) -> None:
     topic = brokers.topic("orders", partitions=1)
-    # One batch: the deletion ends in the middle of it.
+    # The records form one batch, so the deletion ends in the middle of a batch.
     producer = Producer({"bootstrap.servers": brokers.bootstrap, "linger.ms": 100, "log_level": 0})
     for number in range(10):
         producer.produce(topic, str(number))
@@ -123,14 +125,14 @@ def test_deleted_records_do_not_come_back(brokers: Brokers, admin: Admin) -> Non
     (deleted,) = admin.client.delete_records([ConfluentPartition(topic, 0, 4)]).values()
     assert deleted.result(WITHIN_S).low_watermark == 4
     brokers.recovered(brokers.kill(f"leader:{topic}/0"))
-    # A new client, which knows the new leader. It has to live until the answer is there.
+    # A new client finds the new leader. It must stay referenced until the response arrives.
     later = Admin(brokers)
     (found,) = later.client.list_offsets({ConfluentPartition(topic, 0): confluent.OffsetSpec.earliest()}).values()
     assert found.result(WITHIN_S).offset == 4
 
 
 def test_a_group_outlives_its_last_offset(brokers: Brokers, kafka_python: KafkaAdminClient) -> None:
-    group = brokers.topic("orders", partitions=2)  # its name is unique
+    group = brokers.topic("orders", partitions=2)  # the topic's unique name serves as the group id
     partitions = [TopicPartition(group, number) for number in range(2)]
     consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": group, "group.protocol": "consumer"})
     consumer.subscribe([group])
@@ -177,7 +179,7 @@ MISTAKES: dict[str, tuple[str, Callable[[Admin, str], object]]] = {
 }
 
 
-def test_mistakes(brokers: Brokers, admin: Admin) -> None:
+def test_invalid_requests_get_kafkas_error_codes(brokers: Brokers, admin: Admin) -> None:
     topic = brokers.topic("orders", partitions=2)
     answers = {}
     for mistake, (_, make) in MISTAKES.items():

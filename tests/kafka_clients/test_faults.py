@@ -1,4 +1,4 @@
-"""Stock producers through the faults of a real cluster: every acknowledged record is there once, in its order."""
+"""Stock producers on a real cluster with faults: every acknowledged record is stored once and in order."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 class Producer(ClientProcess):
-    """One client, and what was acknowledged to it."""
+    """A producer subprocess, and the offsets and values of its acknowledged records."""
 
     def __init__(self, client: str, bootstrap: str, topic: str) -> None:
         self.topic = topic
@@ -30,7 +30,7 @@ class Producer(ClientProcess):
         self.acked.append((int(offset), value))
 
     def goes_on(self, what: str) -> None:
-        """Wait for further acknowledgements."""
+        """Wait for RECORDS_BETWEEN more acknowledgements. `what` describes the situation in a failure message."""
         wanted = len(self.acked) + RECORDS_BETWEEN
         deadline = time.monotonic() + PATIENCE_S
         while len(self.acked) < wanted:
@@ -40,7 +40,7 @@ class Producer(ClientProcess):
 
 
 def read(bootstrap: str, topic: str, count: int) -> list[tuple[int, bytes]]:
-    """All records of partition 0, of which there are at least `count`."""
+    """Return the offset and value of every record in partition 0, which must hold at least `count` records."""
     from confluent_kafka import Consumer, TopicPartition
 
     settings = {"bootstrap.servers": bootstrap, "group.id": "reader", "enable.auto.commit": False}
@@ -62,7 +62,10 @@ def read(bootstrap: str, topic: str, count: int) -> list[tuple[int, bytes]]:
 
 @contextmanager
 def producers(brokers: Brokers) -> Iterator[Callable[[str], None]]:
-    """One producer of each client. The value waits until all of them go on; at the end their records are read."""
+    """Run one producer for each client library, and yield a function that waits until all of them make progress.
+
+    After the block, read their topics back and check that no record is lost, duplicated or reordered.
+    """
     bootstrap = brokers.bootstrap
     running = [Producer(client, bootstrap, brokers.topic(client, partitions=1)) for client in CLIENTS]
 
@@ -90,7 +93,7 @@ def producers(brokers: Brokers) -> Iterator[Callable[[str], None]]:
 
 
 def leader(brokers: Brokers, client: str) -> str:
-    """The leader of that client's topic, as a target."""
+    """Return the fault target for the leader of the topic that `client` writes to."""
     return next(f"leader:{t['name']}/0" for t in brokers.view().status["topics"] if t["name"].startswith(client))
 
 

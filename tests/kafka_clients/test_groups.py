@@ -1,4 +1,4 @@
-"""Stock consumers in groups: whatever dies, the group goes on and misses no record."""
+"""Stock consumer groups on a real cluster: they miss no record when brokers or members are killed."""
 
 import itertools
 import threading
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 class Member(ClientProcess):
-    """One consumer, and the values that it was given."""
+    """A consumer subprocess, and the values that it has received."""
 
     def __init__(self, client: str, bootstrap: str, topic: str, group: str) -> None:
         self.values: set[int] = set()
@@ -37,7 +37,7 @@ class Member(ClientProcess):
 
 
 class Source:
-    """Produces 0, 1, 2 ... to all partitions in turn. `sent` is how many there are."""
+    """A thread that produces 0, 1, 2 ... to all partitions, round-robin. `sent` counts the records."""
 
     def __init__(self, bootstrap: str, topic: str) -> None:
         self.sent = self.unsent = 0
@@ -60,7 +60,7 @@ class Source:
 
 
 class Groups:
-    """A group of two members for each client. All groups have the same coordinator."""
+    """One consumer group of two members for each client library. All groups have the same coordinator."""
 
     def __init__(self, brokers: Brokers) -> None:
         self.bootstrap = brokers.bootstrap
@@ -73,7 +73,7 @@ class Groups:
         return Member(client, self.bootstrap, self.topic, self.names[client])
 
     def read_everything(self, what: str, *, more: int = RECORDS_BETWEEN) -> None:
-        """Wait until every group was given all records that there are a moment from now."""
+        """Wait until every group has received all records sent so far, and the next `more` records."""
         wanted = set(range(self.source.sent + more))
         deadline = time.monotonic() + PATIENCE_S
         for client, members in self.members.items():
@@ -102,8 +102,8 @@ def groups(brokers: Brokers) -> Iterator[Groups]:
             member.kill()
 
 
-def test_groups_go_on_when_brokers_and_members_die(brokers: Brokers) -> None:
-    # With the classic protocol, members choose these times.
+def test_groups_survive_killed_brokers_and_members(brokers: Brokers) -> None:
+    # With the classic protocol the members choose these values; with the consumer protocol the broker does.
     intervals = {"session.timeout.ms": SESSION_TIMEOUT_MS, "heartbeat.interval.ms": HEARTBEAT_MS}
     brokers.configure("cluster", {f"group.consumer.{name}": str(value) for name, value in intervals.items()})
     with groups(brokers) as running:
@@ -122,7 +122,7 @@ def test_groups_go_on_when_brokers_and_members_die(brokers: Brokers) -> None:
         running.read_everything("after all members were replaced")
 
 
-def test_the_offsets_topic_stays_short(brokers: Brokers) -> None:
+def test_the_offsets_topic_is_trimmed_on_all_replicas(brokers: Brokers) -> None:
     topic = brokers.topic("orders", partitions=1)
     group = group_in_partition_0(topic)
     settings: dict[str, Any] = {"bootstrap.servers": brokers.bootstrap, "group.id": group, "enable.auto.commit": False}
@@ -132,7 +132,7 @@ def test_the_offsets_topic_stays_short(brokers: Brokers) -> None:
     brokers.configure(f"topic:{OFFSETS_TOPIC}", {"segment.bytes": "16384"})
 
     def first_offset() -> int:
-        # librdkafka asks the old leader of a partition that it does not read, so each question has a client of its own.
+        # librdkafka keeps a stale leader for a partition that it does not consume, so use a new client each time.
         asking = Consumer(settings)
         first: int = asking.get_watermark_offsets(TopicPartition(OFFSETS_TOPIC, 0), timeout=PATIENCE_S)[0]
         asking.close()
@@ -141,7 +141,7 @@ def test_the_offsets_topic_stays_short(brokers: Brokers) -> None:
     deadline = time.monotonic() + PATIENCE_S
     number = 0
     first_offsets: set[int] = set()
-    while len(first_offsets) < 3:  # a follower hears of a deletion with the next records
+    while len(first_offsets) < 3:  # a follower learns the new start offset with the next records
         first_offsets.add(first_offset())
         number += 1
         consumer.commit(offsets=[TopicPartition(topic, 0, number, 4000 * "x")], asynchronous=False)

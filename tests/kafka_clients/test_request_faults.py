@@ -1,4 +1,4 @@
-"""Each request fault on a real cluster, as librdkafka experiences it."""
+"""Each kind of request fault, injected into a real cluster and observed through librdkafka."""
 
 import json
 import subprocess
@@ -23,7 +23,7 @@ def producer(brokers, **settings):
 
 
 def send(client, topic, *values, partition=0):
-    """Send one request for each value, and return the error of each."""
+    """Send each value in a separate request, and return the name of each one's error, or None."""
     errors = []
     for value in values:
         client.produce(topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error))

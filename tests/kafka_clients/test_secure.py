@@ -1,4 +1,4 @@
-"""Stock clients with the settings that they have in production: TLS and SASL, also while a leader dies."""
+"""Stock clients and admin commands with TLS and SASL, including a failover."""
 
 import asyncio
 import json
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.brokers(n=3, tls=True, sasl=f"alice:{PASSWORD},bob:secr
 
 
 def by_other_clients(settings: dict[str, str]) -> dict[str, Any]:
-    """The names that clients in Python have for them."""
+    """Translate librdkafka's connection settings into the arguments of kafka-python and aiokafka."""
     return {
         "bootstrap_servers": settings["bootstrap.servers"].split(","),
         "security_protocol": settings["security.protocol"],

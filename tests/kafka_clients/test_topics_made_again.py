@@ -1,4 +1,4 @@
-"""Stock clients and the project's own, where a topic is deleted and made again, and where groups end at a wish."""
+"""Committed offsets and transactions of real clients, mainly when a topic is deleted and recreated."""
 
 import time
 from collections.abc import Callable
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.brokers(n=3, topics={})
 
 
 def accepted(ask: Callable[[], Any]) -> Any:
-    """The answer, once there is one: a client asks again while a broker is cut off or a topic still goes."""
+    """Return the result of `ask()`, retrying while a broker is cut off or a topic is still being deleted."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
@@ -30,8 +30,10 @@ def accepted(ask: Callable[[], Any]) -> Any:
 
 
 def make_again(brokers: Brokers, topic: str, partitions: int) -> None:
-    """Each try has a client of its own: librdkafka waits for a controller that is gone as long as it is connected to
-    another broker, and never asks that one who the controller is now.
+    """Delete a topic and create it again.
+
+    Each attempt uses a new client. librdkafka keeps waiting for a dead controller as long as it is connected to another
+    broker, and never asks that broker for the current controller.
     """
 
     def ask(request: Callable[[AdminClient], Any]) -> None:
@@ -44,7 +46,7 @@ def make_again(brokers: Brokers, topic: str, partitions: int) -> None:
 
 
 def group_of(brokers: Brokers, topic: str) -> Consumer:
-    """A client that commits offsets of a group, and is no member."""
+    """Return a consumer that commits offsets for a group without joining it."""
     settings = {"bootstrap.servers": brokers.bootstrap, "group.id": group_in_partition_0(topic), "log_level": 0}
     return Consumer({**settings, "enable.auto.commit": False})
 
@@ -59,8 +61,8 @@ def commit(group: Consumer, topic: str, offset: int) -> None:
     accepted(lambda: group.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False))
 
 
-def test_a_commit_counts_in_the_topic_that_the_client_knows(brokers: Brokers) -> None:
-    """The group's coordinator hears last that the topic is another one."""
+def test_a_commit_applies_to_the_recreated_topic(brokers: Brokers) -> None:
+    """The group coordinator is cut off, so it is the last to learn that the topic was recreated."""
     topic = brokers.topic("orders", partitions=1)
     group = group_of(brokers, topic)
     commit(group, topic, 3)
@@ -74,7 +76,7 @@ def test_a_commit_counts_in_the_topic_that_the_client_knows(brokers: Brokers) ->
     group.close()
 
 
-def test_a_transaction_ends_though_its_partition_is_gone(brokers: Brokers) -> None:
+def test_a_transaction_commits_although_its_partition_was_deleted(brokers: Brokers) -> None:
     stays, goes = brokers.topic("stays", partitions=1), brokers.topic("goes", partitions=4)
     settings = {"bootstrap.servers": brokers.bootstrap, "transactional.id": stays, "log_level": 0}
     producer = Producer(settings)
@@ -92,7 +94,7 @@ def test_a_transaction_ends_though_its_partition_is_gone(brokers: Brokers) -> No
     successor.commit_transaction(PATIENCE_S)
 
 
-def test_a_commit_behind_that_of_an_open_transaction_stays(brokers: Brokers) -> None:
+def test_a_later_plain_commit_wins_over_a_transactional_one(brokers: Brokers) -> None:
     topic = brokers.topic("orders", partitions=1)
     group = group_of(brokers, topic)
     producer = Producer({"bootstrap.servers": brokers.bootstrap, "transactional.id": topic, "log_level": 0})
@@ -106,7 +108,7 @@ def test_a_commit_behind_that_of_an_open_transaction_stays(brokers: Brokers) -> 
     group.close()
 
 
-def test_a_group_goes_on_behind_the_last_printed_record(brokers: Brokers, run_command: Any) -> None:
+def test_consume_with_a_group_resumes_after_the_last_printed_record(brokers: Brokers, run_command: Any) -> None:
     topic = brokers.topic("orders", partitions=1)
     producer = Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
     for number in range(12):

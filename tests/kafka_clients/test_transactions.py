@@ -1,4 +1,4 @@
-"""Stock transactional clients: each record is copied exactly once, whatever dies meanwhile."""
+"""Stock transactional clients copy each record exactly once while coordinators and leaders are killed."""
 
 import asyncio
 import threading
@@ -21,9 +21,9 @@ pytestmark = pytest.mark.brokers(n=3, topics={})
 
 RECORDS_BETWEEN = 24
 
-END = -1  # a last record for each partition of a target: it can be read when no transaction is open before it
+END = -1  # the last record in each target partition; it is readable once no earlier transaction is open
 
-# A reader appends the values of committed records to a list until it has to stop.
+# Each reader appends the values of committed records to a list until `stop()` returns true.
 Stop = Callable[[], bool]
 
 
@@ -72,7 +72,7 @@ READERS = (by_confluent_kafka, by_kafka_python, by_aiokafka)
 
 
 class Transformer(ClientProcess):
-    """One client, and the committed records in its target."""
+    """A subprocess that copies records in transactions, and the committed records in its target topic."""
 
     def __init__(self, client: str, brokers: Brokers, source: str) -> None:
         self.client = client
@@ -86,7 +86,7 @@ class Transformer(ClientProcess):
         self._consumer.start()
 
     def copies(self, count: int, what: str) -> None:
-        """Wait until the records 0 to `count` are committed."""
+        """Wait until the first `count` records are committed in the target topic."""
         deadline = time.monotonic() + PATIENCE_S
         while missing := set(range(count)).difference(self.committed):
             assert time.monotonic() < deadline, f"{self.client} {what}: {len(missing)} missing: {sorted(missing)[:9]}"

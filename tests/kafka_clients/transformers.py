@@ -1,8 +1,8 @@
 """`transformers CLIENT BOOTSTRAP NAME SOURCE TARGET`: a stock client that copies records exactly once.
 
 It reads the topic SOURCE as a member of the group NAME, and writes each value to TARGET, in transactions that also
-commit its offsets. NAME is the transactional id, too. Every fourth transaction is aborted on purpose. The program goes
-on until its standard input ends.
+commit its offsets. NAME is also the transactional id. Every fourth transaction is aborted on purpose. The program runs
+until its standard input is closed.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ import sys
 from .client_process import stop, stop_at_end_of_input
 
 SESSION_TIMEOUT_MS = 3000
-# aiokafka does not ask for stable offsets (KIP-447). If it had to join its group again while a commit is under way, it
-# would go on from the offsets before that commit, and copy records twice.
+# aiokafka does not ask for stable offsets (KIP-447). If it had to rejoin its group while a commit is in progress, it
+# would resume from the offsets before that commit, and copy records twice.
 LONG_SESSION_TIMEOUT_MS = 60_000
 REQUEST_TIMEOUT_MS = 3000
 TRANSACTION_TIMEOUT_MS = 10_000
@@ -24,7 +24,7 @@ numbers = itertools.count(1)
 
 
 class OnPurposeError(Exception):
-    """A transaction that the program does not want to commit."""
+    """Raised inside a transaction to make the program abort it on purpose."""
 
 
 def fail_now_and_then() -> None:
@@ -53,7 +53,7 @@ def confluent_kafka(bootstrap: str, name: str, source: str, target: str) -> None
     try:
         producer.init_transactions(PATIENCE_S)
         producer.begin_transaction()
-        producer.commit_transaction(PATIENCE_S)  # an empty one
+        producer.commit_transaction(PATIENCE_S)  # an empty transaction
         while not stop.is_set():
             messages = [m for m in consumer.consume(RECORDS_MAX, 0.1) if m.error() is None]
             if not messages:
@@ -100,9 +100,9 @@ def aiokafka(bootstrap: str, name: str, source: str, target: str) -> None:
             request_timeout_ms=REQUEST_TIMEOUT_MS,
         )
         try:
-            await producer.start()  # the last transaction has ended then, and its offsets are committed
+            await producer.start()  # completes the previous transaction, so its offsets are final
             async with producer.transaction():
-                pass  # an empty one
+                pass  # an empty transaction
             await consumer.start()
             while not stop.is_set():
                 found = await consumer.getmany(timeout_ms=100, max_records=RECORDS_MAX)
@@ -134,5 +134,5 @@ if __name__ == "__main__":
         try:
             CLIENTS[sys.argv[1]](*sys.argv[2:])
         except Exception as error:
-            # As a supervisor restarts a program: the same transactional id fences what is left of the last one.
+            # Start again, as a supervisor would. The same transactional id fences the previous producer.
             print(f"{sys.argv[1]}: {error!r}", file=sys.stderr, flush=True)

@@ -1,9 +1,9 @@
-"""A macOS made of Linux: Python imports this file at its start if its directory is in PYTHONPATH.
+"""Simulates the limitations of macOS on Linux. Python imports this file at startup if its folder is in PYTHONPATH.
 
     PYTHONPATH=tests/macos brokerdemo up
 
-A process then lacks what macOS lacks, and meets its limits. Whatever needs a real Mac stays untested: kqueue, the cost
-of F_FULLFSYNC, and what Apple's libraries do after a fork.
+A process then lacks the calls that macOS lacks, and has its limits. Some things need a real Mac and stay untested:
+kqueue, the cost of F_FULLFSYNC, and the behaviour of Apple's libraries after a fork.
 """
 
 import errno
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-import trio  # chooses epoll while this is Linux
+import trio  # imported first, so that it still chooses epoll
 
 trio._core._io_epoll.select = SimpleNamespace(**vars(select))
 
@@ -40,7 +40,7 @@ for module, names in LINUX_ONLY.items():
 
 
 def around(owner: Any, name: str) -> Callable[[Any], None]:
-    """Replace a function by one that gets the original as its first argument."""
+    """Return a decorator that replaces `owner.name` with a function that gets the original as its first argument."""
     original = getattr(owner, name)
 
     def replace(new: Any) -> None:
@@ -49,7 +49,7 @@ def around(owner: Any, name: str) -> Callable[[Any], None]:
     return replace
 
 
-# --- files: no /proc, and in the data of a broker, upper and lower case are the same
+# --- files: there is no /proc, and paths in a broker's data directory are case-insensitive
 
 
 def found(path: Any) -> Any:
@@ -114,7 +114,7 @@ def _(original: Any, which: int, limits: tuple[int, int]) -> None:
     original(which, limits)
 
 
-# --- sockets: one loopback address, small buffers between processes, and options of a dead connection are refused
+# --- sockets: one loopback address, small socket pair buffers, and no socket options on a reset connection
 
 
 def was_reset(sock: socket.socket) -> bool:
@@ -152,7 +152,7 @@ def _(original: Any, *args: Any) -> tuple[socket.socket, socket.socket]:
 
 
 class KqueueSelector(selectors.EpollSelector):
-    """A socket that is ready for both comes twice."""
+    """Like kqueue, reports a socket that is both readable and writable as two separate events."""
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         kinds = (selectors.EVENT_READ, selectors.EVENT_WRITE)

@@ -8,7 +8,7 @@ import org.apache.curator.x.discovery.ServiceDiscoveryBuilder;
 import org.apache.curator.x.discovery.ServiceInstance;
 import org.apache.curator.x.discovery.UriSpec;
 
-/** A Java program with Curator's service discovery: registers "java", and tells of each service it is asked for. */
+/** A Java program with Curator's service discovery: registers "java", and lists each service named on stdin. */
 public class CuratorDiscovery {
     public static void main(String[] arguments) throws Exception {
         try (CuratorFramework client = CuratorFrameworkFactory.newClient(arguments[0], new RetryOneTime(1))) {

@@ -5,7 +5,7 @@ import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
 import org.apache.curator.framework.recipes.locks.Lease;
 import org.apache.curator.retry.RetryOneTime;
 
-/** Counts up a znode in two steps, as often as it is told: under Curator's lock, and under its semaphore. */
+/** Increments a znode with a read and a write, a given number of times, under a Curator lock and a semaphore. */
 public class CuratorLocks {
     public static void main(String[] arguments) throws Exception {
         try (CuratorFramework client = CuratorFrameworkFactory.newClient(arguments[0], new RetryOneTime(1))) {

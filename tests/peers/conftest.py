@@ -1,4 +1,4 @@
-"""An ensemble of Apache ZooKeeper, and Apache Kafka's jars."""
+"""A fixture with an Apache ZooKeeper ensemble, and a marker for tests that need Apache Kafka's jars."""
 
 import os
 import shutil

@@ -1,6 +1,4 @@
-"""Brokers on a real three-node Apache ZooKeeper ensemble: `brokerdemo up --connect`, and what is killed is detected by
-certificate.
-"""
+"""Brokers on an Apache ZooKeeper ensemble (`brokerdemo up --connect`), with and without death certificates."""
 
 import json
 import os
@@ -16,12 +14,12 @@ from coordination.testing import apache
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(180)]
 
-# Long enough that nothing within a second or two can be its doing; a multiple of the ensemble's tick.
+# Long enough that it cannot explain a detection within two seconds; a multiple of the ensemble's tick.
 SESSION_TIMEOUT_MS = 8000
 
 
 class LocalBrokers:
-    """`brokerdemo` with a home of its own, as on a host of its own."""
+    """Runs `brokerdemo` commands with a separate BROKERDEMO_HOME, as if on a separate host."""
 
     def __init__(self, home: Path) -> None:
         self._environment = {**os.environ, "BROKERDEMO_HOME": str(home)}
@@ -39,7 +37,7 @@ def host(tmp_path: Path) -> Iterator[LocalBrokers]:
     try:
         yield one
     finally:
-        one.run("down", "--force", codes=(0, 3))  # 3: it is not running
+        one.run("down", "--force", codes=(0, 3))  # exit code 3: not running
 
 
 def up(host: LocalBrokers, zoo: apache.Ensemble, *more: str) -> None:
@@ -71,10 +69,10 @@ def test_a_killed_broker_and_a_killed_controller_are_detected_by_certificate(
     print(figures)
 
 
-def test_without_certificates_it_is_the_session_timeout(zoo: apache.Ensemble, host: LocalBrokers) -> None:
+def test_without_certificates_detection_takes_the_session_timeout(zoo: apache.Ensemble, host: LocalBrokers) -> None:
     up(host, zoo, "--no-certificates", "--session-timeout", "2s")
     (fault,) = host.run("kill", "controller")["faults"]
     assert fault["detected_by"] == "session_timeout"
     assert fault["recovered"] is True
-    # From the last ping, up to 2/3 of the timeout before the kill.
+    # The timeout runs from the last ping, which was up to 2/3 of the timeout before the kill.
     assert fault["stages_ms"]["detected"] > 2000 / 3

@@ -1,4 +1,4 @@
-"""Java programs with Curator and programs of ours share services, locks and semaphores, on our server."""
+"""Curator in Java and this project's Python client share services, locks and semaphores on the coordination server."""
 
 import subprocess
 from collections.abc import Iterator
@@ -58,7 +58,7 @@ async def test_java_and_python_programs_see_each_other(ours: server.Server, jars
 
 
 async def test_java_and_python_programs_take_turns(ours: server.Server, jars: Path) -> None:
-    """Each counts up a znode in two steps, so a count is lost if two programs hold a lock."""
+    """Both programs increment a znode with a read and a write, so an update is lost if both hold the lock at once."""
     rounds = 40
     command = ["java", "-cp", f"{jars}/*", str(PROGRAM.with_name("CuratorLocks.java")), ours.connect, str(rounds)]
     async with coordination.connect(ours.connect) as zk:

@@ -1,6 +1,4 @@
-"""On a real three-node Apache ZooKeeper ensemble: death certificates, the live session timeout, a member and the
-leader killed.
-"""
+"""The client on an Apache ZooKeeper ensemble: death certificates, changing the session timeout, and a killed leader."""
 
 import statistics
 import time
@@ -27,7 +25,7 @@ def path() -> str:
 async def test_a_certificate_deletes_the_ephemeral_far_below_the_timeout(
     zoo: apache.Ensemble, path: str, watched_at: int
 ) -> None:
-    """From the kill to the watcher's task, whichever members the three parties are connected to."""
+    """Measures from the kill to the watch event, with the watcher and the victim on each of the members."""
     spent_ms = []
     watcher_at = zoo.members[watched_at].connect
     async with coordination.connect(watcher_at, session_timeout_ms=TIMEOUT_MS) as watcher:
@@ -49,7 +47,9 @@ async def test_a_certificate_deletes_the_ephemeral_far_below_the_timeout(
     print(f"kill to watcher: {[round(ms) for ms in spent_ms]} ms, session timeout {TIMEOUT_MS} ms")
 
 
-async def test_without_a_certificate_it_is_the_session_timeout(zoo: apache.Ensemble, path: str) -> None:
+async def test_without_a_certificate_the_ephemeral_stays_until_the_session_expires(
+    zoo: apache.Ensemble, path: str
+) -> None:
     async with coordination.connect(zoo.connect, session_timeout_ms=TIMEOUT_MS) as watcher:
         with ephemeral_owner.start(zoo.connect, path, session_timeout_ms=2000) as held:
             await watcher.sync()
@@ -59,16 +59,15 @@ async def test_without_a_certificate_it_is_the_session_timeout(zoo: apache.Ensem
                 held.kill()
                 with trio.fail_after(10):
                     assert await anext(changes) is None
-                # At least what is left since its last ping; expiry is on ticks.
+                # At least the rest of the timeout since the last ping; sessions expire on ticks.
                 assert time.monotonic() - started > 0.6
 
 
 async def test_the_session_timeout_changes_live(zoo: apache.Ensemble, path: str) -> None:
-    """Shown by the server's own clock: the victim lives on its pings, is paused, and its ephemeral goes by the new
+    """The victim lowers its session timeout and is then paused, and its ephemeral znode is deleted after the new
     timeout.
 
-    A member that the session has left may still report its old timeout to the leader once; the next ping puts that
-    right.
+    A member that the session has left may report its old timeout to the leader once more; the next ping corrects that.
     """
     async with coordination.connect(zoo.connect, session_timeout_ms=TIMEOUT_MS) as watcher:
         with ephemeral_owner.start(zoo.connect, path, session_timeout_ms=30_000, then_timeout_ms=1500) as held:
@@ -91,7 +90,7 @@ async def test_a_session_outlives_the_member_it_was_connected_to(zoo: apache.Ens
         leader = zoo.leader()
         try:
             with trio.fail_after(30):
-                leader.kill()  # the whole ensemble is without a leader for a moment: everybody is suspended or rejected
+                leader.kill()  # without a leader, every client is disconnected or rejected for a moment
                 value, stat = await zk.get(path)
                 while True:
                     try:

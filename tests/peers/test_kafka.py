@@ -1,4 +1,4 @@
-"""A real Apache Kafka broker in ZooKeeper mode on our server, which is killed and started again under it.
+"""An Apache Kafka broker in ZooKeeper mode runs on the coordination server, and survives a restart of that server.
 
 Needs Java, and Kafka's jars in the directory that KAFKA_LIBS names (`libs` of a Kafka 3.x distribution).
 """
@@ -33,7 +33,7 @@ def java(main: str, *arguments: str) -> list[str]:
 
 @dataclass
 class Kafka:
-    """One broker, and what its own tools do with it."""
+    """An Apache Kafka broker, with wrappers for Kafka's command line tools."""
 
     broker: Process
     address: str
@@ -87,14 +87,14 @@ def kafka(zk: server.Server, tmp_path: Path) -> Iterator[Kafka]:
 
 
 def registration(zk: server.Server) -> tuple[int, int]:
-    """(czxid, owner) of the broker's ephemeral znode."""
+    """Return the czxid and the owner of the broker's ephemeral znode."""
     with Client(parse(zk.connect + CHROOT)).start() as client:
         stat = client.exists(REGISTRATION)
     assert stat is not None
     return stat.czxid, stat.ephemeral_owner
 
 
-def test_a_broker_goes_on_when_the_server_was_killed(zk: server.Server, kafka: Kafka) -> None:
+def test_a_broker_survives_a_restart_of_the_server(zk: server.Server, kafka: Kafka) -> None:
     before, after = [f"b{number}" for number in range(50)], [f"a{number}" for number in range(50)]
     kafka.create_topic("one")
     kafka.produce("one", before)
@@ -102,7 +102,7 @@ def test_a_broker_goes_on_when_the_server_was_killed(zk: server.Server, kafka: K
 
     zk.restart()
 
-    kafka.create_topic("two")  # by the controller, which is one by the same ephemeral znode as before
+    kafka.create_topic("two")  # needs the controller, whose ephemeral znode has survived
     kafka.produce("one", after)
     kafka.produce("two", after)
     assert kafka.consume("one", 100) == sorted(before + after)

@@ -1,4 +1,4 @@
-"""Apache Kafka's own tool reads the files of a log.
+"""Apache Kafka's DumpLogSegments can read the files of this project's partition logs.
 
 Needs Java, and Kafka's jars in the directory that KAFKA_LIBS names (`libs` of a Kafka 3.x distribution).
 """
@@ -23,7 +23,7 @@ BATCHES = 1500
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Of a log with several segments and leader epochs, which was truncated once."""
+    """Return the directory of a log that has several segments and leader epochs, and was truncated once."""
     log = PartitionLog.open(tmp_path, "t", 0, bytes(range(16)), LogSettings(segment_bytes=300_000))
     for number in range(BATCHES):
         records = [Record(b"v" * (number % 900), b"key", 1000 + number, [("name", b"value")])] * 2
@@ -37,7 +37,10 @@ def directory(tmp_path: Path) -> Path:
 
 
 def dump(directory: Path, kind: str, *options: str, gaps: bool = False) -> str:
-    """What DumpLogSegments says of all files of a kind. It compares the indexes with the .log files, and names gaps."""
+    """Return the output of DumpLogSegments for all `*.<kind>` files. Fail if it reports an inconsistency.
+
+    The tool compares the indexes with the .log files, and reports gaps in the offsets, which `gaps` allows.
+    """
     files = sorted(map(str, directory.glob(f"*.{kind}")))
     assert files
     command = ["java", *apache.QUICK_JVM, "-cp", f"{KAFKA_LIBS}/*", "kafka.tools.DumpLogSegments", *options]
@@ -83,7 +86,7 @@ def test_snapshots_of_producers(directory: Path) -> None:
 
 
 def test_transactions(tmp_path: Path) -> None:
-    """Aborted ones in the index, and what their coordinator stored."""
+    """Kafka can read the index of aborted transactions, and the records of the transaction coordinator."""
     log = PartitionLog.open(tmp_path, "__transaction_state", 0, bytes(range(16)), LogSettings())
     log.append_as_coordinator(
         memoryview(build([Record(b"v")], producer_id=9, producer_epoch=1, is_transactional=True)), 0

@@ -1,4 +1,4 @@
-"""One ensemble of Apache ZooKeeper and our members, replaced one by one in both directions while it is in use."""
+"""An ensemble that mixes Apache ZooKeeper with the coordination server, and migrates both ways under load."""
 
 import threading
 from pathlib import Path
@@ -18,14 +18,14 @@ pytestmark = [pytest.mark.peers, pytest.mark.timeout(400)]
 
 @pytest.fixture
 def tls(tmp_path: Path) -> dict[str, str]:
-    """Settings with which members encrypt what they say to each other."""
+    """Return the settings that enable TLS between the members of an ensemble."""
     authority = trustme.CA()
     identity = authority.issue_cert("127.0.0.1")
     key = serialization.load_pem_private_key(identity.private_key_pem.bytes(), None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     pkcs8 = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     chain = b"".join(each.bytes() for each in identity.cert_chain_pems)
-    (tmp_path / "member.pem").write_bytes(key.private_bytes(*pkcs8) + chain)  # Java reads no other format of keys
+    (tmp_path / "member.pem").write_bytes(key.private_bytes(*pkcs8) + chain)  # Java reads only PKCS#8 keys
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     stores = {"keyStore": "member.pem", "trustStore": "ca.pem"}
     return {"sslQuorum": "true"} | {f"ssl.quorum.{key}.location": str(tmp_path / name) for key, name in stores.items()}
@@ -62,7 +62,7 @@ def children(member: apache.Member) -> set[str]:
         reader.close()
 
 
-def test_an_ensemble_moves_there_and_back_without_a_lost_write(zoo: apache.Ensemble) -> None:
+def test_an_ensemble_migrates_both_ways_without_a_lost_write(zoo: apache.Ensemble) -> None:
     acknowledged: set[str] = set()
     done = threading.Event()
     writer = KazooClient(zoo.connect, timeout=20)
@@ -76,7 +76,7 @@ def test_an_ensemble_moves_there_and_back_without_a_lost_write(zoo: apache.Ensem
             try:
                 acknowledged.add(writer.create(f"/moved/{number}").rpartition("/")[2])
             except KazooException:
-                done.wait(0.05)  # disconnected for a moment; this write may have happened or not
+                done.wait(0.05)  # briefly disconnected; the outcome of this write is unknown
 
     thread = threading.Thread(target=write)
     thread.start()

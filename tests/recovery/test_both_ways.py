@@ -1,4 +1,4 @@
-"""One data directory, served by our server and by Apache ZooKeeper in turn."""
+"""The coordination server and Apache ZooKeeper can each start from the other's data directory."""
 
 import shutil
 import socket
@@ -30,7 +30,7 @@ def _apache_is_there() -> None:
 
 
 def fill(connect: str) -> KazooClient:
-    """Create some thousand znodes of every kind; return the client that owns the ephemerals."""
+    """Create a few thousand znodes of every kind, and return the client that owns the ephemeral ones."""
     zk = KazooClient(hosts=connect, timeout=60)
     zk.start(timeout=20)
     zk.add_auth("digest", "bob:secret")
@@ -66,7 +66,7 @@ def fill(connect: str) -> KazooClient:
 
 
 def seen(zk: KazooClient) -> Iterator[tuple[str, bytes, tuple[int, ...], list[Any]]]:
-    """Read all znodes, level by level."""
+    """Yield the path, data, Stat and ACL of every znode, breadth first."""
     level = ["/"]
     while level:
         asked = [(path, zk.get_async(path), zk.get_acls_async(path), zk.get_children_async(path)) for path in level]
@@ -79,7 +79,7 @@ def seen(zk: KazooClient) -> Iterator[tuple[str, bytes, tuple[int, ...], list[An
 
 
 def found(connect: str, session: tuple[int, bytes]) -> list[tuple[str, bytes, tuple[int, ...], list[Any]]]:
-    """Read the tree in the old session, which must still be alive."""
+    """Resume `session`, which must not have expired, and return all znodes."""
     zk = KazooClient(hosts=connect, timeout=60, client_id=session)
     zk.start(timeout=20)
     try:
@@ -125,7 +125,7 @@ def test_our_server_starts_with_zookeepers_files(tmp_path: Path, snap_count: int
 
 
 def refused(port: int, opcode: int, body: bytes) -> None:
-    """Send a request that cannot be decoded, from a client of its own."""
+    """Send a malformed request on a new connection."""
     hello = ConnectRequest(0, 0, 30_000, 0, bytes(16)).encode()
     request = (1).to_bytes(4, "big") + opcode.to_bytes(4, "big") + body
     with socket.create_connection(("127.0.0.1", port), 20) as sock, sock.makefile("rb") as answers:
@@ -136,11 +136,11 @@ def refused(port: int, opcode: int, body: bytes) -> None:
 
 
 def test_our_server_starts_with_a_log_that_has_undecodable_requests(tmp_path: Path) -> None:
-    """ZooKeeper logs such requests as errors, and repeats the zxid before them."""
+    """ZooKeeper logs such a request as an error txn that repeats the previous zxid."""
     expected = []
     with apache.standalone() as zoo:
         member = zoo.members[0]
-        for name in ("a", "b", "c"):  # each in a file of its own, whose first and last txns are such errors
+        for name in ("a", "b", "c"):  # each in a separate log file that begins and ends with such errors
             for opcode in (opcodes.CREATE, opcodes.DELETE, opcodes.SET_DATA):
                 refused(member.port, opcode, b"\0\0\0\2/")
             zk = KazooClient(hosts=zoo.connect, timeout=60)

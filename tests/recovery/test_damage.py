@@ -1,4 +1,4 @@
-"""Damaged logs: the server refuses to start, and the command in its message repairs the log."""
+"""A server that starts with a damaged log, a locked directory or a full disk reports the problem and loses nothing."""
 
 import re
 import resource
@@ -17,7 +17,7 @@ from coordination.wire.requests import GetData
 
 
 def test_the_repair_command_of_the_message_works(tmp_path: Path) -> None:
-    """The last record is treated like the others: it was written completely, so it is not a torn tail."""
+    """Damage in the last record is reported like any other: the record is complete, so it is not a torn write."""
     data = tmp_path / "all data"  # needs quoting in a shell
     with serve(data) as server:
         client = RawClient(server.port)
@@ -93,7 +93,7 @@ def test_a_second_server_on_the_same_directory_is_rejected(tmp_path: Path) -> No
 
 
 def test_a_full_disk_ends_the_server_and_loses_no_acknowledged_write(tmp_path: Path) -> None:
-    """A limit on the size of files stands for the full disk."""
+    """A file size limit simulates the full disk."""
     config = tmp_path / "zoo.cfg"
     config.write_text("preAllocSize=16\n")
     data = tmp_path / "data"

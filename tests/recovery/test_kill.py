@@ -1,16 +1,15 @@
-"""kill -9 at random moments under load, and a check of everything that clients were told.
+"""Kills the coordination server at random moments under load, and checks every acknowledged write after the restart.
 
     python -m pytest tests/recovery/test_kill.py                                  8 kills
     RECOVERY_KILLS=200 RECOVERY_SEED=7 python -m pytest tests/recovery/test_kill.py
 
-(1) No acknowledged write is lost. After the restart it is in the tree and in the log, with the zxid of its reply.
-(2) No zxid is used twice. Writes after a restart have higher zxids than all acknowledged ones before, and the zxids in
-    the log have no gap.
-(3) Writes that were not acknowledged keep the order of their client: if one took effect, all earlier ones did, too.
-(4) Sessions survive with their ephemerals and passwords. A closed session stays closed, without ephemerals.
-(5) A multi takes effect completely or not at all. Sequence numbers are never used twice.
+* No acknowledged write is lost. After the restart it is in the tree and in the log, with the zxid of its reply.
+* No zxid is used twice. Writes after a restart have higher zxids than all acknowledged ones, and the log has no gap.
+* Unacknowledged writes keep their client's order: if one took effect, all earlier ones did too.
+* Sessions survive with their ephemerals and passwords. A closed session stays closed, without ephemerals.
+* A multi takes effect completely or not at all. Sequence numbers are never used twice.
 
-In every second run the txn log has a directory of its own.
+In every second test the txn log has a separate directory.
 """
 
 import os
@@ -42,13 +41,13 @@ TTL_MS = 3_600_000
 BESIDE = "-beside"
 NO_NODE = -101
 
-# Several servers with a history of some kills each: restarts on one directory, and no test runs for a minute.
+# The kills are split over several tests, so that none is long and each still restarts on the same directory.
 KILLS_EACH = 4 if KILLS <= 20 else 25
 pytestmark = pytest.mark.timeout(30 + KILLS_EACH * 12)
 
 
 class Session:
-    """A session that outlives its connections."""
+    """A ZooKeeper session on a blocking socket, which can be resumed on a new connection."""
 
     def __init__(self) -> None:
         self.id = 0
@@ -57,7 +56,7 @@ class Session:
         self.protocol = ClientConnection()
 
     def connect(self, port: int) -> bool:
-        """Connect, or connect again; False if the session has expired."""
+        """Open the session, or resume it on a new connection. Return False if it has expired."""
         self.sock.close()
         self.sock = socket.create_connection(("127.0.0.1", port), 30)
         self.protocol = ClientConnection()
@@ -73,7 +72,7 @@ class Session:
         return True
 
     def receive(self) -> list[Event]:
-        """Receive at least one frame. Raises `ConnectionError` when the server is gone."""
+        """Return the next events, waiting for at least one. Raise `ConnectionError` if the server has died."""
         events: list[Event] = []
         while not events:
             data = self.sock.recv(65536)
@@ -111,7 +110,7 @@ class Writer:
         path, data = self.path(n), b"%d" % n
         if self.kind == TTL:
             return CreateTtl(0, path, data, OPEN_ACL, opcodes.PERSISTENT_WITH_TTL, TTL_MS)
-        if self.kind == IN_MULTI:  # its own znode, and one beside it
+        if self.kind == IN_MULTI:  # the znode and a sibling
             return Multi(0, [create(path, data), create(path + BESIDE, data)])
         return create(path, data)
 
@@ -126,7 +125,7 @@ class Writer:
 
 
 class History:
-    """The replies that the clients got, and the checks against them."""
+    """Records the acknowledged writes by zxid, and checks the server's files against them."""
 
     def __init__(self) -> None:
         self.path_of: dict[int, str] = {}
@@ -138,7 +137,7 @@ class History:
         self.highest = max(self.highest, zxid)
 
     def check_files(self, data: Path, logs: Path, scratch: Path) -> DataTree:
-        """Replay a copy of the dead server's files, check (1) and (2), and return the tree."""
+        """Replay a copy of the killed server's files, check for lost writes and gaps in zxids, and return the tree."""
         for directory in {data, logs}:
             shutil.copytree(directory / "version-2", scratch / directory.name / "version-2")
         store = TxnSnapLog.open(scratch / data.name, scratch / logs.name)
@@ -175,7 +174,7 @@ class History:
 
 
 def load_until(writers: list[Writer], history: History, acks: int) -> None:
-    """Keep WINDOW requests of every writer in flight until so many replies have come."""
+    """Keep WINDOW requests of every writer in flight until `acks` replies have arrived."""
     poll = select.poll()
     by_fd = {writer.session.sock.fileno(): writer for writer in writers}
     for fd in by_fd:
@@ -202,7 +201,7 @@ def take_replies(writer: Writer, history: History, *, refill: bool) -> int:
 
 
 def take_what_arrived(writer: Writer, history: History) -> None:
-    """Read the replies that left the server before it died."""
+    """Read the replies that the server sent before it was killed."""
     try:
         while True:
             take_replies(writer, history, refill=False)
@@ -211,7 +210,7 @@ def take_what_arrived(writer: Writer, history: History) -> None:
 
 
 def resume(writer: Writer, port: int, tree: DataTree) -> None:
-    """Connect the session again, and check (3)."""
+    """Resume the writer's session, and check that the unacknowledged writes that took effect form a prefix."""
     assert writer.session.connect(port), "a live session was not taken back"
     there = [writer.path(n) in tree.nodes for n in range(writer.acked, writer.sent)]
     assert there == sorted(there, reverse=True), f"writer {writer.number}: a later write is there and an earlier is not"
@@ -280,7 +279,7 @@ def test_kill_at_random_moments(tmp_path: Path, part: int) -> None:
 
 
 def short_session(server: Server, kill: int, history: History) -> tuple[Session, str]:
-    """A session with an ephemeral that ends before the kill."""
+    """Open a session, create an ephemeral znode, and close the session. Return the session and the znode's path."""
     session, path = Session(), f"/short-{kill}"
     assert session.connect(server.port)
     assert session.call(create(path, flags=opcodes.EPHEMERAL)).err == 0

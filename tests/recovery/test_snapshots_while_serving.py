@@ -1,4 +1,4 @@
-"""Snapshots and log files of a real server under load, its settings for them, and its restart after a kill."""
+"""A real server writes, purges and restores snapshots and log files according to its settings."""
 
 from pathlib import Path
 
@@ -34,7 +34,7 @@ def read_one(server: Server, path: str) -> tuple[int, bytes]:
 
 
 def test_an_empty_directory_gets_a_snapshot_before_the_first_txn(tmp_path: Path) -> None:
-    """Apache ZooKeeper does not start with a log alone."""
+    """Apache ZooKeeper refuses to start from a log without a snapshot."""
     with serve(tmp_path / "data") as server:
         assert server.data_dir is not None
         ((zxid, path),) = snapshot_files(server.data_dir / "version-2")
@@ -95,7 +95,7 @@ SETTINGS = {
 
 
 def test_file_settings_take_effect_and_digests_match(tmp_path: Path) -> None:
-    """The settings for log size, snapshot compression and digests, with a real server."""
+    """Covers the settings for log size, snapshot compression and digests."""
     data, config = tmp_path / "data", tmp_path / "zoo.cfg"
     config.write_text("".join(f"{key}={value}\n" for key, value in SETTINGS.items()))
     with serve(data, options=["--config", str(config)]) as server:
@@ -124,6 +124,6 @@ def test_file_settings_take_effect_and_digests_match(tmp_path: Path) -> None:
         said = server.output.read_text()
         assert "digest_mismatch" not in said
         assert "zk_digest_mismatches_count\t0\n" in apache.ask(server.port, "mntr")
-        # What the second server remembers of its replay is what the first one told.
+        # The digests that the restarted server computed during its replay match those from before the kill.
         again = apache.ask(server.port, "hash").splitlines()
         assert set(again) <= set(hashes) | set(again[-1:])

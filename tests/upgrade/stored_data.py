@@ -1,12 +1,12 @@
-"""Clusters as released versions have stored them, and what they held.
+"""Generates the archives of data that released versions have stored, and reads such data back for comparison.
 
     python tests/upgrade/stored_data.py 41f4bd1 8e2d3b9 d5367be 34d4b522
 
-runs these commits, stores data with each, and writes into tests/upgrade/stored/, for each of them:
+runs each of these commits, stores data with it, and writes these files to tests/upgrade/stored/:
 
     COMMIT-down.tar.xz                   its data directory after `brokerdemo down`
     COMMIT-kill.tar.xz                   the same after SIGKILL to all of its processes at once
-    COMMIT-down.json, COMMIT-kill.json   what clients had read before
+    COMMIT-down.json, COMMIT-kill.json   the znodes and records that clients could read before the stop
 """
 
 import json
@@ -27,7 +27,7 @@ from kazoo.security import make_digest_acl
 ROOT = Path(__file__).resolve().parents[2]
 STORED = Path(__file__).with_name("stored")
 Run = Callable[..., str]
-"""Runs `brokerdemo` with these arguments, and returns what it prints."""
+"""A function that runs `brokerdemo` with the given arguments and returns its output."""
 
 
 # --- writing
@@ -90,14 +90,14 @@ def _write_records(bootstrap: str) -> None:
 
 
 OPEN_TRANSACTIONS: list[Any] = []
-"""A producer that leaves would abort its transaction."""
+"""Keeps the producers of open transactions alive: a producer that is destroyed would abort its transaction."""
 
 
 # --- reading
 
 
 def found(addresses: dict[str, str]) -> dict[str, Any]:
-    """All that clients can read, as JSON holds it."""
+    """Return all znodes, records and committed offsets that clients can read, as JSON values."""
     result: dict[str, Any] = {"znodes": dict(_znodes(addresses["coordination"]))}
     if "records" in addresses:
         result |= _records(addresses["records"])
@@ -144,7 +144,7 @@ def _records(bootstrap: str) -> dict[str, Any]:
                     read[f"{message.topic()}/{message.partition()}"].append(str(value))
                 elif message.error().code() == KafkaError._PARTITION_EOF:
                     ended.add((message.topic(), message.partition()))
-        if "latest/0" in read:  # compaction may go on at any time
+        if "latest/0" in read:  # compaction may run at any time
             read["latest/0"] = read["latest/0"][-3:]
         result[isolation] = read
         committed = consumer.committed([TopicPartition("orders", 0), TopicPartition("orders", 1)], 30)
@@ -157,21 +157,24 @@ def _records(bootstrap: str) -> dict[str, Any]:
 
 
 def addresses_of(run: Run, *, records: bool) -> dict[str, str]:
-    """Where clients find the cluster. The first release had no records."""
+    """Return the addresses of the coordination server and, with `records`, of the brokers.
+
+    The first release stored no records.
+    """
     status = json.loads(run("status", "--json"))
     brokers = ",".join(f"{each['host']}:{each['port']}" for each in status["brokers"])
     return {"coordination": status["coordination"]["connect"]} | ({"records": brokers} if records else {})
 
 
 def check_out(commit: str, directory: Path) -> None:
-    """The files of a commit. CalledProcessError where git does not have it."""
+    """Extract the files of a commit into `directory`. Raise CalledProcessError if git does not have the commit."""
     directory.mkdir()
     archive = subprocess.run(["git", "-C", str(ROOT), "archive", commit], capture_output=True, check=True).stdout
     subprocess.run(["tar", "x", "-C", str(directory)], input=archive, check=True)
 
 
 def store(commit: str) -> None:
-    """Run a released commit, and archive what it leaves."""
+    """Store data with a released commit, and archive its data directory after a kill and after a clean stop."""
     with tempfile.TemporaryDirectory() as scratch:
         source, home = Path(scratch, "source"), Path(scratch, "home")
         check_out(commit, source)
@@ -199,7 +202,7 @@ def store(commit: str) -> None:
 
 
 def _kill_all(home: Path) -> None:
-    """SIGKILL for every process of the clusters in `home`; they are stopped first, so that none sees another die."""
+    """Kill all processes of the clusters in `home`. They are paused first, so that none reacts to another's death."""
     said = f"BROKERDEMO_HOME={home}".encode()
     mine = [path.parent for path in Path("/proc").glob("[0-9]*/environ") if _reads(path, said)]
     for number in (signal.SIGSTOP, signal.SIGKILL):

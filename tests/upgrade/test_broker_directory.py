@@ -1,4 +1,4 @@
-"""The format of a broker's data directory: brought up to date once, and rejected where it is newer."""
+"""The format of a broker's data directory: an older one is migrated once, and a newer one is rejected."""
 
 from pathlib import Path
 
@@ -24,14 +24,14 @@ def contents(directory: Path) -> dict[str, bytes]:
 
 @pytest.fixture
 def released(tmp_path: Path) -> Path:
-    """A directory of d5367be: up to where logs are compacted stands in one file for all of them."""
+    """Return a data directory of release d5367be, which kept the compaction offsets of all logs in one file."""
     for name in ("a-0", "b-c-1"):
         (tmp_path / name).mkdir()
     (tmp_path / "cleaner-offset-checkpoint").write_text("0\n3\na 0 70\nb-c 1 8\ngone 0 5\n")
     return tmp_path
 
 
-def test_an_older_one_is_migrated_once(released: Path) -> None:
+def test_an_older_directory_is_migrated_once(released: Path) -> None:
     migrate(released)
     assert read_offset(f"{released}/a-0/cleaner-offset-checkpoint") == 70
     assert read_offset(f"{released}/b-c-1/cleaner-offset-checkpoint") == 8
@@ -60,7 +60,9 @@ def test_a_kill_in_a_migration_loses_nothing(writes: int, released: Path, monkey
     assert read_offset(f"{released}/b-c-1/cleaner-offset-checkpoint") == 8
 
 
-def test_a_broker_rejects_a_newer_one_and_changes_nothing(released: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_broker_rejects_a_newer_directory_and_changes_nothing(
+    released: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (released / "meta.properties").write_text(f"version={VERSION + 1}\n")
     before = contents(released)
     assert run(StartSettings(broker_id=1, connect="127.0.0.1:1", data_dir=str(released))) == 7

@@ -1,4 +1,4 @@
-"""A cluster whose znodes were made by an earlier release."""
+"""The cluster's znodes across releases: those of an earlier one are migrated, those of a later one rejected."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The processes of a cluster are replaced one by one, by this version and back by the last release. Clients go on."""
+"""Rolling upgrades from the last release to the current version, and partly back, while clients keep working."""
 
 import subprocess
 import sys
@@ -40,7 +40,7 @@ def python(source: Path, *words: str) -> list[str]:
 
 
 class Brokers:
-    """Three brokers, each of one version or the other."""
+    """Three broker processes, each of which runs either the last release or the current version."""
 
     def __init__(self, connect: str, directory: Path, source: Path) -> None:
         self._connect = connect
@@ -53,7 +53,7 @@ class Brokers:
         self._await_all()
 
     def _await_all(self) -> None:
-        """Returns when all of them have registered."""
+        """Wait until all three brokers have registered."""
         all_there = threading.Event()
         client = KazooClient(self._connect)
         client.start(PATIENCE_S)
@@ -84,11 +84,11 @@ def brokers(released: Path, tmp_path: Path) -> Iterator[Brokers]:
         yield running
 
 
-def test_brokers(brokers: Brokers, released: Path) -> None:
-    """Each write needs all three replicas, so it waits until the new broker follows the others."""
+def test_rolling_upgrade_of_brokers(brokers: Brokers, released: Path) -> None:
+    """Each write needs all three replicas, so it succeeds only once the replaced broker is back in the ISR."""
     topic = NewTopic("orders", 3, 3, config={"min.insync.replicas": "3"})
     for left in reversed(range(12)):
-        # A client that has asked too early waits for long before it looks for the controller again.
+        # A client that asked before the election would wait a long time to look up the controller again.
         admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
         try:
             admin.create_topics([topic], request_timeout=5)["orders"].result()
@@ -116,7 +116,7 @@ def test_brokers(brokers: Brokers, released: Path) -> None:
 
 
 def committed_records(bootstrap: str, count: int) -> list[str]:
-    """The committed records of the topic: `count` of them, and what follows at once."""
+    """Return `count` committed records of the topic, and one more if there is any."""
     about = {"group.id": "g", "isolation.level": "read_committed", "enable.auto.commit": False}
     consumer = Consumer({"bootstrap.servers": bootstrap, **about})
     consumer.assign([TopicPartition("orders", number, OFFSET_BEGINNING) for number in range(3)])
@@ -125,7 +125,7 @@ def committed_records(bootstrap: str, count: int) -> list[str]:
     return [message.value().decode() for message in found]
 
 
-def test_members_of_an_ensemble(released: Path) -> None:
+def test_rolling_upgrade_of_an_ensemble(released: Path) -> None:
     def old(config: Path) -> list[str]:
         return python(released, "-m", "coordination", "serve", "--config", str(config))
 

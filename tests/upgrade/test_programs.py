@@ -1,7 +1,7 @@
-"""Programs, tests and command lines, as users of each release wrote them, still work.
+"""Programs, tests and scripts that were written for each earlier release still work.
 
-`programs/COMMIT/` holds those of one release. Never adapt one to a change of the product. To check that a new one works
-with its own release, run it with ON_ITS_RELEASE=1.
+`programs/COMMIT/` holds the programs for one release. Never adapt one to a change of the product. To check that a new
+program works with its own release, run this file with ON_ITS_RELEASE=1.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Data of every released version opens whole in this one, after a stop and after the death of all processes."""
+"""The current version reads all data that each release has stored, after a clean stop and after a crash."""
 
 import json
 import tarfile
@@ -26,7 +26,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, run_command: Any) -> It
 
 
 @pytest.mark.parametrize("stored", sorted(path.name.partition(".")[0] for path in STORED.glob("*.tar.xz")))
-def test_it_is_all_there(stored: str, run: Run, tmp_path: Path) -> None:
+def test_all_stored_data_is_readable(stored: str, run: Run, tmp_path: Path) -> None:
     with tarfile.open(STORED / f"{stored}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later
         archive.extractall(tmp_path)
@@ -34,6 +34,6 @@ def test_it_is_all_there(stored: str, run: Run, tmp_path: Path) -> None:
     before = json.loads((STORED / f"{stored}.json").read_text())
     run("up", "-n", "2", "-d", "--base-port", "auto", "--data", data, "--topic", "none", "--load", "0")
     assert found(addresses_of(run, records="read_committed" in before)) == before
-    # The controller dies of what it cannot read, and the next one would, too.
+    # Force a controller election: a controller that cannot parse the stored state would crash.
     run("kill", "controller")
     assert json.loads(run("status", "--json"))["controller"]

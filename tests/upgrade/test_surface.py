@@ -1,6 +1,6 @@
-"""A program that was written for a released version finds everything that it uses.
+"""Every command, option, Python name, setting and event field of a release still exists, with compatible arguments.
 
-surface.txt holds what the releases offered. A name leaves it only together with the promise to keep it.
+surface.txt lists them. Removing a line from it breaks the promise of backward compatibility.
 """
 
 from pathlib import Path
@@ -22,14 +22,14 @@ def test_nothing_that_was_released_is_missing(today: set[str]) -> None:
     assert sorted(line for line in RELEASED - today if not line.startswith(NEEDS)) == []
 
 
-def test_no_call_that_worked_needs_more_now(today: set[str]) -> None:
-    """A new parameter is required only where the whole command or function is new."""
+def test_no_released_call_has_a_new_required_parameter(today: set[str]) -> None:
+    """Only a new command or function may have new required parameters."""
     demands = {line for line in today - RELEASED if line.startswith(NEEDS)}
     broken = [line for line in demands if _callable(line) in RELEASED]
     assert sorted(broken) == []
 
 
 def _callable(line: str) -> str:
-    """`required python a.f(x)` is about `python a.f`, and `required command a b X` about `command a b`."""
+    """Return the surface line of the function or command that a `required ...` line belongs to."""
     what = line.removeprefix(NEEDS)
     return what.partition("(")[0] if what.startswith("python") else what.rpartition(" ")[0]

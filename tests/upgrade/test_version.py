@@ -1,4 +1,4 @@
-"""Every commit has a higher version than the ones before it, wherever a package is built from."""
+"""The package version rises with every commit, whether the package is built from a checkout or from an archive."""
 
 import subprocess
 import sys
@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.fixture
 def copy(tmp_path: Path) -> Path:
-    """The module alone, as in a package that was copied without its repository."""
+    """Return a copy of the version module outside of any git repository."""
     (tmp_path / "brokerdemo").mkdir()
     return tmp_path / "brokerdemo" / "version.py"
 
@@ -24,7 +24,7 @@ def version_of(file: Path) -> str:
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.strip()
 
 
-def test_an_archive_of_a_commit_has_its_time_and_its_id(copy: Path) -> None:
+def test_an_archive_gets_the_time_and_id_of_its_commit(copy: Path) -> None:
     source = Path(version.__file__).read_text()
     assert source.count("$Format:%ct %h$") == 1
     assert "brokerdemo/version.py export-subst" in (ROOT / ".gitattributes").read_text()
@@ -32,7 +32,7 @@ def test_an_archive_of_a_commit_has_its_time_and_its_id(copy: Path) -> None:
     assert version_of(copy) == "0.2.20260622204039+d5367be"
 
 
-def test_a_checkout_has_those_of_its_newest_commit(copy: Path) -> None:
+def test_a_checkout_gets_the_time_and_id_of_its_latest_commit(copy: Path) -> None:
     copy.write_text(Path(version.__file__).read_text())
     git = ["git", "-C", str(copy.parent.parent), "-c", "user.name=t", "-c", "user.email=t@localhost"]
     subprocess.run([*git, "init", "-q"], check=True)

@@ -1,4 +1,4 @@
-"""A student's way through the commands. `brokerdemo exercise test` proves every answer of every exercise."""
+"""The `exercise` commands and the referee, on selected answers. `brokerdemo exercise test` checks all answers."""
 
 import json
 import re
@@ -124,7 +124,7 @@ async def test_an_error_of_the_program_is_named(program: str, sentence: str, tmp
         ("while True: print('x' * 999)", "crashed", "printed more than 4 MB"),
     ],
 )
-def test_a_program_without_an_end_is_stopped(
+def test_a_program_that_never_finishes_is_stopped(
     body: str, verdict: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 1)
@@ -138,10 +138,8 @@ def test_every_exercise_is_in_the_package() -> None:
     assert [one.number for one in exercises()] == list(range(1, 16))
 
 
-def test_a_program_that_is_still_starting_is_not_taken_for_ended(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The signal that asks a stuck program for its line would kill a process that has no handler for it yet."""
+def test_a_starting_process_is_not_reported_as_exited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """SIGUSR1, which asks a process for its current line, would kill one that has not installed its handler yet."""
     monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 0)
     file = tmp_path / "lock.py"
     file.write_text("import time\nasync def exclusively(zk, buy):\n    time.sleep(600)\n")

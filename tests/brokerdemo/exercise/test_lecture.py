@@ -1,4 +1,4 @@
-"""The commands of the 90-minute plan in docs/teaching.md run in their order, exactly as they are written."""
+"""Runs the commands of the 90-minute lecture plan in docs/teaching.md, in order and exactly as written."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""progress.ndjson survives editors, and one odd file does not stop the report about a class."""
+"""progress.ndjson still works after an editor has saved it, and one invalid file does not stop the class report."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def test_an_entry_is_appended_to_a_file_that_an_editor_has_saved(content, tmp_pa
 
 
 @pytest.mark.parametrize("line", ["[]", "{", '{"exercise": 7, "did": "began"}', '{"exercise": "a", "did": "checked"}'])
-def test_the_report_names_an_odd_file_and_leaves_it_out(line, tmp_path, capsys):
+def test_the_report_names_an_invalid_file_and_skips_it(line, tmp_path, capsys):
     (good := tmp_path / "good").write_text(PASSED)
     (odd := tmp_path / "odd").write_text(f"{PASSED}\n{line}\n")
     report([odd, good, tmp_path / "missing"])

@@ -1,4 +1,4 @@
-"""Safety mechanisms that can be switched off to see what they are for: on loopback only, and never silently."""
+"""Safety mechanisms that can be disabled for teaching: that is allowed on loopback only, and is always shown."""
 
 from types import SimpleNamespace
 
@@ -35,7 +35,7 @@ def test_an_unsafe_cluster_is_for_this_host_only(address: dict[str, str]) -> Non
         UpOptions(unsafe="no-fence", **address)
 
 
-def test_without_its_fence_a_broker_does_not_notice_that_it_stood_still() -> None:
+def test_without_fencing_a_broker_does_not_notice_a_pause() -> None:
     for is_off in (True, False):
         clock = iter([0.0, 0.0, 100.0, 100.0])
         fence = Fence(lambda reason: None, is_off=is_off, now_s=lambda clock=clock: next(clock))
@@ -44,7 +44,7 @@ def test_without_its_fence_a_broker_does_not_notice_that_it_stood_still() -> Non
         assert fence.fenced != is_off
 
 
-def test_what_is_off_is_told_until_it_is_on_again() -> None:
+def test_a_disabled_mechanism_is_reported_until_it_is_enabled_again() -> None:
     safety = SafetyOff()
     znode = "/config/topics/orders"
     safety.listen({"event": "cluster_starting", "unsafe": "no-fence"})
@@ -56,7 +56,7 @@ def test_what_is_off_is_told_until_it_is_on_again() -> None:
 
 
 @pytest.mark.parametrize(("address", "may_watch_only"), [("192.0.2.1", True), ("127.0.0.1", False)])
-def test_whoever_watches_a_shared_page_changes_nothing(address: str, may_watch_only: bool) -> None:
+def test_remote_viewers_of_a_shared_dashboard_cannot_run_commands(address: str, may_watch_only: bool) -> None:
     headers = [(b"host", b"localhost:18080"), (b"x-brokerdemo-token", b"secret")]
     scope = {"type": "http", "scheme": "http", "path": "/commands", "query_string": b"", "headers": headers}
     scope["server"] = (address, 18080)

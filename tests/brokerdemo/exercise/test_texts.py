@@ -1,4 +1,4 @@
-"""What the texts of all exercises have, so that no check ends without a sentence."""
+"""Parsing and rendering of `exercise.md`, and the completeness of the built-in exercises' texts."""
 
 import re
 from collections import Counter
