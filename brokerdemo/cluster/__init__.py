@@ -1,4 +1,4 @@
-"""A cluster on one host: the supervisor, its processes, its control socket and its files."""
+"""Runs a cluster on one host: the supervisor, its child processes, its control socket and its files."""
 
 from coordination.moved_modules import keep_importable
 

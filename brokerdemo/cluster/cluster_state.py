@@ -1,7 +1,8 @@
-"""State of the cluster as its znodes describe it, and as the events of brokers do; also the settings they reject.
+"""The supervisor's view of the cluster, read from znodes or derived from events, and the settings that brokers reject.
 
-A `ClusterState` is not a snapshot: its znodes are read one by one, many requests at once. It serves status output and
-the choice of targets; no decision about partitions depends on it. A znode that cannot be read is named in `problems`.
+A `ClusterState` is not an atomic snapshot, because its znodes are read with separate requests. It is used for status
+output and for resolving targets, never for decisions about partitions. Znodes that cannot be parsed are listed in
+`problems`.
 """
 
 import time
@@ -48,7 +49,7 @@ class _MoveDue(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """Replicas and state of one partition; leader -1 when it is offline."""
+    """The replicas and the state of a partition. `leader` is -1 while the partition is offline."""
 
     replicas: tuple[int, ...]
     leader: int
@@ -57,11 +58,11 @@ class Partition:
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     waiting_for: tuple[int, ...] = ()
-    """The brokers that must return before it gets a leader; one of them may be enough."""
+    """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
 
     @property
     def moving(self) -> bool:
-        """Whether a replica of the partition is on its way to another broker."""
+        """True while a reassignment of this partition is in progress."""
         return bool(self.adding or self.removing)
 
     def to_json(self, number: int) -> PartitionStatus:
@@ -80,7 +81,7 @@ class Partition:
 
 @dataclass(slots=True)
 class ClusterState:
-    """Controller, brokers and partitions at `read_ns` (monotonic)."""
+    """The controller, the brokers and the partitions, as read at the monotonic time `read_ns`."""
 
     read_ns: int = 0
     controller: Leadership | None = None
@@ -89,17 +90,19 @@ class ClusterState:
     topics: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     unreadable: set[str] = field(default_factory=set)
-    """Paths of the znodes named in `problems`."""
+    """The paths of the znodes that could not be parsed."""
 
     def users(self) -> "ClusterState":
-        """The same without internal topics."""
+        """Return a copy of this state without the internal topics."""
         partitions = {(topic, number): p for (topic, number), p in self.partitions.items() if topic not in OWN_TOPICS}
         topics = [topic for topic in self.topics if topic not in OWN_TOPICS]
         return replace(self, partitions=partitions, topics=topics)
 
     def with_leaders_of(self, seen: "ClusterState") -> "ClusterState":
-        """The same with the newer leaders that `seen` knows. Between the reading of the znodes and a fault, another
-        fault may have moved a partition."""
+        """Return a copy of this state, updated with the leaders in `seen` that have a higher leader epoch.
+
+        Another fault may have moved a leadership since the znodes were read.
+        """
         partitions = dict(self.partitions)
         for key, newer in seen.partitions.items():
             if key in partitions and newer.leader_epoch > partitions[key].leader_epoch:
@@ -107,27 +110,29 @@ class ClusterState:
         return replace(self, partitions=partitions)
 
     def led_only_by(self, serving: Container[int]) -> "ClusterState":
-        """The same, but a partition whose leader is not `serving` has none. Its znode names that leader until a
-        controller has chosen another one."""
+        """Return a copy in which every partition whose leader is not in `serving` has no leader.
+
+        A partition's znode still names a dead leader until the controller has elected a new one.
+        """
         partitions = {
             key: p if p.leader in serving else replace(p, leader=znodes.NO_LEADER) for key, p in self.partitions.items()
         }
         return replace(self, partitions=partitions)
 
     def led_by(self, broker: int) -> dict[str, int]:
-        """The partitions that `broker` leads, with their leader epochs."""
+        """Return the partitions that `broker` leads, with their leader epochs."""
         return {partition_name(*key): p.leader_epoch for key, p in self.partitions.items() if p.leader == broker}
 
     def followed_by(self, broker: int) -> list[str]:
-        """The partitions that `broker` follows and is in sync with."""
+        """Return the partitions in which `broker` is an in-sync follower."""
         return [partition_name(*k) for k, p in self.partitions.items() if p.leader != broker and broker in p.isr]
 
     def out_of_sync(self, broker: int) -> list[str]:
-        """The partitions of which `broker` is a replica that is not in sync."""
+        """Return the partitions in which `broker` is a replica outside the ISR."""
         return [partition_name(*k) for k, p in self.partitions.items() if broker in p.replicas and broker not in p.isr]
 
     def topics_json(self, *, internal: bool = False) -> list[TopicStatus]:
-        """The field `topics` of `brokerdemo.status/1`, or `internal_topics`."""
+        """Return the user topics, or the internal topics, in the format of `status`."""
         topics: dict[str, list[PartitionStatus]] = {
             name: [] for name in self.topics if (name in OWN_TOPICS) == internal
         }
@@ -137,11 +142,11 @@ class ClusterState:
         return [{"name": name, "partitions": partitions} for name, partitions in topics.items()]
 
     def partitions_json(self, topic: str) -> list[PartitionStatus]:
-        """One topic's partitions, in order."""
+        """Return the partitions of one topic in the format of `status`, sorted by number."""
         return [p.to_json(number) for (name, number), p in sorted(self.partitions.items()) if name == topic]
 
     def degraded(self) -> Degraded:
-        """The number of the users' partitions, and how many of them lack a replica or a leader."""
+        """Count the user partitions, and those among them that are under-replicated or offline."""
         parts = self.users().partitions.values()
         return {
             "partitions": len(parts),
@@ -151,7 +156,7 @@ class ClusterState:
 
 
 async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda: None) -> ClusterState:
-    """Read /master, /workers and /topics, and call `after_read` for each znode. Raises the client's errors."""
+    """Read /master, /workers and /topics, calling `after_read` as replies arrive. Client errors propagate."""
     state = ClusterState(read_ns=time.monotonic_ns())
 
     def reject(error: znodes.ZnodeValueError) -> None:
@@ -191,9 +196,9 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
 
 
 class StateFromEvents:
-    """Controller and leaders according to the events of this host's brokers, for when the znodes cannot be read.
+    """Tracks the controller and the partition leaders from events, as a fallback when znodes cannot be read.
 
-    It is complete if all brokers of the cluster run on this host.
+    The result is complete only if all brokers of the cluster run on this host.
     """
 
     def __init__(self) -> None:
@@ -203,9 +208,10 @@ class StateFromEvents:
         self._moves_due: dict[int, _MoveDue] = {}
 
     def replica_moves_due(self, registered: Container[int] = ()) -> list[ScheduledMove]:
-        """Brokers whose replicas are to move, in how many ms, and why: `broker_lost` or `broker_joined`.
+        """Return the scheduled replica moves.
 
-        A lost broker that is `registered` has returned. A controller that had not seen it yet may have said otherwise.
+        Moves away from a lost broker are left out if that broker is `registered` again, which the controller may not
+        have noticed yet.
         """
         now_ns = time.monotonic_ns()
         return [
@@ -219,10 +225,10 @@ class StateFromEvents:
             self._moves_due.pop(broker, None)
 
     def listen(self, event: Event) -> None:
-        """A listener of the event log."""
+        """Update the state with an event. This is a listener of the event log."""
         match event["event"]:
             case "controller_elected":
-                # It counts again, and reports what it has scheduled.
+                # A new controller restarts the delays, and reports its own schedule.
                 self._moves_due.clear()
                 if self.controller is None or event["controller_epoch"] >= self.controller.epoch:
                     self.controller = Leadership(event["broker"], event["controller_epoch"])
@@ -254,7 +260,7 @@ class StateFromEvents:
                     self._following.pop(key, None)
 
     def state(self) -> ClusterState:
-        """The same as a `ClusterState`. The replicas of a partition are the brokers that lead or follow it."""
+        """Return the tracked state. A partition's replicas are taken to be the brokers that lead or follow it."""
         found = ClusterState(read_ns=time.monotonic_ns(), controller=self.controller)
         for key, (leader, epoch) in self._roles.items():
             isr = (leader, *sorted(self._following.get(key, set()) - {leader}))
@@ -264,16 +270,16 @@ class StateFromEvents:
 
 
 class RejectedSettings:
-    """Collects rejected settings from the event log.
+    """Tracks the settings that brokers have rejected, for `status`.
 
-    A rejected setting stays listed until that broker reports the next version of the znode or is restarted. An
-    unreadable znode outside /config stays listed as long as it is unreadable, whichever broker is the controller. A
-    rejected request under /admin is not listed: its client gets the answer.
+    A rejected setting stays listed until that broker reports the next version of the znode or is restarted. An invalid
+    znode outside /config stays listed as long as it is invalid, even if the controller changes. A rejected request
+    under /admin is not listed, because its client receives the error.
     """
 
     def __init__(self) -> None:
         self._by: dict[tuple[int, str], dict[str, ConfigRejected]] = {}
-        """By broker and znode, then by the name of the setting."""
+        """The rejections by broker and znode, then by the name of the setting."""
 
     def listen(self, event: Event) -> None:
         match event["event"]:
@@ -299,7 +305,7 @@ class RejectedSettings:
                 }
 
     def now(self, unreadable: Container[str] | None) -> list[RejectedSetting]:
-        """The rejected settings now. `unreadable` has the znodes that cannot be read, None if that is unknown."""
+        """Return the current rejections. `unreadable` has the paths of the invalid znodes, or is None if unknown."""
         found = [
             event
             for (_broker, znode), keys in self._by.items()

@@ -1,7 +1,7 @@
-"""One cluster, as its supervisor has it: its options, event log, processes, faults and coordination client.
+"""`ClusterContext`, which holds a cluster's options, event log, processes, faults and coordination client.
 
-The supervisor makes one `ClusterContext` and passes it to the startup and to the `operations`. Those import this
-module; this module imports none of them.
+The supervisor creates one context and passes it to the startup code and to the handlers in `operations`. They import
+this module; it imports none of them.
 """
 
 import os
@@ -41,11 +41,11 @@ from brokerdemo.observe.events import NO_FENCE, SafetyOff
 
 ANY_HOST, LOOPBACK = ("0.0.0.0", "::", ""), "127.0.0.1"
 GRACE_S = 5.0
-"""How long a process may take to end after SIGTERM before it gets SIGKILL."""
+"""How long a process may take to exit after SIGTERM before it is killed."""
 
 
 class ClusterContext:
-    """The parts that more than one module of the supervisor uses. Tasks in `nursery` live as long as the supervisor."""
+    """The state that the supervisor's modules share. Tasks in `nursery` run as long as the supervisor does."""
 
     def __init__(
         self,
@@ -70,9 +70,9 @@ class ClusterContext:
         self.safety_off = SafetyOff()
         self.coordination = CoordinationClient(log, self.from_events)
         self.coordination_servers: list[CoordinationServer] = []
-        """Empty until the embedded servers are started, and with `--connect`."""
+        """The embedded coordination servers. Empty before they are started, and with `--connect`."""
         self.ensemble: Ensemble | None = None
-        """The embedded ensemble; None: there is one server, or an external service."""
+        """The embedded ensemble; None with a standalone server or an external service."""
         self.brokers = LocalBrokers(log, forks, certificates=options.certificates)
         self.remote_brokers = RemoteBrokers(self.brokers)
         self.prober = ProberProcess(self.brokers, paths.state_dir / "prober.log")
@@ -96,7 +96,7 @@ class ClusterContext:
 
     @property
     def embedded(self) -> bool:
-        """Whether the coordination server is a process of this cluster."""
+        """True if the supervisor runs the coordination service itself."""
         return self.options.connect is None
 
     @property
@@ -105,7 +105,7 @@ class ClusterContext:
         return self.data.root
 
     def new_broker(self, broker_id: int) -> LocalBroker:
-        """Add a broker to this host, with the next free port and the next rack; it is not started yet."""
+        """Create a broker with the next port and the next rack, and add it to this host without starting it."""
         options, place = self.options, len(self.brokers.by_id)
         used = [broker.port for broker in self.brokers.by_id.values()]
         directory = self.paths.broker_dir(broker_id)
@@ -132,20 +132,20 @@ class ClusterContext:
         return broker
 
     async def find_fault_targets(self, texts: list[str | int]) -> tuple[list[Target], ClusterState]:
-        """`find_targets` for a fault. Where the holder of a role has just died, its successor is waited for."""
+        """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
         find = partial(self.find_targets, texts, successors=True)
         return await self.log.retry(find, VacantRoleError, self.faults.session_timeout_ms / 1000 + ELECTION_S)
 
     async def find_targets(
         self, texts: list[str | int], *, successors: bool = False
     ) -> tuple[list[Target], ClusterState]:
-        """The processes that these target expressions name, and the state of the cluster by which they were found.
+        """Resolve target expressions. Return the selected processes and the cluster state that was used.
 
-        With `successors`, no dead broker has a role: `VacantRoleError` until there is a next one.
+        With `successors`, a role that a dead broker still holds raises `VacantRoleError`.
         """
         state, _fresh = await self.coordination.read_or_last_known()
         coordinators: dict[str, int] = {}
-        with suppress(ClusterError):  # `find` says what cannot be read
+        with suppress(ClusterError):  # `targets.find` reports an invalid expression below
             if names := targets.coordinated(texts):
                 coordinators = await self._coordinators(names)
         candidates = self.candidates(state, coordinators)
@@ -155,7 +155,7 @@ class ClusterContext:
         return targets.find(texts, candidates, self.rng), state
 
     def candidates(self, state: ClusterState, coordinators: Mapping[str, int] = MappingProxyType({})) -> Candidates:
-        """What target expressions may name now."""
+        """Return the processes that target expressions can currently select."""
         brokers, coordination_leader = self.brokers.by_id, self.faults.coordination_leader()
         return Candidates(
             brokers=tuple(sorted(brokers)),
@@ -169,7 +169,7 @@ class ClusterContext:
         )
 
     async def _coordinators(self, names: set[str]) -> dict[str, int]:
-        """The brokers that coordinate these groups and transactional ids; those that do not exist are left out."""
+        """Look up the coordinator of each consumer group or transactional id. Unknown names are left out."""
         from brokerdemo.client import admin  # few clusters need it
 
         host = LOOPBACK if self.options.host in ANY_HOST else self.options.host
@@ -186,10 +186,10 @@ class ClusterContext:
         reason: str,
         on_stopped: Callable[[str], None] = lambda _name: None,
     ) -> DownReply:
-        """Stop every process, the brokers first, and remove the data unless the user keeps it; the result of `down`.
+        """Stop all processes except the supervisor, brokers first, and delete the data unless it is to be kept.
 
-        `force` sends SIGKILL at once, also when a graceful stop is under way. `on_stopped` gets the name of each
-        process that has ended. No process can be started after this began. The supervisor itself goes on.
+        `force` sends SIGKILL at once, even during a graceful stop. `on_stopped` is called with the name of each process
+        that has exited. No process can be started once this method has been called.
         """
         began_ns = time.monotonic_ns()
         if not self.brokers.stopping:
@@ -209,7 +209,7 @@ class ClusterContext:
         return round((time.monotonic_ns() - self._started_ns) / 1e6, 1)
 
     def write_cluster_json(self) -> None:
-        """Write the pids, start times, ports and addresses that commands need when the supervisor does not answer."""
+        """Write cluster.json: the pids, ports and addresses that commands need if the supervisor does not respond."""
         if self.brokers.stopping:
             return
         children = [

@@ -1,7 +1,7 @@
-"""The supervisor's client of the coordination service, and what it sees there: the cluster, and brokers of other hosts.
+"""The supervisor's client of the coordination service. It reads the cluster's state and watches remote brokers.
 
-The supervisor has one session, which owns no znode, so its timeout is long. A lost session is replaced by a new one;
-both changes are events (`coordination_suspended`, `coordination_resumed`).
+The supervisor has one session. It owns no ephemeral znode, so its timeout is long. An expired session is replaced.
+Losing and regaining the connection emit `coordination_suspended` and `coordination_resumed`.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -20,7 +20,7 @@ from brokerdemo.observe.event_types import ControllerElected, ControllerEvent, L
 from brokerdemo.observe.events import partition_name
 from coordination.exception_groups import first_leaf
 
-# Within what a stock ensemble grants.
+# Within the range that ZooKeeper grants with its default settings.
 OWN_SESSION_TIMEOUT_MS = 10_000
 READ_WITHIN_S = 1.0
 # Each znode that was read extends that time, so that a large cluster is not mistaken for a silent service.
@@ -30,12 +30,12 @@ RETRY_AFTER_S = 0.2
 REREAD_PAUSE_S = 0.0002
 SMALL_CLUSTER_PARTITIONS = 100
 SOURCE = "znodes"
-"""Of the events that are made of changed znodes."""
+"""The `source` of events that are inferred from changed znodes."""
 _T = TypeVar("_T")
 
 
 class CoordinationClient:
-    """One session, held by `run`; the other methods wait until it is there."""
+    """The supervisor's session with the coordination service. `run` maintains it, and the other methods wait for it."""
 
     def __init__(self, log: EventLog, from_events: cluster_state.StateFromEvents) -> None:
         self.last_known = cluster_state.ClusterState()
@@ -47,7 +47,10 @@ class CoordinationClient:
         self._zk_error: ClusterError | None = None
 
     async def run(self, connect: str, connect_timeout_ms: int) -> None:
-        """Keep a session until cancelled. Returns only if there is no first connection within `connect_timeout_ms`."""
+        """Maintain a session until cancelled.
+
+        Return early if the first connection fails within `connect_timeout_ms`.
+        """
         self.connect = connect
         try:
             async with coordination.connect(
@@ -80,7 +83,7 @@ class CoordinationClient:
                 await self._new_session(zk)
 
     async def _new_session(self, zk: coordination.Client) -> None:
-        # The brokers need their supervisor, so it outlives any outage of the service and of the network.
+        # Retry forever: the supervisor must survive any outage, because the brokers exit without it.
         while True:
             try:
                 await zk.new_session()
@@ -90,7 +93,7 @@ class CoordinationClient:
             return
 
     async def session(self) -> coordination.Client:
-        """Wait for the first connection; the client."""
+        """Wait for the first connection and return the client. Raise ClusterError if it could not connect."""
         await self._zk_ready.wait()
         if self._zk is None:
             assert self._zk_error is not None
@@ -99,7 +102,7 @@ class CoordinationClient:
 
     @asynccontextmanager
     async def client(self, what: str) -> AsyncIterator[coordination.Client]:
-        """The client, for a command called `what`. Errors of the connection become ClusterError 6."""
+        """Yield the client for the command `what`, converting connection errors to ClusterError (UNHEALTHY)."""
         zk = await self.session()
         try:
             yield zk
@@ -124,7 +127,7 @@ class CoordinationClient:
         await trio.sleep(REREAD_PAUSE_S * max(0, len(self.last_known.partitions) - SMALL_CLUSTER_PARTITIONS))
 
     async def read(self) -> cluster_state.ClusterState:
-        """The state of the cluster now; ClusterError 6 when the service does not answer within a second."""
+        """Read the cluster's current state. Raise ClusterError (UNHEALTHY) if the service is silent for a second."""
         state, fresh = await self.read_or_last_known()
         if not fresh:
             raise ClusterError(
@@ -133,7 +136,7 @@ class CoordinationClient:
         return state
 
     async def read_or_last_known(self) -> tuple[cluster_state.ClusterState, bool]:
-        """The state of the cluster now and True; the last known state and False when the service does not answer."""
+        """Return the current state and True, or the last known state and False if the service does not respond."""
         patience = trio.move_on_at(trio.current_time() + READ_WITHIN_S)
 
         def extend() -> None:
@@ -155,24 +158,24 @@ class CoordinationClient:
 
 
 class RemoteBrokers:
-    """The brokers on other hosts of a shared ensemble.
+    """Watches the brokers that run on other hosts and share this cluster's ensemble.
 
-    The supervisor turns changes of /workers, /master and /topics into the events that a local broker would have sent,
-    so that the recovery from a fault on this host can be followed to its end on another. Such an event has `source:
-    znodes` and the time at which the change arrived here, which is a little after it happened. Its `leader_started`
-    means that the controller has chosen the leader, not that the leader has begun to serve (`certainty: committed`).
+    Changes of /workers, /master and /topics are converted to the events that a local broker would have sent, so that
+    the recovery from a local fault can be followed on other hosts. These events have `source: znodes` and `certainty:
+    committed`. Their time is when the watch fired here, slightly after the change. Such a `leader_started` means that
+    the controller has elected the leader, not that the leader is serving yet.
     """
 
     def __init__(self, brokers: LocalBrokers) -> None:
         self.seen: dict[int, znodes.Worker] = {}
-        """The last registration of every remote broker since this supervisor started, also of those that are gone."""
+        """The latest registration of every remote broker seen since the supervisor started, including lost brokers."""
         self.lost: set[int] = set()
-        """Those that are not registered any more."""
+        """The remote brokers that were seen earlier and are no longer registered."""
         self._brokers = brokers
         self._controller: int | None = None
 
     def forget(self, broker: int) -> None:
-        """Do not miss this broker any more: its host was taken out of the cluster."""
+        """Stop reporting a remote broker as dead, because it was removed from the cluster."""
         del self.seen[broker]
         self.lost.discard(broker)
 
@@ -189,7 +192,7 @@ class RemoteBrokers:
         self._brokers.log.emit(event, SOURCE)
 
     async def run(self, client: CoordinationClient) -> None:
-        """Watch until cancelled, in one session after the other."""
+        """Watch the znodes until cancelled, and set the watches again in each new session."""
         zk, log = await client.session(), self._brokers.log
         while True:
             since = log.last_seq
@@ -240,14 +243,14 @@ class RemoteBrokers:
         try:
             worker = _decoded(znodes.Worker.decode, await zk.get(znodes.worker_path(broker)))
         except coordination.NoNodeError:
-            return  # gone again
+            return  # the broker's registration was deleted in the meantime
         if worker is not None:
             self.seen[broker] = worker
 
     async def _children(
         self, zk: coordination.Client, parent: str, follow: Callable[[coordination.Client, str], Awaitable[None]]
     ) -> None:
-        """Run `follow` for each child of `parent` as long as that child exists."""
+        """Run a `follow` task for each child of the znode `parent`, and cancel it when that child is deleted."""
         running: dict[str, trio.CancelScope] = {}
 
         async def one(name: str, scope: trio.CancelScope) -> None:
@@ -306,7 +309,7 @@ class RemoteBrokers:
 
 
 def _decoded(decode: Callable[[bytes], _T], found: tuple[bytes, coordination.Stat] | None) -> _T | None:
-    """The decoded value; None when the znode does not exist or cannot be read (`status` reports the latter)."""
+    """Decode a znode's value. Return None if the znode is missing or invalid; `status` reports invalid znodes."""
     if found is None:
         return None
     value, _stat = found

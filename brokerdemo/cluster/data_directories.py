@@ -19,20 +19,21 @@ from brokerdemo.errors import ClusterError, Code
 
 
 class DataDirectories:
-    """The data of one cluster, from before its start until its end.
+    """Manages the data directories of a cluster from before it starts until it has stopped.
 
-    Create it before anything is changed: it notes what is there, so that a failed start can restore it.
+    Create this object before changing any file: it records the existing directories, so that a failed start can restore
+    them.
     """
 
     def __init__(self, options: UpOptions, paths: StateDir) -> None:
         self._options = options
         self._paths = paths
         self.root = Path(options.data) if options.data else paths.state_dir
-        """Holds `coordination/` and `brokers/ID/data/`."""
+        """The directory that contains `coordination/` and `brokers/ID/data/`."""
         self.is_reused = bool(options.data) or paths.keep_mark.exists()
-        """True if the cluster continues with the data that is in `root`."""
+        """True if the cluster starts with the existing data in `root`."""
         self.is_started = False
-        """True once the user knows that the cluster runs. Until then, stopping it restores the earlier state."""
+        """True once `up` has reported success. Until then, stopping the cluster restores the earlier directories."""
         self._crashed = state_dir.read_cluster_json(paths)
         self._existing = self._directories(self.root)
         self._previous: Path | None = None
@@ -43,7 +44,7 @@ class DataDirectories:
         return [*root.glob("coordination"), *root.glob("brokers/*/data")]
 
     def stored_brokers(self) -> list[int]:
-        """Return the ids of the brokers whose data this cluster continues with."""
+        """Return the ids of the brokers whose existing data this cluster reuses."""
         return _broker_ids(self._existing) if self.is_reused else []
 
     def check_not_in_use(self) -> None:
@@ -85,14 +86,14 @@ class DataDirectories:
         self._previous = previous = next(path for path in candidates if not path.exists())
         for directory in self._existing:
             os.renames(directory, previous / directory.relative_to(self.root))
-        # cluster.json is about another directory if a cluster with --data has run since.
+        # cluster.json describes another directory if a cluster with --data has run in the meantime.
         known = self._crashed.get("up_options") if self._crashed.get("data") == os.fspath(self.root) else None
         options = known or up_arguments(self._options, _broker_ids(self._existing))
         reopen = shlex.join(["brokerdemo", "up", *options, "--data", os.fspath(previous)])
         return f"the data of the last cluster was moved aside. To reopen it, stop this cluster and run: {reopen}"
 
     def release(self, *, keep: bool) -> None:
-        """Delete or keep the data after all processes have ended, and remove cluster.json."""
+        """Delete or keep the data, and remove cluster.json. Call this after all processes have exited."""
         with suppress(OSError):
             self._paths.cluster_json.unlink()
         with suppress(OSError):  # on a full or read-only disk the data stays, and the next start moves it aside
@@ -123,7 +124,7 @@ def _broker_ids(directories: list[Path]) -> list[int]:
 
 
 def up_arguments(options: UpOptions, broker_ids: list[int]) -> list[str]:
-    """Return the arguments of `up` that open the data of such a cluster again, apart from `--data`."""
+    """Return the arguments of `up`, except `--data`, that reopen the data of a cluster with these options."""
     consecutive = broker_ids == list(range(1, len(broker_ids) + 1))
     values = {
         "--name": options.name != state_dir.DEFAULT_NAME and options.name,

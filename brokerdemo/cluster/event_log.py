@@ -1,9 +1,9 @@
-"""Event log of the supervisor: numbers the events, keeps the last ones in memory and writes all of them to a file.
+"""The supervisor's event log. It numbers events, keeps the latest in memory and writes all of them to a file.
 
-`append` never waits and does no I/O, because it runs between the death of a broker and the end of its session. A
-background task writes `events.ndjson`. Followers read from memory at their own speed; one that falls behind gets a
-`FellBehindError` and slows nobody. Listeners are called by `append`: they must be quick, must not raise, and may add
-fields to the event or append events of their own.
+`append` never blocks and does no I/O, because it runs on the failover path, between a broker's death and the closing of
+its session. A background task writes `events.ndjson`. Followers read from memory at their own pace; one that falls too
+far behind gets a `FellBehindError` and delays nobody. `append` calls the listeners synchronously: they must be fast and
+must not raise. They may add fields to the event and append further events.
 """
 
 import json
@@ -29,7 +29,7 @@ _T = TypeVar("_T")
 
 
 class FellBehindError(ClusterError):
-    """The next event of a slow follower is not in memory any more."""
+    """A reader of the event log was so slow that its next event has been dropped from memory."""
 
     def __init__(self, wanted: int, oldest: int) -> None:
         super().__init__(
@@ -46,7 +46,7 @@ def stamped(event: Event, t_ns: int, source: str) -> Event:
 
 
 class Record:
-    """An event, and its JSON line once it is needed."""
+    """An event in the log, with its JSON encoding cached on first use."""
 
     __slots__ = ("_line", "event")
 
@@ -56,14 +56,14 @@ class Record:
 
     @property
     def line(self) -> bytes:
-        """The event as JSON, without an end of line."""
+        """The event encoded as JSON, without a trailing newline."""
         if self._line is None:
             self._line = json.dumps(self.event, separators=(",", ":"), default=str).encode()
         return self._line
 
 
 class Follower:
-    """Iterates over the event log. A class, because trio warns of async generators that are not closed."""
+    """An async iterator over the event log. It is a class because trio warns about unclosed async generators."""
 
     def __init__(self, log: "EventLog", wanted: int) -> None:
         self._log = log
@@ -80,7 +80,7 @@ class Follower:
 
 
 class EventLog:
-    """The events of one cluster. `fd` is the file they are appended to, or None."""
+    """The event log of one cluster. Events are also appended to the file descriptor `fd`, if there is one."""
 
     def __init__(self, fd: int | None = None, *, capacity: int = CAPACITY) -> None:
         self._fd = fd
@@ -90,19 +90,19 @@ class EventLog:
         self._writer_lot = trio.lowlevel.ParkingLot()
         self.last_seq = 0
         self.listeners: list[Callable[[Event], None]] = []
-        """`ClusterContext` registers them all; an `ExternalCluster` has one."""
+        """Callbacks that `append` calls with each event, in order."""
 
     def write_to(self, path: Path) -> None:
-        """Replace the file at `path` by the events from now on. Raises OSError."""
+        """Truncate the file at `path` and write all future events to it. Raises OSError."""
         self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
 
     @property
     def first_seq(self) -> int:
-        """`seq` of the oldest event in memory; `last_seq` + 1 when there is none."""
+        """The `seq` of the oldest event in memory, or `last_seq + 1` if the log is empty."""
         return self.last_seq - len(self._ring) + 1
 
     def append(self, event: Event) -> Event:
-        """Number an event, pass it to the listeners and wake the followers; the numbered event."""
+        """Assign the next `seq` to an event, wake the followers and call the listeners. Return the numbered event."""
         self.last_seq += 1
         kept = cast("Event", {"seq": self.last_seq, **event})
         record = Record(kept)
@@ -111,7 +111,7 @@ class EventLog:
             self._unwritten.append(record)
             self._writer_lot.unpark_all()
         self._lot.unpark_all()
-        # Last, so that an event appended by a listener comes after this one everywhere.
+        # Call listeners last, so that an event which they append follows this one in memory and in the file.
         for listener in self.listeners:
             listener(kept)
         return kept
@@ -121,15 +121,15 @@ class EventLog:
         return self.append(stamped(event, time.monotonic_ns(), source))
 
     def kept(self, since: int) -> list[Event]:
-        """The events after `since` that are in memory."""
+        """Return the events in memory whose `seq` is greater than `since`."""
         return [record.event for record in self._ring if record.event["seq"] > since]
 
     def follow(self, since: int) -> "Follower":
-        """An endless async iterator over the records after `since`, from the oldest in memory."""
+        """Return an endless iterator over the records after `since`, skipping any that are no longer in memory."""
         return Follower(self, max(since + 1, self.first_seq))
 
     async def next_record(self, wanted: int) -> Record:
-        """Wait for the record with `seq` `wanted`; FellBehindError when it is not in memory any more."""
+        """Wait for the record whose `seq` is `wanted`. Raise FellBehindError if it was dropped from memory."""
         while wanted > self.last_seq:
             await self._lot.park()
         first = self.first_seq
@@ -138,10 +138,10 @@ class EventLog:
         return self._ring[wanted - first]
 
     async def wait_change(self, after: int | None = None) -> None:
-        """Wait until there is an event after the `seq` `after`, by default after the present one.
+        """Wait for an event whose `seq` is greater than `after`; by default, for the next event.
 
-        A caller that reads znodes between two waits passes the `last_seq` from before it read them. Otherwise it would
-        miss a change that happened during the reading.
+        A caller that reads znodes between two waits must pass the `last_seq` from before the read. Otherwise it could
+        miss a change that happened during the read.
         """
         if after is None:
             after = self.last_seq
@@ -149,7 +149,7 @@ class EventLog:
             await self._lot.park()
 
     async def retry(self, call: Callable[[], Awaitable[_T]], error: type[Exception], within_s: float) -> _T:
-        """Await `call()`, and again after new events as long as it raises `error`, for at most `within_s`."""
+        """Await `call()`. While it raises `error`, retry after each new event, for at most `within_s`."""
         end_s = trio.current_time() + within_s
         while True:
             seen = self.last_seq
@@ -166,7 +166,7 @@ class EventLog:
         while True:
             if not self._unwritten:
                 await self._writer_lot.park()
-                # Tasks that were woken by the same event, such as the end of a session, go first.
+                # Yield first to other tasks that the same event woke, such as one that closes a session.
                 await trio.lowlevel.checkpoint()
             self.flush()
 
@@ -181,7 +181,7 @@ class EventLog:
             while view:
                 view = view[os.write(self._fd, view) :]
         except OSError as error:
-            # A full disk must not stop the cluster: events go on in memory only.
+            # A full disk must not stop the cluster, so keep further events in memory only.
             print(f"events.ndjson ends at event {self.last_seq}: {error}", file=sys.stderr, flush=True)
             self._fd = None
 
@@ -190,7 +190,7 @@ class EventLog:
 
 
 class Recorded(Protocol):
-    """A cluster with an event log: one of ours, or an external one."""
+    """A cluster that has an event log and a fault registry: `ClusterContext` or `ExternalCluster`."""
 
     log: EventLog
     fault_registry: FaultRegistry
@@ -213,7 +213,7 @@ def _since(cluster: Recorded, request: Request, default: int) -> int:
 async def events(cluster: Recorded, request: Request) -> JSON:
     follow = request.flag("follow")
     log = cluster.log
-    # Without `since`, `follow` starts with the next event, and a plain request returns only the present `seq`.
+    # Without `since`, `follow` starts at the next event, and a plain request returns only the current `seq`.
     since = _since(cluster, request, log.last_seq)
     if follow:
         async for record in log.follow(since):

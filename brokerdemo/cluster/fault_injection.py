@@ -1,11 +1,11 @@
-"""Fault injection: signals to processes of the cluster, faults of links and disks, and the recovery from each of them.
+"""Injects faults (signals, network faults and disk faults) and follows the recovery from each.
 
-The time of a fault is taken just before its signal, and nothing is awaited between the signals to several targets. A
-process that ends without a command of ours is a fault, too, of the kind `exit`. The stages of a recovery are defined in
-`observe.timeline`.
+A fault's time is taken just before its signal is sent, and nothing is awaited between the signals to several targets. A
+process that exits without a command is also recorded as a fault, of the kind `exit`. `observe.timeline` defines the
+stages of a recovery.
 
-Faults of links and disks stay until they are healed. Such a fault concerns a machine, so it outlives the process: a
-broker that is started again is still cut off.
+Network and disk faults last until they are healed. They model a fault of the machine, so they outlive the process: a
+restarted broker is still cut off.
 """
 
 import os
@@ -38,7 +38,7 @@ _NO_DETAILS: FaultCause = {}
 
 
 class FaultInjector:
-    """The faults of this cluster."""
+    """Injects and heals the faults of one cluster, and waits for the recovery from them."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class FaultInjector:
         self._table = brokers.forks.fault_table
         self._session_timeout_ms = session_timeout_ms
         self._granted_ms: dict[int, int] = {}
-        """Session timeout of each broker as the service granted it; `config set` changes it live."""
+        """The session timeout that the coordination service granted to each broker. `config set` can change it."""
         self._progress = trio.lowlevel.ParkingLot()
 
     @property
@@ -82,13 +82,13 @@ class FaultInjector:
         for_ms: int | None = None,
         fields: Mapping[Target, FaultCause] = MappingProxyType({}),
     ) -> list[FaultTimeline]:
-        """Send a signal to all targets at once and begin a timeline for each.
+        """Send a signal to all targets at once, and return a new timeline for each.
 
-        A fault without a signal has more `fields` for its event. `t0_ns` is the time of one that has happened
-        already.
+        `fields` adds details to each target's `fault_injected` event. Pass `t0_ns` to record a fault that has already
+        happened.
 
-        ClusterError 4 when one of them is dead, paused already or being stopped by another command; then no signal is
-        sent at all.
+        Raises ClusterError (CONFLICT), without sending any signal, if a target is dead, already paused, or being
+        stopped by another command.
         """
         if t0_ns is None:
             for target in targets:
@@ -102,8 +102,8 @@ class FaultInjector:
         for target in targets:
             times.append(time.monotonic_ns() if t0_ns is None else t0_ns)
             if signum is not None:
-                # What follows begins where the end of the process is noticed: in `_watch_end` of
-                # processes/broker_processes.py, or of processes/coordination_server.py.
+                # The failover continues where the exit is detected: in `_watch_end` of processes/broker_processes.py or
+                # processes/coordination_server.py.
                 self._child(target).send(signum)
         started = []
         for event, t_ns in zip(events, times, strict=True):
@@ -113,13 +113,13 @@ class FaultInjector:
         return started
 
     def coordination_leader(self) -> CoordinationLeader | None:
-        """The member that leads the ensemble of coordination servers, and its epoch."""
+        """Return the name and epoch of the ensemble's leader, or None if there is no leader."""
         epochs = {server.epoch: server.name for server in self._coordination_servers if server.leads}
-        # One that was paused while it led may not know of its successor.
+        # A paused leader may not know that it was replaced, so take the highest epoch.
         return {"process": epochs[max(epochs)], "epoch": max(epochs)} if epochs else None
 
     def process(self, target: Target) -> LocalBroker | CoordinationServer | None:
-        """The broker or the coordination server that `target` names."""
+        """Return the local broker or coordination server that `target` names, or None."""
         if isinstance(target, str):
             return next((server for server in self._coordination_servers if server.name == target), None)
         return self._brokers.by_id.get(target)
@@ -166,10 +166,10 @@ class FaultInjector:
         }
         return {**fields, **describe(target, targets, state, has_prober=self._prober.alive)}
 
-    # --- processes that end without a command
+    # --- processes that exit without a command
 
     def note_unexpected_exit(self, broker: LocalBroker, child: Child, ended_ns: int) -> None:
-        """Begin a fault of the kind `exit`, unless another fault or a command has ended this process."""
+        """Record a broker's exit as a fault of the kind `exit`, unless a command or another fault caused it."""
         if not self._is_explained(child):
             self._begin_exit(broker, ended_ns, {})
 
@@ -178,14 +178,14 @@ class FaultInjector:
         self.inject([target], "exit", None, state, t0_ns=t0_ns, fields={target: fields})
 
     def _is_explained(self, child: Child) -> bool:
-        """Whether a command or a known fault ends this process."""
+        """Return True if a command or a recorded fault accounts for this process's exit."""
         its = (fault for fault in self._registry.all.values() if fault.injected.get("pid") == child.pid)
         return child.expected_end or child.told_to_go or any(fault.ends_the_process for fault in its)
 
     # --- recovery
 
     def follow_recoveries(self, event: Event) -> None:
-        """Add an event to the timelines of the faults that it belongs to, and do what is due then."""
+        """Feed an event to the open timelines, then request the prober checks and emit the events that are due."""
         if event["event"] in ("broker_registered", "session_timeout_changed") and event.get("session_timeout_ms"):
             self._granted_ms[event["broker"]] = event["session_timeout_ms"]
         news = self._registry.feed(event, has_prober=self._prober.alive)
@@ -197,7 +197,7 @@ class FaultInjector:
         for recovered in news.recovered:
             self._log.emit(recovered)
         if event["event"] in ("broker_stopping", "disk_failed"):
-            # Its disk failed, or somebody else told this broker to stop. It still hands over.
+            # The broker began a controlled shutdown by itself: its disk failed, or it got a signal from outside.
             broker = self._brokers.by_id.get(event["broker"])
             if broker is not None and broker.child is not None and not self._is_explained(broker.child):
                 if event["event"] == "disk_failed":
@@ -208,10 +208,10 @@ class FaultInjector:
             self._progress.unpark_all()
 
     async def _report_unnoticed(self, fault: FaultTimeline) -> None:
-        """Tell that a fault which is over had no effect, once that is certain.
+        """Emit `fault_unnoticed` for a healed fault, once it is certain that the fault caused no failover.
 
-        Brokers send a heartbeat every third of their session timeout. So by the end of this wait the target has sent
-        one, or its session has ended and the controller has said so.
+        Brokers send a heartbeat every third of their session timeout. After half a timeout, the target has therefore
+        either sent one, or its session has expired and the controller has reported that.
         """
         await trio.sleep(self.session_timeout_ms / 2000)
         if not fault.settled and fault.detected_by is None:
@@ -220,9 +220,10 @@ class FaultInjector:
     async def wait(
         self, faults: Sequence[FaultTimeline], within_ms: float, on_progress: Callable[[], None] = lambda: None
     ) -> bool:
-        """Wait until these faults are settled; False when `within_ms` is over first.
+        """Wait until these faults are settled and their records checked. Return False if one is unsettled at the
+        timeout.
 
-        The events of the brokers settle them: each one reaches `follow_recoveries`, a listener of the event log.
+        `follow_recoveries` wakes this task whenever an event advances a timeline.
         """
         with trio.move_on_after(within_ms / 1000):
             while not all(fault.settled and fault.fault not in self._registry.unchecked for fault in faults):
@@ -231,18 +232,18 @@ class FaultInjector:
         on_progress()
         return all(fault.settled for fault in faults)
 
-    # --- faults that last
+    # --- network and disk faults
 
     async def begin(
         self, kind: str, fields: Mapping[Target, FaultCause], state: ClusterState, for_ms: int | None = None
     ) -> list[FaultTimeline]:
-        """Begin a fault of each target, with these fields in its event. Returns when they are in force.
+        """Inject a network or disk fault into each target in `fields`, and wait until the faults are in effect.
 
-        ClusterError 4 when a target is dead.
+        Raises ClusterError (CONFLICT) if a target is dead.
         """
         faults = self.inject(list(fields), kind, None, state, for_ms=for_ms, fields=fields)
         if for_ms is not None:
-            # In the supervisor's nursery, so that the fault ends even if the client has left.
+            # Use the supervisor's nursery, so that the fault is healed even if the client disconnects.
             self._nursery.start_soon(self._heal_after, for_ms / 1000, [fault.fault for fault in faults])
         await self._announce([fault.injected for fault in faults])
         return faults
@@ -252,11 +253,14 @@ class FaultInjector:
         await self._end(names)
 
     async def heal(self, names: Sequence[str] | None = None) -> list[str]:
-        """End these faults, or all; the ids of those that were still present. ClusterError 3 for an unknown one."""
+        """Heal the named faults, or all, and return the ids of those that were still active.
+
+        Raises ClusterError (NOT_FOUND) for an unknown id.
+        """
         present = self._registry.present
         if names is None:
             return await self._end(present)
-        # The timeline of a fault that lasts for long may be forgotten already.
+        # The timeline of a long-lasting fault may have been evicted already.
         return await self._end([name if name in present else self._registry.get(name).fault for name in names])
 
     async def _end(self, names: Collection[str]) -> list[str]:
@@ -277,9 +281,9 @@ class FaultInjector:
             await self._table.announce(part, rows)
 
     def resume(self, target: Target, pause: FaultTimeline | None = None) -> FaultTimeline | None:
-        """Send SIGCONT to a paused process; the fault that had paused it, or None when there is none.
+        """Send SIGCONT to a paused process. Return the fault that paused it, or None if nothing was resumed.
 
-        With `pause`, only if that fault is the one that paused it.
+        If `pause` is given, resume the process only if that fault is the one that paused it.
         """
         process = self.process(target)
         child = None if process is None else process.running
@@ -296,7 +300,7 @@ class FaultInjector:
 
 
 def overdue(faults: Sequence[FaultTimeline], reports: list[FaultReport], within_ms: float) -> ClusterError:
-    """The error for a recovery that took too long; its `result` has the stages so far."""
+    """Return the timeout error for a recovery that took too long. Its `result` has the reports so far."""
     late = [fault for fault in faults if not fault.settled]
     names = ", ".join(str(fault.target) for fault in late)
     waited = "; ".join(f"{fault.target}: {', '.join(fault.missing())}" for fault in late)

@@ -1,6 +1,6 @@
-"""The faults of a cluster by id, with their timelines: what has to be done as they go on. This module does no I/O.
+"""Keeps the timelines of a cluster's faults, by fault id. This module does no I/O.
 
-The supervisor, and the one of an external cluster, feed it every event and act on what `feed` returns.
+The supervisor of a local or an external cluster feeds it every event, and performs the actions that `feed` returns.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -19,32 +19,32 @@ from brokerdemo.observe.recovery_stages import timeline_of
 from brokerdemo.observe.timeline import FaultTimeline
 
 KEPT_MAX = 1_000
-"""Timelines of earlier faults that are kept."""
+"""How many fault timelines are kept. Older ones are evicted."""
 
 
 @dataclass(slots=True)
 class News:
-    """What an event means for the faults."""
+    """The actions that the supervisor must take after an event was fed to the fault registry."""
 
     moved: bool = False
-    """Whether a stage of a recovery was reached."""
+    """True if a recovery has advanced, so tasks that wait for one should be woken."""
     to_check: list[FaultTimeline] = field(default_factory=list)
-    """Have the prober say what clients noticed of these so far."""
+    """The faults for which the prober should now check its records."""
     recovered: list[FaultRecovered] = field(default_factory=list)
-    """The events that the caller must emit."""
+    """The `fault_recovered` events to emit."""
     unnoticed: list[FaultTimeline] = field(default_factory=list)
-    """These were healed before any effect was seen."""
+    """The faults that were healed before they were settled, and so may turn out to have caused no failover."""
 
 
 class FaultRegistry:
-    """The faults of one cluster, oldest first."""
+    """The timelines of a cluster's faults, oldest first."""
 
     def __init__(self) -> None:
         self.all: dict[str, FaultTimeline] = {}
         self.present: dict[str, FaultInjected] = {}
-        """The events of the faults that last until they are healed."""
+        """The `fault_injected` events of the network and disk faults that have not been healed, by fault id."""
         self.unchecked: set[str] = set()
-        """Faults that are over and whose records are being read back."""
+        """The ids of the faults for which a check by the prober is pending."""
         self._open: dict[str, FaultTimeline] = {}
         self._number = 0
 
@@ -53,7 +53,7 @@ class FaultRegistry:
         return f"f{self._number}"
 
     def add(self, injected: Event) -> FaultTimeline:
-        """Begin the timeline of an event `fault_injected`."""
+        """Create and return the timeline for a `fault_injected` event."""
         assert injected["event"] == "fault_injected"
         fault = timeline_of(injected)
         self.all[fault.fault] = self._open[fault.fault] = fault
@@ -64,7 +64,7 @@ class FaultRegistry:
         return fault
 
     def feed(self, event: Event, *, has_prober: bool) -> News:
-        """Take in an event; one that belongs to a fault gets its id."""
+        """Feed an event to the open timelines. If it advances one, set the event's field `fault` to that fault's id."""
         news = News()
         match event["event"]:
             case "records_checked" if (name := event.get("fault", "")) in self.all:
@@ -110,14 +110,14 @@ class FaultRegistry:
             self.unchecked |= {fault.fault for fault in news.to_check}
         return news
 
-    # --- asking
+    # --- queries
 
     @property
     def last(self) -> FaultTimeline | None:
         return next(reversed(self.all.values()), None)
 
     def get(self, name: str) -> FaultTimeline:
-        """The fault with this id, or the `last` one; ClusterError 3 with the known ids."""
+        """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
         found = self.last if name == "last" else self.all.get(name)
         if found is None:
             known = ", ".join(list(self.all)[-8:]) or "none so far"
@@ -127,16 +127,16 @@ class FaultRegistry:
         return found
 
     def timeline(self, name: str, events_after: Callable[[int], Iterable[Event]], now_ns: int) -> FaultReport:
-        """The answer to the request `timeline`. `events_after` gives those of the cluster after a sequence number."""
+        """Return a fault's report together with its events. `events_after` returns the events after a given `seq`."""
         fault = self.get(name)
         return {**fault.report(now_ns), "events": fault.events_of(events_after(fault.injected["seq"] - 1))}
 
     def present_of(self, part: str) -> list[FaultInjected]:
-        """The present faults that this part of the fault table holds."""
+        """Return the active faults that belong to this part of the fault table."""
         return [event for event in self.present.values() if kind_of(event).part == part]
 
     def present_json(self, now_ns: int) -> list[ActiveFault]:
-        """The present faults for `status`: their events without the state of the cluster, and the time left."""
+        """Return the active network and disk faults in the format of `status`."""
         found = []
         for event in self.present.values():
             fields = ActiveFault(fault=event["fault"], kind=event["kind"], target=event["target"])
@@ -148,14 +148,14 @@ class FaultRegistry:
 
 
 def describe(target: Target, targets: Sequence[Target], state: ClusterState, *, has_prober: bool) -> TargetRoles:
-    """What a process is needed for, as its event `fault_injected` says it. The fault hits all `targets` at once."""
+    """Return the roles of a fault's target, for its `fault_injected` event. `targets` are all hit at once."""
     fields: TargetRoles = {}
     if state.controller is not None:
         fields["controller"] = state.controller.to_json()
     if isinstance(target, str):
         return {**fields, "roles": [COORDINATION]}
     led, follows = state.led_by(target), state.followed_by(target)
-    # The prober's partitions are there to measure with. They are not what the broker was needed for.
+    # The prober's partitions exist only for measuring, so they do not count towards the broker's roles.
     probed = {name: led.pop(name) for name in list(led) if _is_probed(name)}
     follows = [name for name in follows if not _is_probed(name)]
     is_controller = state.controller is not None and state.controller.broker == target
@@ -179,7 +179,7 @@ def _is_probed(partition: str) -> bool:
 
 
 def healed(fault: FaultInjected) -> FaultHealed:
-    """Return the event that ends a fault."""
+    """Return the `fault_healed` event for a fault."""
     event = FaultHealed(event="fault_healed", fault=fault["fault"], kind=fault["kind"], target=fault["target"])
     if "broker" in fault:
         event["broker"] = fault["broker"]

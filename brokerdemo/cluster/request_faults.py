@@ -1,7 +1,8 @@
-"""The armed request faults of a cluster, and the supervisor's part in each strike.
+"""Arms request faults, and performs the supervisor's part each time that one is triggered (a strike).
 
-A rule (`r1`) is listed by `status` until it has struck as often as it should, or is healed. Each strike is a fault of
-its own (`f7`) with a timeline: a kill of the broker, or a fault of the kind `request` that is over at once.
+`status` lists a rule (`r1`) until it has been triggered the requested number of times, or is healed. Each strike is
+recorded as a separate fault (`f7`) with a timeline: either a kill of the broker, or a fault of the kind `request` that
+is healed immediately.
 """
 
 import os
@@ -27,9 +28,9 @@ from brokerdemo.observe.event_types import Event, FaultCause, RequestFaultStruck
 from brokerdemo.observe.fault_report import FaultReport
 
 RULES_KEPT_MAX = 100
-"""How many rules keep their journal after they are disarmed."""
+"""How many disarmed rules are remembered, together with their tally files."""
 ACKNOWLEDGEMENT_READ_S = 0.1
-"""How long a stopped leader stays alive, so that the client reads the acknowledgement before the connection resets."""
+"""The delay before a stopped leader is killed, so that the client reads its acknowledgement before the reset."""
 
 
 @dataclass(slots=True)
@@ -38,15 +39,15 @@ class _Armed:
     rule: Rule
     tally: Tally
     pid: int | None
-    """The process that `kill_client` kills. Without it, whoever armed the rule kills the client."""
+    """The process that `kill_client` kills. If it is None, the caller that armed the rule must kill the client."""
     pid_start_time: int | None
     strikes: int = 0
     faults: list[FaultReport] = field(default_factory=list)
-    """The reports of the strikes that the supervisor has completed."""
+    """One fault report for each time that the rule was triggered and the supervisor has finished its part."""
 
 
 class RequestFaults:
-    """The request faults of one cluster. Their files are in `directory`."""
+    """The request faults of one cluster. Their tally files are stored in `directory`."""
 
     def __init__(
         self,
@@ -66,14 +67,14 @@ class RequestFaults:
         self._number = 0
         self._armed: dict[str, _Armed] = {}
         self._known: dict[str, _Armed] = {}
-        """Also the disarmed ones: the event of a strike may arrive after the rule was healed."""
+        """Armed and disarmed rules, because a broker's event may arrive after its rule was healed."""
         self._disarmed: deque[str] = deque()
 
     def __contains__(self, name: str) -> bool:
         return name in self._known
 
     async def arm(self, rule: Rule, pid: int | None) -> ActiveFault:
-        """Arm a rule and return its description once every running broker has it."""
+        """Arm a rule, wait until every running broker has received it, and return its description."""
         self._number += 1
         name = f"r{self._number}"
         tally = Tally(self._directory / f"{name}.ndjson")
@@ -98,7 +99,7 @@ class RequestFaults:
         return disarmed
 
     async def completed_strikes(self, name: str, at_least: int) -> list[FaultReport]:
-        """Wait until so many strikes of a rule are complete, including their kills, and return their reports."""
+        """Wait until a rule has been triggered `at_least` times, including any kills, and return the fault reports."""
         armed = self._known.get(name)
         if armed is None:
             raise ClusterError(Code.NOT_FOUND, f"no request fault {name!r}", "", "brokerdemo status")
@@ -107,7 +108,7 @@ class RequestFaults:
         return armed.faults
 
     def present_json(self) -> list[ActiveFault]:
-        """Return the armed rules in the form of the other faults of `status`."""
+        """Return the armed rules in the format of the field `faults` of `status`."""
         return [_describe(armed) for armed in self._armed.values()]
 
     def _disarm(self, name: str) -> None:
@@ -131,7 +132,10 @@ class RequestFaults:
         await self._table.announce("requests", {EVERY_PROCESS: rows})
 
     def listen(self, event: Event) -> None:
-        """Complete each strike that a broker reports. This is a listener of the event log."""
+        """Start the supervisor's part of a request fault when a broker reports it.
+
+        This is a listener of the event log.
+        """
         if event["event"] == "request_fault_struck" and (armed := self._known.get(event["rule"])):
             armed.strikes += 1
             if armed.strikes >= armed.rule.times and armed.name in self._armed:
@@ -150,7 +154,7 @@ class RequestFaults:
         fields: dict[int | str, FaultCause] = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
         kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
         state = self._from_events.state()
-        # With `t0_ns` the injector does not insist on a live broker; another command may have killed it meanwhile.
+        # With `t0_ns` the injector accepts a dead broker. Another command may have killed it in the meantime.
         (fault,) = self._injector.inject([broker], kind, signum, state, t0_ns=struck["t_ns"], fields=fields)
         if signum is None:
             self._log.emit(healed(fault.injected) | {"t_ns": struck["t_ns"]})

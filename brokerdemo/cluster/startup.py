@@ -1,7 +1,7 @@
-"""Startup of a cluster: the coordination server, then all brokers at once, then the topics.
+"""Starts a cluster: first the coordination service, then all brokers at once, then the topics.
 
-Ports and directories are checked before anything is changed. Each step ends with the event that proves it. The first
-error ends the start, and the supervisor stops what was started.
+Ports and directories are checked before anything is changed. Each step waits for the event that confirms it. The first
+error aborts the start, and the supervisor then stops the processes that were started.
 """
 
 import datetime
@@ -39,11 +39,14 @@ OFFLINE_CHECK_S = 1.0
 LEFTOVERS_END_WITHIN_S = 5.0
 
 ReportStep = Callable[[str, str, float], Awaitable[None]]
-"""Reports a finished step: its name, a detail, and the ms since the command `up`."""
+"""A callback for a finished step. It takes the step's name, a detail, and the milliseconds since `up` was run."""
 
 
 class Startup:
-    """One start. `asked_ns` is the instant of the command `up`, `marks` are instants before the supervisor ran."""
+    """Starts one cluster.
+
+    `asked_ns` is the monotonic time at which `up` was run. `marks` holds the zygote's timestamps, for `where_ms`.
+    """
 
     def __init__(self, context: ClusterContext, asked_ns: int, marks: dict[str, int], report_step: ReportStep) -> None:
         self._context = context
@@ -81,7 +84,7 @@ class Startup:
         )
 
     async def run(self) -> UpReply:
-        """Start all processes and create the topics; the result of `up`. ClusterError when one of them fails."""
+        """Start all processes, create the topics, and return the result of `up`. Raise ClusterError if a step fails."""
         options, context = self._options, self._context
         self._marks["supervisor"] = time.monotonic_ns()
         await self._end_leftovers()
@@ -142,7 +145,7 @@ class Startup:
     def _check_host(self) -> None:
         """Raise ClusterError if a port is in use, or if processes may open too few files."""
         options = self._options
-        host.check_ports_free(options.host, {0: ""})  # the address, before ports are chosen on it
+        host.check_ports_free(options.host, {0: ""})  # check the address itself before choosing ports on it
         host.check_open_files(len(options.ids))
         users = {options.port_of(broker): f"broker {broker}" for broker in options.ids if options.base_port}
         users = options.with_secure_ports(users)
@@ -151,9 +154,9 @@ class Startup:
         host.check_ports_free(options.host, users)
 
     async def _connect(self) -> None:
-        """Begin the supervisor's own session; with an external service, wait for it."""
+        """Open the supervisor's own session. With an external service, also wait until it is connected."""
         context = self._context
-        # Half of the time for the whole start, so that a wrong address is reported as such.
+        # Allow half of the start's timeout, so that a wrong address is reported as a connection error.
         connect_timeout_ms = self._options.ready_within_ms // 2
         context.nursery.start_soon(context.coordination.run, context.brokers.connect, connect_timeout_ms)
         if not context.embedded:
@@ -163,7 +166,7 @@ class Startup:
             context.nursery.start_soon(context.remote_brokers.run, context.coordination)
 
     async def _start_brokers(self, brokers: list[LocalBroker], since: int) -> Leadership:
-        """Start them, and wait until they are registered and one is the controller: its id and epoch."""
+        """Start the brokers, wait until they are registered and a controller is elected, and return the controller."""
         options = self._options
         for broker in sorted(brokers, key=lambda one: one.broker_id != options.controller):
             await broker.start(self._context.nursery)
@@ -210,11 +213,11 @@ class Startup:
             return self._options.coordination_port
         if self._options.base_port in (0, DEFAULT_BASE_PORT):
             return DEFAULT_COORDINATION_PORT if self._options.base_port else 0
-        # The last of an ensemble has the port before the first broker's.
+        # The ensemble's client ports end just below the first broker's port.
         return self._options.base_port - max(1, self._options.coordination + self._options.observers)
 
     def _coordination_ports(self) -> list[int]:
-        """All ports of the embedded service; those of an ensemble are chosen here."""
+        """Return all ports of the embedded coordination service. For an ensemble, also create `context.ensemble`."""
         first, options = self._coordination_port(), self._options
         if options.coordination == 1:
             return [first]
@@ -288,7 +291,7 @@ class Startup:
                     raise
                 existed.add(topic.name)  # the data was kept, or another host has created the topic
         if self._options.load_per_s:
-            # Its topic is placed after those of the user, and gets its leaders beside them.
+            # Start the prober now: its topic is placed after the user's topics, and gets its leaders concurrently.
             self._context.nursery.start_soon(self._start_load)
         made: list[InitialTopic] = []
         for topic in wanted:
@@ -310,7 +313,9 @@ class Startup:
         return made
 
     async def _fail_if_brokers_are_missing(self, topic: str) -> None:
-        """Raise ClusterError as soon as partitions of a stored topic are offline for lack of brokers."""
+        """Raise ClusterError as soon as a stored topic has offline partitions that need brokers which were
+        not started.
+        """
         while True:
             await trio.sleep(OFFLINE_CHECK_S)
             state, _fresh = await self._context.coordination.read_or_last_known()
@@ -329,7 +334,7 @@ class Startup:
                 )
 
     def _up_with(self, brokers: list[int]) -> str:
-        """Return the command that starts this cluster with these brokers as well."""
+        """Return the `up` command that starts this cluster with these additional brokers."""
         arguments = up_arguments(self._options, sorted({*self._options.ids, *brokers}))
         data = ["--data", self._options.data] if self._options.data else []
         return shlex.join(["brokerdemo", "up", *arguments, *data])
@@ -340,7 +345,7 @@ def _brokers_text(ids: list[int]) -> str:
 
 
 def ids_text(ids: tuple[int, ...]) -> str:
-    """`1-5` for consecutive numbers, else `1, 3, 7`."""
+    """Format numbers as a range (`1-5`) if they are consecutive, and otherwise as a list (`1, 3, 7`)."""
     if len(ids) > 1 and list(ids) == list(range(ids[0], ids[0] + len(ids))):
         return f"{ids[0]}-{ids[-1]}"
     return ", ".join(map(str, ids))

@@ -1,12 +1,14 @@
-"""State directory of a cluster: its files, its control socket and its lock.
+"""Locates a cluster's state directory, control socket and lock, and finds out which clusters are running.
 
-The files are in `$BROKERDEMO_HOME/clusters/NAME/`, or under `$XDG_STATE_HOME`. The control socket is in /tmp, in a
-directory of its user, and its name ends with a hash of the first path: the path of a unix socket has at most 107 bytes
-(103 on macOS), which a test's temporary directory exceeds. It does not depend on $XDG_RUNTIME_DIR or $TMPDIR, which
-differ between the terminals of one user. Both directories have mode 0700.
+The files are in `$BROKERDEMO_HOME/clusters/NAME/`, or under `$XDG_STATE_HOME`. The control socket is in a per-user
+directory in /tmp, and its name includes a hash of the home directory. It cannot be in the state directory, because the
+path of a unix socket is limited to 107 bytes (103 on macOS), which a test's temporary directory exceeds. It does not
+depend on $XDG_RUNTIME_DIR or $TMPDIR, which can differ between the terminals of one user. Both directories have mode
+0700.
 
-A cluster runs exactly while a supervisor holds its lock (flock). A pid would prove nothing, because pids are reused. If
-the state directory was deleted, lock and all, the cluster runs as long as its control socket accepts connections.
+A cluster is running exactly while a supervisor holds its lock (flock). A pid file would not do, because pids are
+reused. If the state directory and its lock were deleted, the cluster counts as running while its control socket accepts
+connections.
 """
 
 import fcntl
@@ -58,7 +60,7 @@ class StateDir:
 
     @property
     def dashboard(self) -> Path:
-        """Port and token of the dashboard, which holds a lock on this file while it serves."""
+        """The file with the dashboard's port and token. A running dashboard holds a lock on it."""
         return self.state_dir / "dashboard.json"
 
     @property
@@ -70,12 +72,12 @@ class StateDir:
         return self.state_dir / "runs"
 
     def broker_dir(self, broker: int) -> Path:
-        """The directory for the logs of a broker, and for its data without `--data`."""
+        """Return the directory for a broker's logs. Without `--data`, it also contains the broker's data."""
         return self.state_dir / "brokers" / str(broker)
 
     @property
     def security_dir(self) -> Path:
-        """Certificates and passwords of the brokers' secure ports, and ready settings for their clients."""
+        """The directory with the certificates, passwords and client settings for the TLS and SASL ports."""
         return self.state_dir / "security"
 
     @property
@@ -84,7 +86,7 @@ class StateDir:
 
     @property
     def keep_mark(self) -> Path:
-        """Exists if the next `up` is to use the data that is there."""
+        """A marker file that tells the next `up` to reuse the existing data."""
         return self.state_dir / "KEEP"
 
     def remove_data(self) -> None:
@@ -112,9 +114,9 @@ def unwritable(directory: Path, error: OSError) -> ClusterError:
 
 
 def check_private(directory: Path) -> None:
-    """Make `directory` accessible to this user only; ClusterError 7 if it belongs to another user.
+    """Restrict `directory` to this user. Raise ClusterError (ENVIRONMENT) if another user owns it.
 
-    The owner of a directory can replace the socket in it.
+    The owner of a directory could replace the control socket in it.
     """
     info = os.lstat(directory)
     if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.getuid():
@@ -142,7 +144,7 @@ def home() -> Path:
 
 
 def layout(name: str = DEFAULT_NAME) -> StateDir:
-    """The paths of the cluster `name`; ClusterError 2 if the name cannot be a file name."""
+    """Return the paths of the cluster `name`. Raise a usage error if the name is not a valid file name."""
     if not _NAME.fullmatch(name):
         raise ClusterError(
             Code.USAGE,
@@ -175,7 +177,7 @@ def is_locked(path: Path) -> bool:
     except OSError:
         return False
     try:
-        # A shared lock, so that two commands do not take each other for a supervisor.
+        # Take a shared lock, so that two commands do not mistake each other for a supervisor.
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
@@ -185,7 +187,7 @@ def is_locked(path: Path) -> bool:
 
 
 def wait_released(place: StateDir) -> None:
-    """Wait until the supervisor has ended; it answers `down` a moment earlier."""
+    """Wait until the supervisor has exited, which happens shortly after it replies to `down`."""
     try:
         fd = os.open(place.lock, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -200,10 +202,10 @@ def wait_released(place: StateDir) -> None:
 
 @contextmanager
 def own(place: StateDir) -> Iterator[None]:
-    """Own a cluster that is started with `ends_with_owner`: it ends with this block, and with this process.
+    """Hold the owner lock of a cluster started with `ends_with_owner`. The cluster stops when the lock is released.
 
-    The kernel releases the lock however the process ends. It is a POSIX lock, because those do not pass to a forked
-    child, which may live longer.
+    The kernel releases the lock however this process exits. It is a POSIX lock because forked children, which may live
+    longer, do not inherit those.
     """
     place.prepare()
     fd = os.open(place.owner_lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -215,13 +217,13 @@ def own(place: StateDir) -> Iterator[None]:
 
 
 def wait_owner(place: StateDir) -> None:
-    """Wait until nobody owns the cluster."""
+    """Block until the lock taken by `own` is released."""
     with open(place.owner_lock, "r+b") as file:
         fcntl.lockf(file, fcntl.LOCK_EX)
 
 
 def known() -> list[str]:
-    """Names of the clusters that have a state directory, running or not, sorted."""
+    """Return the sorted names of all clusters that have a state directory, whether they are running or not."""
     try:
         names = sorted(entry.name for entry in os.scandir(home() / "clusters") if entry.is_dir())
     except OSError:
@@ -230,7 +232,7 @@ def known() -> list[str]:
 
 
 def running() -> list[str]:
-    """Return the names of the clusters that run, sorted."""
+    """Return the sorted names of the running clusters."""
     example = layout().socket_path
     suffix = example.name.removeprefix(DEFAULT_NAME)
     with_socket = (path.name.removesuffix(suffix) for path in example.parent.glob(f"*{suffix}"))
@@ -238,10 +240,11 @@ def running() -> list[str]:
 
 
 def select(name: str | None = None) -> StateDir:
-    """The cluster `name`, else `$BROKERDEMO_CLUSTER`, else the one called `default`, else the only one that runs.
+    """Return the running cluster that a command applies to.
 
-    Tests and scenarios start clusters with other names, beside the one that their user watches. ClusterError 3 if the
-    cluster does not run, or if several run and none is named.
+    The first of these is used: `name`, `$BROKERDEMO_CLUSTER`, the cluster `default`, and the only running cluster.
+    `default` wins because tests and scenarios start further clusters under other names. Raises ClusterError (NOT_FOUND)
+    if that cluster is not running, or if the choice is ambiguous.
     """
     named = name or os.environ.get("BROKERDEMO_CLUSTER")
     if named:
@@ -263,13 +266,13 @@ def select(name: str | None = None) -> StateDir:
 
 
 def _as_started(place: StateDir) -> StateDir:
-    """With the control socket that the supervisor has named: an earlier version has it elsewhere."""
+    """Return `place` with the socket path recorded in cluster.json. Earlier versions used a different path."""
     path = read_cluster_json(place).get("socket")
     return replace(place, socket_path=Path(path)) if path else place
 
 
 def recorded_events(place: StateDir) -> list[dict[str, Any]]:
-    """The events that the cluster's supervisor has written so far; empty if there are none."""
+    """Return the events that the cluster's supervisor has written to events.ndjson so far."""
     try:
         lines = place.events.read_bytes().splitlines()
     except OSError:
@@ -279,12 +282,12 @@ def recorded_events(place: StateDir) -> list[dict[str, Any]]:
         try:
             events.append(json.loads(line))
         except ValueError:
-            continue  # half a line: the supervisor is writing it, or was killed
+            continue  # an incomplete line: the supervisor is writing it, or was killed
     return events
 
 
 def not_running(place: StateDir) -> ClusterError:
-    """Return the error for a cluster that does not run. After a crash it has the command that reopens the data."""
+    """Return the error for a cluster that is not running. After a crash it suggests how to reopen the data."""
     why, do = "none of that name was started, or it was stopped", "brokerdemo up -n 5 -d"
     if os.path.exists(place.cluster_json):
         # `down` removes cluster.json, so a supervisor that left one was killed.
@@ -297,7 +300,7 @@ def not_running(place: StateDir) -> ClusterError:
 
 
 def already_running(place: StateDir) -> ClusterError:
-    """The error for a second `up` of the same name."""
+    """Return the error for starting a cluster whose name is already in use."""
     known = read_cluster_json(place)
     pid = f" (supervisor pid {known['pid']})" if "pid" in known else ""
     return ClusterError(
@@ -309,7 +312,7 @@ def already_running(place: StateDir) -> ClusterError:
 
 
 def read_cluster_json(place: StateDir) -> dict[str, Any]:
-    """The content of cluster.json; empty if there is none or it is damaged."""
+    """Return the contents of cluster.json, or an empty dict if the file is missing or corrupt."""
     try:
         found = json.loads(place.cluster_json.read_text())
     except (OSError, ValueError):

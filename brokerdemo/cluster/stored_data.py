@@ -1,7 +1,7 @@
-"""Checks, before `up` starts anything, that stored records still have the coordination data that describes them.
+"""Checks, before `up` starts any process, that the znodes which describe the stored records still exist.
 
-The topics of a cluster are znodes. With an empty coordination service the logs would belong to no topic. A broker
-refuses such a service by itself (`broker/data_directory.py`), but only when a new one has been created beside the old.
+Topics are defined by znodes, so with an empty coordination service the logs would belong to no topic. A broker also
+refuses such a service (`broker/data_directory.py`), but by then new coordination data has already been created.
 """
 
 import shlex
@@ -13,7 +13,7 @@ from brokerdemo.errors import ClusterError, Code
 
 
 def check_coordination_data(data_root: Path, options: UpOptions) -> None:
-    """Raise ClusterError 4 if brokers have records, and the embedded servers would start without their znodes."""
+    """Raise ClusterError (CONFLICT) if brokers have records but the embedded servers would start without znodes."""
     if options.connect is not None or not any(map(holds_records, data_root.glob("brokers/*/data"))):
         return
     directory = data_root / "coordination"

@@ -1,8 +1,9 @@
-"""Supervisor: the process that owns a cluster on one host, from `up` to `down`.
+"""The supervisor: the process that manages a cluster on one host, from `up` to `down`.
 
-It holds the cluster's lock, starts the processes, serves the control socket and stops everything at the end. The kernel
-releases the lock however the supervisor ends; no child inherits it. A start that fails, or whose launcher goes away,
-stops what it has started and leaves the data as it was. The zygote and the supervisor end together.
+It holds the cluster's lock, starts the processes, serves the control socket, and finally stops everything. The kernel
+releases the lock however the supervisor exits, and no child inherits it. If the start fails or the launcher exits
+early, the supervisor stops what it has started and restores the data directories. The zygote and the supervisor always
+exit together.
 """
 
 import contextlib
@@ -35,9 +36,9 @@ LauncherPipe = trio.StapledStream[trio.lowlevel.FdStream, trio.lowlevel.FdStream
 
 
 def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int]) -> int:
-    """Run a cluster until it is stopped; the exit code. The zygote calls this in a forked process.
+    """Run a cluster until it is stopped, and return the exit code. The zygote calls this in a forked process.
 
-    `launcher` is a pipe from the launcher and one to it.
+    `launcher` holds the file descriptors of the pipes from and to the launcher.
     """
     from_launcher, to_launcher = launcher
     zygote.set_inheritable(False)
@@ -49,7 +50,7 @@ def main(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int])
     except BlockingIOError:
         os.write(to_launcher, client.encode({"ok": False, "error": state_dir.already_running(paths).to_json()}))
         return Code.CONFLICT
-    os.truncate(paths.supervisor_log, 0)  # it has the errors of earlier clusters of this name
+    os.truncate(paths.supervisor_log, 0)  # discard the errors of earlier clusters with this name
     code: int = trio.run(Supervisor(options, paths, args, zygote).run, from_launcher, to_launcher)
     return code
 
@@ -87,11 +88,11 @@ HANDLERS: dict[str, Handler] = {
     "check": load.check,
     "acks": load.acks,
 }
-"""What serves each request of the control socket."""
+"""The handler for each request of the control socket."""
 
 
 class Supervisor:
-    """The life of one cluster."""
+    """Starts a cluster, serves its control socket, and stops it."""
 
     def __init__(
         self, options: UpOptions, paths: state_dir.StateDir, args: dict[str, Any], zygote: socket.socket
@@ -138,7 +139,7 @@ class Supervisor:
     async def _watch_zygote(self, forks: ForkServer) -> None:
         await forks.run()
         if not self._context.brokers.stopping:
-            # Its children were killed with it, and nothing can be started any more.
+            # The zygote's children were killed with it, and no process can be forked any more.
             self._context.log.emit({"event": "cluster_stopping", "reason": "the zygote ended"})
             self._exit_code = 1
         self._stopped.set()
@@ -159,10 +160,10 @@ class Supervisor:
         await self._context.stop(force=force, reason="signal")
         self._stopped.set()
 
-    # --- start
+    # --- starting the cluster
 
     async def _start(self, launcher: LauncherPipe) -> None:
-        """Start the processes and report to the launcher; if that fails, stop what was started."""
+        """Start the cluster and report the result to the launcher. If the start fails, stop what was started."""
         try:
             answer = {"ok": True, "result": await self._start_unless_launcher_ends(launcher)}
         except Exception as error:
@@ -173,7 +174,7 @@ class Supervisor:
                     Code.BUG, f"the start failed: {error!r}", "this is a bug", f"read {self._paths.supervisor_log}"
                 )
             answer = {"ok": False, "error": known.to_json()}
-        # A launcher that ends before it has read the answer takes the cluster for one that was not started.
+        # If the launcher exits before it has read the result, treat the start as failed.
         self._context.data.is_started = bool(answer["ok"]) and await self._deliver(launcher, answer)
         failed = not self._context.data.is_started and not self._context.brokers.stopping
         if failed:
@@ -187,7 +188,7 @@ class Supervisor:
             self._stopped.set()
 
     async def _deliver(self, launcher: LauncherPipe, answer: dict[str, Any]) -> bool:
-        """Whether the launcher has received the answer."""
+        """Send the result of the start to the launcher, and return True if the launcher acknowledged it."""
         with contextlib.suppress(trio.BrokenResourceError):
             await launcher.send_all(client.encode(answer))
             return bool(await launcher.receive_some(1))

@@ -1,13 +1,13 @@
-"""Target expressions: which processes `controller`, `leader:orders/0`, `1-3` or `random` names.
+"""Target expressions such as `controller`, `leader:orders/0`, `1-3` or `random`, which select processes.
 
     target  := ["!"] part ("," ["!"] part)*
     part    := ID | ID "-" ID | "controller" | "leader" [":" TOPIC "/" N] | "follower:" TOPIC "/" N
              | "coordinator:" (GROUP | TRANSACTIONAL_ID) | "random" | "coordination" [":" N] | "coordination-leader"
              | "coordination-follower" | "all"
 
-The command line, scenarios and Python share this grammar. `find` finds the processes in a running cluster, each once
-and in the order written. `all` is every broker, but not the coordination server, which has to be named. `!` excludes:
-`random,!controller` chooses among the other brokers.
+The command line, scenarios and the Python API share this grammar. `find` resolves an expression to the processes of a
+running cluster, without duplicates and in the order written. `all` means every broker, but no coordination server. `!`
+excludes a target: `random,!controller` chooses among the other brokers.
 """
 
 import difflib
@@ -20,7 +20,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import OWN_TOPICS
 
 Coordination: TypeAlias = str
-"""`coordination`, or `coordination:2` for a member of an ensemble."""
+"""The name of a coordination server: `coordination`, or `coordination:2` for a member of an ensemble."""
 Target: TypeAlias = int | Coordination
 COORDINATION: Coordination = "coordination"
 
@@ -50,14 +50,14 @@ _T = TypeVar("_T")
 
 
 class Chooser(Protocol):
-    """The part of `random.Random` that `random` needs; `--seed` seeds the supervisor's."""
+    """The method of `random.Random` that the target `random` uses. `up --seed` seeds the supervisor's generator."""
 
     def choice(self, seq: Sequence[_T], /) -> _T: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One part of a target expression: its kind, with the ids or the partition that it names."""
+    """One comma-separated part of a target expression."""
 
     kind: Kind
     ids: tuple[int, ...] = ()
@@ -65,12 +65,12 @@ class Part:
     partition: int = -1
     excluded: bool = False
     name: str = ""
-    """The group or the transactional id."""
+    """For `coordinator:NAME`: the consumer group or the transactional id."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidates:
-    """The processes that a target may stand for, and their roles."""
+    """The processes that a target expression can select, and their current roles."""
 
     brokers: tuple[int, ...]
     live: frozenset[int]
@@ -78,16 +78,16 @@ class Candidates:
     leaders: Mapping[tuple[str, int], int] = field(default_factory=dict)
     followers: Mapping[tuple[str, int], tuple[int, ...]] = field(default_factory=dict)
     coordination: tuple[Coordination, ...] = (COORDINATION,)
-    """The coordination servers of this cluster; several are an ensemble, and none is external."""
+    """The cluster's coordination servers. Empty if the coordination service is external."""
     coordination_leader: Coordination | None = None
-    """The one that leads an ensemble, if that was asked."""
+    """The leader of the ensemble of coordination servers, if it is known."""
     coordinators: Mapping[str, int] = field(default_factory=dict)
-    """The brokers that coordinate the groups and transactional ids of `coordinated`."""
+    """The coordinator's broker id for each consumer group or transactional id that the expression names."""
     dead: frozenset[int] = frozenset()
-    """A role never names one of these, even if they still have it: the next holder is meant."""
+    """Dead brokers. A role that one of them still holds counts as vacant, so that the caller waits for a successor."""
 
     def valid(self) -> list[str]:
-        """Every target that names a process now, for error messages and shell completion."""
+        """Return every target that currently selects a process, for error messages and shell completion."""
         found = [str(broker) for broker in self.brokers]
         if self.controller is not None:
             found.append("controller")
@@ -110,7 +110,7 @@ class Candidates:
 
 
 class UnknownTargetError(ClusterError):
-    """A target that names no process, with the list of valid ones. Exit code 3."""
+    """A target selects no process. `valid` lists the targets that do. The exit code is 3."""
 
     def __init__(self, what: str, valid: Iterable[str]) -> None:
         names = list(valid)
@@ -122,11 +122,11 @@ class UnknownTargetError(ClusterError):
 
 
 class VacantRoleError(UnknownTargetError):
-    """Nobody has the role now. A successor is elected within `ELECTION_S` of the session timeout."""
+    """No broker currently holds the role. A successor is expected within the session timeout plus `ELECTION_S`."""
 
 
 def parse(text: str | int | Iterable[str | int]) -> list[Part]:
-    """Read one target expression or several; ClusterError 3 names the part that cannot be read."""
+    """Parse one or several target expressions. Raise ClusterError (NOT_FOUND) naming the invalid part."""
     text = [text] if isinstance(text, str | int) else list(text)
     parts = [_part(piece.strip()) for one in text for piece in str(one).split(",")]
     if all(part.excluded for part in parts):
@@ -167,12 +167,12 @@ def _part(piece: str) -> Part:
 
 
 def coordinated(text: str | int | Iterable[str | int]) -> set[str]:
-    """The groups and transactional ids whose coordinators are among the targets."""
+    """Return the consumer groups and transactional ids that the expression names with `coordinator:`."""
     return {part.name for part in parse(text) if part.kind == "coordinator"}
 
 
 def find(text: str | int | Iterable[str | int], view: Candidates, rng: Chooser) -> list[Target]:
-    """The processes that an expression names; UnknownTargetError if it cannot be read, or one does not exist."""
+    """Return the processes that an expression selects. Raise UnknownTargetError if it is invalid or selects none."""
     try:
         parts = parse(text)
     except ClusterError as error:
@@ -181,14 +181,14 @@ def find(text: str | int | Iterable[str | int], view: Candidates, rng: Chooser) 
 
 
 def resolve(parts: Sequence[Part], view: Candidates, rng: Chooser) -> list[Target]:
-    """The processes that these parts name, each once and in their order."""
+    """Return the processes that the parsed parts select, in order and without duplicates."""
     excluded = [target for part in parts if part.excluded for target in _resolve_part(part, view, rng, ())]
     others = replace(view, brokers=tuple(broker for broker in view.brokers if broker not in excluded))
     found: list[Target] = []
     for part in parts:
         if part.excluded:
             continue
-        # Where there is a choice, it is made among the others.
+        # A part that chooses a broker chooses among those that are not excluded.
         choice = part.kind in ("random", "follower") or (part.kind == "leader" and not part.topic)
         named = _resolve_part(part, others if choice else view, rng, found)
         left = [target for target in named if target not in excluded]
@@ -238,7 +238,7 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
                 raise VacantRoleError("there is no controller now", view.valid())
             return (_here(view.controller, view),)
         case "random":
-            # Not the ones already named: `random,random` is two brokers.
+            # Skip brokers that are already selected, so that `random,random` is two brokers.
             left = [broker for broker in view.brokers if broker in view.live and broker not in taken]
             if not left:
                 raise UnknownTargetError("no live broker is left to choose from", view.valid())
@@ -267,7 +267,7 @@ def _of_partition(part: Part, view: Candidates) -> Sequence[Target]:
         found: Sequence[int] = (leader,)
     else:
         followers = [broker for broker in view.followers.get(key, ()) if broker in view.brokers]
-        # The controller may not know yet that one of them has just died.
+        # Prefer live followers: the ISR may still contain a broker that has just died.
         found = sorted(followers, key=lambda broker: broker not in view.live)[:1]
         if not found:
             raise UnknownTargetError(f"partition {name} has no live follower now", view.valid())
@@ -282,12 +282,12 @@ def _here(broker: int, view: Candidates) -> int:
     return broker
 
 
-# --- names that releases have offered
+# --- names kept for compatibility with released versions
 
 View = Candidates
 COORDINATOR, INTERNAL_PREFIX = "coordinator", "__"
 
 
 def asks_for_coordination_leader(text: str | int | Iterable[str | int]) -> bool:
-    """Whether one of the targets depends on which coordination server leads."""
+    """Return True if resolving the expression requires knowing which coordination server is the leader."""
     return any(part.kind.startswith("coordination-") for part in parse(text))

@@ -1,4 +1,4 @@
-"""The options of `brokerdemo up`: their names, defaults and help texts, how they are read, and which are rejected."""
+"""The options of `brokerdemo up`: their names, defaults, help texts, parsers and validation."""
 
 import os
 import re
@@ -15,10 +15,10 @@ DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
 READY_WITHIN_MS = 30_000
 BROKERS_MAX = 200
-OBSERVERS_MAX = 90  # the client ports of an ensemble must end before its quorum ports, which are 100 higher
+OBSERVERS_MAX = 90  # the ensemble's client ports must stay below its quorum ports, which are 100 higher
 PORT_MAX = 65_535
 SECURE_PORT_DISTANCE = 1000
-"""From a broker's port to its secure port, unless the system chooses them."""
+"""The offset from a broker's port to its TLS or SASL port, unless the operating system chooses the ports."""
 LOAD_PER_S_MAX = 100_000
 
 
@@ -32,7 +32,7 @@ class TopicSpec:
 
     @classmethod
     def parse(cls, text: str) -> "TopicSpec":
-        """`orders`, `orders:6` or `orders:6:3`; ClusterError (usage) otherwise."""
+        """Parse `orders`, `orders:6` or `orders:6:3`. Raise a usage error for anything else."""
         found = re.fullmatch(r"([A-Za-z0-9._-]{1,249})(?::(\d{1,30}))?(?::(\d{1,30}))?", text)
         if not found or found[1] in (".", "..") or int(found[2] or 1) == 0 or int(found[3] or 1) == 0:
             raise ClusterError(
@@ -45,7 +45,7 @@ class TopicSpec:
 
 
 def parse_load(text: str) -> int:
-    """`200/s`, `200` or `0`: writes per second; ClusterError (usage) otherwise."""
+    """Parse a write rate such as `200/s`, `200` or `0`. Raise a usage error for anything else."""
     found = re.fullmatch(r"(\d{1,6})(/s)?", text.strip())
     if not found or int(found[1]) > LOAD_PER_S_MAX:
         raise ClusterError(
@@ -55,7 +55,7 @@ def parse_load(text: str) -> int:
 
 
 def parse_broker_ids(text: str) -> tuple[int, ...]:
-    """`3`, `1-5` or `1,3-4`: the ids for `--broker-ids`; ClusterError (usage) otherwise."""
+    """Parse a list of broker ids such as `3`, `1-5` or `1,3-4`. Raise a usage error for anything else."""
     ids: list[int] = []
     for piece in text.split(","):
         found = re.fullmatch(r"\s*(\d{1,6})(?:-(\d{1,6}))?\s*", piece)
@@ -65,28 +65,30 @@ def parse_broker_ids(text: str) -> tuple[int, ...]:
             )
         ids += range(int(found[1]), int(found[2] or found[1]) + 1)
         if len(ids) > BROKERS_MAX:
-            break  # `UpOptions` rejects them
+            break  # `UpOptions` reports that there are too many
     return tuple(ids)
 
 
 @dataclass(frozen=True, slots=True)
 class UpOption:
-    """How users write one of the options of `up`: on the command line, in brokerdemo.toml or in the environment."""
+    """The definition of an option of `up`, shared by the command line, brokerdemo.toml and the environment."""
 
     name: str
-    """`--NAME`, `NAME = ...` in the file, and the variable BROKERDEMO_NAME."""
+    """The option is `--NAME` on the command line, `NAME = ...` in the file, and `BROKERDEMO_NAME` in the
+    environment.
+    """
     does: str
     metavar: str
     short: str
     default: str
-    """As users would write it; empty if there is none."""
+    """The default as a user would write it; empty if there is none."""
     read: Callable[[str], Any]
-    """Makes a value of the text; raises ValueError or ClusterError with what is wrong."""
+    """The parser for the option's text. It raises ValueError or ClusterError if the text is invalid."""
     secret: bool
 
     @property
     def is_flag(self) -> bool:
-        """Whether it takes no value on the command line, where it turns the default round."""
+        """True for a boolean option. Its command-line flag takes no value and inverts the default."""
         return self.default in ("true", "false")
 
 
@@ -101,7 +103,7 @@ def _option(
     text: str = "",
     secret: bool = False,
 ) -> Any:
-    """A field of `UpOptions` that users can set. `text` is the default that they get, if it is another one."""
+    """Define a field of `UpOptions` that users can set. `text` overrides the default for the command line."""
     text = text or ("" if default in (None, ()) else str(default).lower())
     option = UpOption(name, does.replace("DEFAULT", text), metavar, short, text, read, secret)
     return field(default=default, repr=not secret, metadata={"option": option})
@@ -110,7 +112,7 @@ def _option(
 def _whole(text: str) -> int:
     if not text.strip().isdecimal():
         raise ValueError(f"{text!r} is not a whole number")
-    if len(text) > 1000:  # `int` has a limit, too, with a message for programmers
+    if len(text) > 1000:  # `int` has its own limit, but its message is meant for programmers
         raise ValueError(f"{text[:20]}... is too large")
     return int(text)
 
@@ -136,7 +138,7 @@ def _words(text: str) -> tuple[str, ...]:
 
 
 def _directory(text: str) -> str:
-    """Return an absolute path. No shell has expanded the `~` in a file, or in `--data=~/x`."""
+    """Return an absolute path, expanding `~`. The shell does not expand it in a file or in `--data=~/x`."""
     return os.path.abspath(os.path.expanduser(text))
 
 
@@ -150,13 +152,16 @@ def _topics(text: str) -> tuple[TopicSpec, ...]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpOptions:
-    """Options of a new cluster, checked when they are made (ClusterError 2).
+    """The options of a new cluster. The constructor validates them and raises a usage error.
 
-    The command line, brokerdemo.toml and `up --print-config` read the definitions of these fields. `connect` names an
-    external ensemble that replaces the embedded server. `broker_ids` None means 1 to `brokers`. With `base_port` 0 the
-    system chooses every port. Without `data` the data is in the state directory, and `down` removes it. Brokers tell
-    clients the address `advertise`, by default `host`. `topics` None creates `demo` with 6 partitions and up to 3
-    replicas, an empty tuple none.
+    The command line, brokerdemo.toml and `up --print-config` are generated from these fields.
+
+    * `connect` names an external ensemble, which replaces the embedded coordination server.
+    * `broker_ids` defaults to 1 through `brokers`.
+    * With `base_port=0` the operating system chooses every port.
+    * Without `data`, the data is stored in the state directory and `down` deletes it.
+    * `advertise` is the address that brokers give to clients. It defaults to `host`.
+    * `topics=None` creates `demo` with 6 partitions and up to 3 replicas. An empty tuple creates no topic.
     """
 
     brokers: int = _option(5, _whole, "brokers", "N", "How many brokers (DEFAULT).", short="-n")
@@ -190,21 +195,21 @@ class UpOptions:
         READY_WITHIN_MS, parse_ms, "wait", "DURATION", "Give up if not ready by then (DEFAULT).", text="30s"
     )
     certifies: bool = _option(False, _truth, "log-requests", "", "Log the requests of clients, for `watch`.")
-    """Whether clients are judged here: brokers log their requests. Their responses are the same either way."""
+    """Whether brokers log client requests so that clients can be judged. It does not affect the responses."""
     coordination_port: int | None = None
     controller: int | None = None
-    """The broker that starts before the others and so becomes the controller; None starts all of them at once."""
+    """The broker to start first, so that it becomes the controller. None starts all brokers at once."""
     hides_faults: bool = False
     """Whether `status` shows only the symptoms of faults, as it would for a real cluster (for an exercise)."""
     ends_with_owner: bool = False
-    """Whether the cluster ends, and its files go, when nobody holds the lock of `state_dir.own` any more."""
+    """Whether to stop the cluster and delete its files as soon as the lock taken by `state_dir.own` is released."""
 
     def __post_init__(self) -> None:
         for mistake in self._mistakes():
             raise ClusterError(Code.USAGE, *mistake)
 
     def _mistakes(self) -> Iterator[tuple[str, str, str]]:
-        """What is wrong with the options, why, and what to do."""
+        """Yield the problem, the reason and a suggestion for each invalid option."""
         count = self.brokers if self.broker_ids is None else len(self.broker_ids)
         if not 1 <= count <= BROKERS_MAX:
             yield (f"{count} brokers cannot be started", f"1 to {BROKERS_MAX} can", "brokerdemo up -n 5")
@@ -212,7 +217,7 @@ class UpOptions:
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
             yield (f"broker id {twice[0]} is given twice", "", "brokerdemo up --broker-ids 1-3")
         if self.topics:
-            from brokerdemo.znodes import PARTITIONS_MAX  # other commands import this module, and not the codecs
+            from brokerdemo.znodes import PARTITIONS_MAX  # imported late: most commands do not need the znode codecs
 
             if (partitions := sum(topic.partitions for topic in self.topics)) > PARTITIONS_MAX:
                 why = f"the limit is {PARTITIONS_MAX:,} for all topics of a cluster together"
@@ -271,33 +276,33 @@ class UpOptions:
 
     @property
     def ids(self) -> tuple[int, ...]:
-        """The broker ids to start, in order."""
+        """The ids of the brokers to start, in order."""
         return self.broker_ids if self.broker_ids is not None else tuple(range(1, self.brokers + 1))
 
     @property
     def initial_topics(self) -> tuple[TopicSpec, ...]:
-        """The topics to create at the start."""
+        """The topics to create when the cluster starts."""
         if self.topics is None:
             return (TopicSpec(name="demo", partitions=6, rf=min(3, len(self.ids))),)
         return self.topics
 
     def port_of(self, broker: int) -> int:
-        """The port of a broker: the base port plus its place in `ids`; 0 if the system chooses."""
+        """Return a broker's port: the base port plus its index in `ids`, or 0 if the operating system chooses."""
         return self.base_port + self.ids.index(broker) if self.base_port else 0
 
     def with_secure_ports(self, users: dict[int, str]) -> dict[int, str]:
-        """Return brokers' ports, each with its user, together with the secure ports that belong to them."""
+        """Add the TLS or SASL ports, if there are any, to a mapping from each broker port to its description."""
         if not self.tls and not self.sasl:
             return users
         return users | {port + SECURE_PORT_DISTANCE: f"the secure port of {user}" for port, user in users.items()}
 
     def to_json(self) -> dict[str, Any]:
-        """A dict that JSON can carry to the zygote; `from_json` reads it."""
+        """Serialise the options for the zygote. This is the inverse of `from_json`."""
         return asdict(self)
 
     @classmethod
     def from_json(cls, payload: dict[str, Any]) -> "UpOptions":
-        """The options that `to_json` has written."""
+        """Deserialise the result of `to_json`."""
         topics = payload.get("topics")
         ids = payload.get("broker_ids")
         return cls(
@@ -311,5 +316,5 @@ class UpOptions:
 
 
 def up_options() -> dict[str, UpOption]:
-    """The options that users can set, by the name of their field in `UpOptions`."""
+    """Return the options that users can set, keyed by the name of their field in `UpOptions`."""
     return {one.name: one.metadata["option"] for one in fields(UpOptions) if "option" in one.metadata}

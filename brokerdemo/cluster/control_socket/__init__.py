@@ -1,1 +1,1 @@
-"""The supervisor's control socket: NDJSON requests over a unix socket, their client and their server."""
+"""The client and the server of the supervisor's control socket, a unix socket that carries JSON lines."""

@@ -1,10 +1,11 @@
-"""Control socket, client side: blocking for the command line, with trio for scenarios and tests.
+"""Clients of the control socket: a blocking one for the command line, and a trio one for scenarios and tests.
 
-The protocol is one request per connection, as JSON lines. The request is `{"verb": "kill", "targets": "3"}`. The answer
-is any number of `{"step": {...}}` and `{"event": {...}}`, and then `{"ok": true, "result": {...}}` or `{"ok": false,
-"error": {"code", "what", "why", "do"}}`. Closing the connection cancels the request; effects that it had remain.
+Each connection carries one request, as JSON lines. A request looks like `{"verb": "kill", "targets": "3"}`. The
+supervisor replies with any number of `{"step": {...}}` and `{"event": {...}}` lines, followed by either `{"ok": true,
+"result": {...}}` or `{"ok": false, "error": {"code", "what", "why", "do"}}`. Closing the connection cancels the
+request, but does not undo its effects.
 
-Only the standard library is imported at first, because every command imports this module.
+Every command imports this module, so it imports trio only when it is needed.
 """
 
 import json
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 LINE_MAX_BYTES = 4 << 20
 SILENCE_S = 2.0
-"""After this time without a line, a client without a timeout checks that the supervisor still works."""
+"""After this long without a reply, a client that has no timeout checks whether the supervisor is still responsive."""
 PING_WITHIN_S = 20.0
 
 VERBS: dict[str, tuple[str, ...]] = {
@@ -60,42 +61,35 @@ VERBS: dict[str, tuple[str, ...]] = {
     "check": ("since_ns", "within_ms"),
     "acks": ("since_ns",),
 }
-"""Every request with its arguments.
+"""The arguments that each request accepts. `cluster.replies` has the types of most results.
 
 `targets` is a target expression (`controller,3`) or a list of them. `signal` is KILL, TERM, INT or STOP. `since` is a
-`seq` (events after it), 0 (all in memory) or `last-fault`. After `within_ms` the answer is error 5 with the partial
-result in `error.result`. The scenario runner adds its own events with `emit`. Results:
+`seq` (for the events after it), 0 (for all events in memory) or `last-fault`. When `within_ms` expires, the reply is a
+TIMED_OUT error with the partial result in `error.result`.
 
-* kill, pause: `{"faults": [...]}`, one `brokerdemo.fault/1` (see `observe.timeline`) per target; each stage is also
-  streamed as `{"step": {"fault", "stage", "ms", ...}}` when it is seen. resume: `{"resumed": [3],
-  "faults": ["f2"]}`.
-* cut, slow: as kill, once the fault is in force. `peers` are the other ends of the links, by default all. disk:
-  the same; `kind` is slow (by `delay_ms`), full or failing. heal:
-  `{"healed": ["f7"]}`; `faults` is a list of ids, by default all.
-* restart: `{"restarted": [{"broker", "pid", "registered_ms", "in_sync_ms"}]}`.
-* add: `{"added": [{"broker", "port", "pid", "registered_ms"}]}`; remove: `{"removed": [6]}`.
-* events: `{"last_seq"}` after the stream; await: `{"event": {...}}`, the first one that matches.
-* config_get: `{"scope", "znode", "version", "config": {...}, "settings": [{"name", "value", "default", "source",
-  "does"}]}`: what the znode holds, and every setting of the scope with the value in force. config_set: `{"scope",
-  "znode", "version", "settings", "applied": [{"broker", "delay_ms"}], "rejected": [{"broker", "key", "value",
-  "reason"}]}`; a value of null removes the setting. Without `check`, settings that brokers reject are written, too.
-* topics_list: `{"topics": [...]}` as in status; topics_describe: one of them, with `config`; topics_rebalance:
-  `{"moves", "partitions": {"demo/0": [1, 2, 4]}, "ms"}`, each partition with its new replicas.
-* load: `{"topic", "rate_per_s"}`, once the first write is acknowledged; 0 ends the load. `topic` is the prober's own
-  by default. check: the event `records_checked`; its `unavailable_ms` counts from `since_ns` on the monotonic clock.
-  acks: `{"since_ns", "partitions": [[[due_ms, acked_ms, records], ...], ...]}`, what was acknowledged since then, in ms
-  after it.
-* targets: `{"targets": ["1", "controller", ...]}`; ping: `{"cluster", "pid", "uptime_ms"}`.
+* kill and pause return a fault report for each target. They also stream each stage as it is reached, as `{"step":
+  {"fault", "target", "stage", "ms"}}`.
+* cut, slow and disk return the reports once the fault is in effect. `peers` are the other ends of the links, by default
+  all processes. The `kind` of a disk fault is slow (by `delay_ms`), full or failing.
+* heal takes a list of fault ids in `faults`, by default all.
+* events streams events and then returns `{"last_seq", "first_seq"}`. await returns `{"event": {...}}`, the first event
+  that matches. emit appends an event, such as one of the scenario runner.
+* config_set removes a setting whose value is null. With `check` false it also writes invalid settings.
+* load returns `{"topic", "rate_per_s"}` once the first write is acknowledged. A rate of 0 stops the prober. `topic`
+  defaults to the prober's own topic.
+* check returns a `records_checked` event, and acks the acknowledged batches. Their times count from `since_ns` on the
+  monotonic clock.
+* targets returns the valid targets, such as `{"targets": ["1", "controller"]}`.
 """
 
 
 def encode(message: dict[str, Any]) -> bytes:
-    """A message as one line of ASCII."""
+    """Encode a message as one line of ASCII JSON."""
     return json.dumps(message, separators=(",", ":"), default=str).encode() + b"\n"
 
 
 def decode(line: bytes) -> dict[str, Any]:
-    """The message in a line; ValueError if it is not a JSON object."""
+    """Decode one line. Raise ValueError if it is not a JSON object."""
     found = json.loads(line)
     if not isinstance(found, dict):
         raise ValueError(f"a JSON object was expected, not {type(found).__name__}")
@@ -114,7 +108,7 @@ def _unwrap(answer: dict[str, Any]) -> Any:
 
 
 def _too_old(error: ClusterError, started_by: str) -> ClusterError:
-    """The error for a request that the supervisor of an earlier version rejects."""
+    """Return a clearer error if a supervisor of another version rejected the request as unknown; otherwise `error`."""
     unknown = error.what.startswith("unknown verb") or " takes no " in error.what
     if error.code != Code.USAGE or not unknown or not started_by or started_by == brokerdemo.__version__:
         return error
@@ -133,7 +127,7 @@ def _gone(what: str) -> ClusterError:
 
 
 class ControlClient:
-    """A blocking client. Every call opens a connection of its own.
+    """A blocking client of the control socket. Each call opens a new connection.
 
     >>> client = ControlClient.find("default")                                       # doctest: +SKIP
     >>> client.call("kill", targets="controller")["faults"][0]["stages_ms"]["serving"]  # doctest: +SKIP
@@ -142,13 +136,16 @@ class ControlClient:
     def __init__(self, socket_path: Path | str, *, timeout_s: float | None = None) -> None:
         self.socket_path = Path(socket_path)
         self.timeout_s = timeout_s
-        """ClusterError 5 after this time without a line; None waits as long as the supervisor works."""
+        """Calls raise ClusterError (TIMED_OUT) after this long without a reply.
+
+        None waits while the supervisor responds.
+        """
         self._pid: int | None = None
         self._started_by = ""  # the version of the supervisor, if it is known
 
     @classmethod
     def find(cls, name: str | None = None, *, timeout_s: float | None = None) -> Self:
-        """The client of the selected cluster (`state_dir.select`); ClusterError 3 if there is none."""
+        """Return a client for the cluster that `state_dir.select` chooses. Raise ClusterError if none is running."""
         place = state_dir.select(name)
         client = cls(place.socket_path, timeout_s=timeout_s)
         recorded = state_dir.read_cluster_json(place)
@@ -156,7 +153,10 @@ class ControlClient:
         return client
 
     def call(self, verb: str, on_step: Callable[[dict[str, Any]], None] | None = None, /, **args: Any) -> Any:
-        """Send a request and pass each streamed line to `on_step`; the result, or the supervisor's ClusterError."""
+        """Send a request and return its result, calling `on_step` with each streamed line.
+
+        Errors raise ClusterError.
+        """
         with self.request(verb, **args) as answers:
             for answer in answers:
                 if on_step is not None:
@@ -164,7 +164,7 @@ class ControlClient:
             return answers.result
 
     def request(self, verb: str, /, **args: Any) -> "Answers":
-        """Send a request and iterate over its answers: `with client.request("events", follow=True) as lines: ...`."""
+        """Send a request and return an iterator over the streamed replies. Use the iterator as a context manager."""
         if self.socket_path.parent.exists():
             state_dir.check_private(self.socket_path.parent)
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -181,7 +181,7 @@ class ControlClient:
         return Answers(sock, verb, self._started_by, on_silence=self._check_supervisor)
 
     def _check_supervisor(self) -> None:
-        """Raise ClusterError if the supervisor is stopped or hangs. A request may take long for good reasons."""
+        """Raise ClusterError if the supervisor is paused or hangs, as opposed to being busy with a slow request."""
         from brokerdemo.cluster.processes.host import is_stopped
 
         if self._pid is not None and is_stopped(self._pid):
@@ -190,7 +190,7 @@ class ControlClient:
         try:
             ControlClient(self.socket_path, timeout_s=PING_WITHIN_S).call("ping")
         except ClusterError as error:
-            if error.code == Code.TIMED_OUT:  # if it has ended, the waiting request finds that out
+            if error.code == Code.TIMED_OUT:  # if the supervisor has exited, the pending request notices that itself
                 raise
 
 
@@ -206,7 +206,7 @@ def _failed(sock: socket.socket, error: OSError, verb: str, what: str) -> Cluste
 
 
 class Answers:
-    """Iterates over the streamed answers to a request; `result` has the last one."""
+    """An iterator over the lines streamed in reply to a request. `result` holds the final result."""
 
     def __init__(
         self, sock: socket.socket, verb: str, started_by: str, on_silence: Callable[[], None] | None = None
@@ -221,13 +221,13 @@ class Answers:
 
     @property
     def result(self) -> Any:
-        """The result of the request; reads the rest of the stream first."""
+        """The result of the request. Accessing it first consumes the rest of the stream."""
         for _ in self:
             pass
         return self._result
 
     def fileno(self) -> int:
-        """The socket, for `select`. Lines that are buffered already do not make it readable."""
+        """Return the socket's descriptor, for `select`. Lines that are already buffered do not make it readable."""
         return self._sock.fileno()
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
@@ -273,18 +273,21 @@ class Answers:
 
 
 class AsyncControlClient:
-    """The same for trio. Cancelling a call closes its connection."""
+    """A trio client of the control socket. Cancelling a call closes its connection, which cancels the request."""
 
     def __init__(self, socket_path: Path | str) -> None:
         self.socket_path = Path(socket_path)
 
     @classmethod
     def find(cls, name: str | None = None) -> Self:
-        """The client of the selected cluster (`state_dir.select`)."""
+        """Return a client for the cluster that `state_dir.select` chooses."""
         return cls(state_dir.select(name).socket_path)
 
     async def call(self, verb: str, on_step: Callable[[dict[str, Any]], None] | None = None, /, **args: Any) -> Any:
-        """Send a request and pass each streamed line to `on_step`; the result."""
+        """Send a request and return its result, calling `on_step` with each streamed line.
+
+        Errors raise ClusterError.
+        """
         async with self.request(verb, **args) as answers:
             async for answer in answers:
                 if on_step is not None:
@@ -293,7 +296,7 @@ class AsyncControlClient:
 
     @asynccontextmanager
     async def request(self, verb: str, /, **args: Any) -> "AsyncIterator[AsyncAnswers]":
-        """Send a request and iterate over its answers."""
+        """Send a request and yield an async iterator over the streamed replies."""
         import trio
 
         try:
@@ -309,7 +312,7 @@ class AsyncControlClient:
 
 
 class AsyncAnswers:
-    """Iterates over the streamed answers to a request; then `result` has the last one."""
+    """An async iterator over the lines streamed in reply to a request. `result` is set when the iteration ends."""
 
     def __init__(self, stream: "trio.SocketStream", verb: str) -> None:
         self._stream = stream
@@ -321,7 +324,7 @@ class AsyncAnswers:
         return self
 
     async def __anext__(self) -> dict[str, Any]:
-        # Not an async generator, because trio warns of one that is not closed.
+        # Not an async generator, because trio warns about unclosed ones.
         import trio
 
         while (end := self._buffer.find(b"\n")) < 0:

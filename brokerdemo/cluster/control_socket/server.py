@@ -1,8 +1,8 @@
-"""Control socket, server side: reads one request per connection and streams its answers.
+"""The server of the control socket. It reads one request per connection and streams the replies.
 
-The socket has mode 0600 in a directory of ours with mode 0700, and the kernel tells the uid of the peer. Bad JSON, an
-unknown request or a wrong argument gets an answer with error 2. A client that goes away cancels its request; handlers
-shield what must not be left half done. A client that does not read blocks its own connection only.
+The socket has mode 0600 in a private directory, and the peer's uid is checked where the kernel reports it. Invalid
+JSON, an unknown request or an invalid argument gets a usage error. A client that disconnects cancels its request, so
+handlers shield any work that must not be left half done. A client that stops reading blocks only its own connection.
 """
 
 import math
@@ -25,7 +25,7 @@ from brokerdemo.errors import ClusterError, Code
 REQUEST_MAX_BYTES = 1 << 20
 REQUEST_WITHIN_S = 10
 WITHIN_MS = 30_000.0
-"""How long a request waits for its effect by default."""
+"""The default time for which a request waits for its effect."""
 
 _IN_WORDS = {
     "brokers": "the number of brokers",
@@ -36,16 +36,16 @@ _IN_WORDS = {
     "rate_per_s": "the load",
     "rf": "the replication factor",
 }
-"""Arguments as users know them. A value out of bounds comes from a user, and not from a mistake in the client."""
+"""User-facing names of arguments, for errors about values that are out of range. Such values come from users."""
 
 Handler = Callable[[Any, "Request"], Awaitable[Any]]
-"""Serves a request to the cluster that is its first argument, and returns the result."""
+"""A request handler. It takes the cluster and the request, and returns the result."""
 
 
 class Request:
-    """One request: its arguments, and the lines that are streamed before its result.
+    """A request on the control socket: its arguments, and the stream of lines that precede its result.
 
-    A method that reads an argument checks its type; ClusterError 2 names a wrong one.
+    The methods that read an argument validate its type and raise a usage error that names the argument.
     """
 
     def __init__(self, verb: str, arguments: dict[str, Any], connection: trio.SocketStream) -> None:
@@ -55,18 +55,18 @@ class Request:
         self._queue, self._queued = trio.open_memory_channel[bytes](math.inf)
 
     def stream(self, message: dict[str, Any]) -> None:
-        """Queue a line for the client. Never waits."""
+        """Queue a message for the client without blocking."""
         self._queue.send_nowait(client.encode(message))
 
     def step(self, name: str, detail: str) -> None:
         self.stream({"step": {"name": name, "detail": detail}})
 
     async def send(self, line: bytes) -> None:
-        """Send a line at once, for event streams, which a slow client must slow down. They queue nothing."""
+        """Send a line directly, bypassing the queue, so that a slow client applies backpressure to an event stream."""
         await self._connection.send_all(line)
 
     async def send_queued(self) -> None:
-        """Send what is queued, until `finish`."""
+        """Send the queued messages to the client until `finish` is called."""
         async for line in self._queued:
             await self._connection.send_all(line)
 
@@ -114,11 +114,11 @@ class Request:
         return dict(self._read(name, (dict,), _REQUIRED if required else {}, "a JSON object"))
 
     def get(self, name: str) -> Any:
-        """An argument of any type; None without it."""
+        """Return an argument without validating it, or None if it is missing."""
         return self._arguments.get(name)
 
     def targets(self, name: str = "targets") -> list[str | int]:
-        """One target expression, or a list of them."""
+        """Return an argument that is a target expression or a list of them, as a list."""
         found = self._arguments.get(name)
         listed: list[Any] = found if isinstance(found, list) else [found]
         if not listed or not all(isinstance(one, str | int) and not isinstance(one, bool) for one in listed):
@@ -154,7 +154,7 @@ def _peer_is_trusted(stream: trio.SocketStream) -> bool:
 
 
 class ControlServer:
-    """Serves the requests to a cluster. `stopped` is set when `down` was answered."""
+    """Dispatches the requests on the control socket to their handlers. Sets `stopped` after replying to `down`."""
 
     def __init__(self, cluster: Any, handlers: Mapping[str, Handler], stopped: trio.Event) -> None:
         assert handlers.keys() == client.VERBS.keys(), handlers.keys() ^ client.VERBS.keys()
@@ -163,7 +163,7 @@ class ControlServer:
         self._stopped = stopped
 
     async def serve(self, connection: trio.SocketStream) -> None:
-        """Serve one connection; no mistake of a client raises an exception here."""
+        """Serve one connection. A misbehaving client never causes an exception here."""
         try:
             if _peer_is_trusted(connection):
                 await self._answer(connection)
@@ -231,7 +231,7 @@ async def _watch_client(stream: trio.SocketStream, watching: trio.CancelScope, r
 
 
 async def _read_line(stream: trio.SocketStream) -> bytes | None:
-    """The request line; None when the client closes first; ClusterError when it is too long or too slow."""
+    """Read the request line. Return None if the client disconnects; raise ClusterError if it is too long or late."""
     buffer = bytearray()
     with trio.move_on_after(REQUEST_WITHIN_S):
         while b"\n" not in buffer:
@@ -250,7 +250,7 @@ def _usage(what: str, why: str = "") -> ClusterError:
 
 
 def _parse(line: bytes) -> tuple[str, dict[str, Any]]:
-    """The verb of a request and its arguments."""
+    """Parse and validate a request line, and return its verb and its arguments."""
     try:
         found = client.decode(line)
     except (ValueError, RecursionError) as error:

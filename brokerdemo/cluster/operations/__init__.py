@@ -1,1 +1,1 @@
-"""What a supervisor does for its clients. `HANDLERS` in supervisor.py names the function for each request."""
+"""The handlers for requests on the control socket. `HANDLERS` in supervisor.py maps each request to its handler."""

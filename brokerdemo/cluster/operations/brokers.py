@@ -1,6 +1,6 @@
-"""The requests `restart`, `add`, `remove` and `down`: start and stop processes of this host.
+"""The requests `restart`, `add`, `remove` and `down`, which start and stop the processes of this host.
 
-Each answers when its effect was seen: a broker is registered or in sync, or its process has ended.
+Each handler replies once its effect has been observed: the broker is registered or in sync, or its process has exited.
 """
 
 import signal
@@ -52,9 +52,9 @@ Returned: TypeAlias = BrokerRegistered | BrokerUnfenced | ProcessExited
 async def wait_back(
     log: EventLog, brokers: Iterable[LocalBroker], since: int, on_back: Callable[[Returned], None]
 ) -> None:
-    """Wait until each of these brokers is back, and pass on the event after `since` that says so.
+    """Wait until each broker has registered, been unfenced or exited, and call `on_back` with that event.
 
-    It registers, or finds that its session lives on, or its process ends: nobody has to wait for it any more.
+    Only events after the `seq` `since` count.
     """
     left = {broker.broker_id: broker for broker in brokers}
     records = log.follow(since)
@@ -66,13 +66,13 @@ async def wait_back(
         if broker is None or broker.child is None:
             continue
         if event["event"] == "process_exited" and event["pid"] != broker.child.pid:
-            continue  # the end of the process before
+            continue  # this is the exit of the broker's previous process
         del left[broker.broker_id]
         on_back(event)
 
 
 async def wait_registered(log: EventLog, brokers: Iterable[LocalBroker], since: int) -> dict[int, int]:
-    """Wait until brokers that were just started have registered. Returns the instants; ClusterError if one ends."""
+    """Wait until newly started brokers have registered, and return when each did. Raise ClusterError if one exits."""
     by_id = {broker.broker_id: broker for broker in brokers}
     found: dict[int, int] = {}
 
@@ -89,9 +89,9 @@ async def wait_registered(log: EventLog, brokers: Iterable[LocalBroker], since: 
 
 
 async def restart(context: ClusterContext, request: Request) -> RestartReply:
-    """Stop these processes and start them, and wait until the brokers are in sync. `clean` removes their data.
+    """Restart the target processes, and wait until the brokers are in sync. `clean` deletes the brokers' data.
 
-    All brokers stop and start side by side, or one after the other if `rolling`.
+    The brokers restart concurrently, or one at a time with `rolling`.
     """
     targets, _state = await context.find_targets(request.targets())
     restart = _Restart(context, request, request.ms("within_ms"))
@@ -101,16 +101,16 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
     ids = brokers_among(targets)
     for group in [[broker_id] for broker_id in ids] if request.flag("rolling") else [ids] if ids else []:
         async with context.brokers.changing(group, "restart", restart.within_ms / 1000):
-            # A client that leaves now must not leave the brokers stopped.
+            # A client that disconnects now must not leave the brokers stopped.
             with trio.CancelScope(shield=True):
                 await restart.brokers([context.brokers.by_id[broker_id] for broker_id in group])
-        restart.asked_ns = time.monotonic_ns()  # for the next one, if they restart one after the other
+        restart.asked_ns = time.monotonic_ns()  # in a rolling restart, each broker's times count from its own turn
     return {"restarted": restart.done}
 
 
 @dataclass(slots=True)
 class _Restart:
-    """One request `restart`."""
+    """The progress of one `restart` request."""
 
     context: ClusterContext
     request: Request
@@ -119,7 +119,7 @@ class _Restart:
     done: list[RestartedBroker | RestartedServer] = field(default_factory=list)
 
     async def coordination(self, server: CoordinationServer) -> None:
-        """Kill the coordination server; the supervisor starts it again by itself, as after any end."""
+        """Restart a coordination server: kill it and wait for the automatic restart, or start it if it is down."""
         fault = None
         if server.alive:
             faults, state = self.context.faults, self.context.coordination.last_known
@@ -137,7 +137,7 @@ class _Restart:
         self.done.append(entry)
 
     async def brokers(self, brokers: list[LocalBroker]) -> None:
-        """Stop these brokers and start them, side by side. A failed one does not keep the others from starting."""
+        """Stop these brokers, then start them concurrently. If one fails to start, the others still start."""
         failed: list[ClusterError] = []
 
         async def start(broker: LocalBroker) -> None:
@@ -191,7 +191,7 @@ class _Restart:
             )
 
     async def _wait_in_sync(self, broker: LocalBroker, child: Child, entry: RestartedBroker) -> None:
-        """Note when the broker is in sync. Returns without it if the broker ends before."""
+        """Wait until the broker is in sync and record the time in `entry`. Return early if the broker exits."""
         log = self.context.log
         while child.alive:
             before = log.last_seq
@@ -199,7 +199,7 @@ class _Restart:
             if fresh and not state.out_of_sync(broker.broker_id):
                 entry["in_sync_ms"] = round((time.monotonic_ns() - self.asked_ns) / 1e6, 3)
                 if not any(broker.broker_id in partition.replicas for partition in state.partitions.values()):
-                    # Until `status` can tell that the broker is to get its share of the replicas. The wait is short,
+                    # Wait until `status` shows that the broker is due to receive replicas. The timeout is short,
                     # because nothing is scheduled if `auto.replica.rebalance.enable` is off.
                     with trio.move_on_after(SHARE_SCHEDULED_WITHIN_S):
                         seen = self.context.from_events
@@ -217,7 +217,7 @@ async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Re
 
 
 async def add(context: ClusterContext, request: Request) -> AddReply:
-    """Start further brokers, one after the other. Those that do not register are removed again."""
+    """Start additional brokers, one at a time. If one fails to register, remove it and skip the rest."""
     count, within_ms = request.whole("brokers", 1, least=1, most=BROKERS_MAX), request.ms("within_ms")
     local = context.brokers.by_id
     if len(local) + count > BROKERS_MAX:
@@ -232,7 +232,7 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
     first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
     brokers = [context.new_broker(broker_id) for broker_id in range(first, first + count)]
     added: list[AddedBroker] = []
-    # A client that leaves now must not leave brokers that are neither started nor removed.
+    # A client that disconnects now must not leave brokers that are neither started nor removed.
     with trio.CancelScope(shield=True):
         for broker in brokers:
             try:
@@ -266,7 +266,7 @@ async def _start_new(context: ClusterContext, broker: LocalBroker, within_ms: fl
 
 
 async def remove(context: ClusterContext, request: Request) -> RemoveReply:
-    """Stop brokers for good and delete their data; `drain` moves their replicas to others first."""
+    """Stop brokers permanently and delete their data. With `drain`, move their replicas to other brokers first."""
     within_ms, drain = request.ms("within_ms", DRAIN_WITHIN_MS), request.flag("drain")
     if forgotten := _forget_remote(context, request.targets()):
         await _forget_data_directories(context, forgotten)
@@ -307,7 +307,7 @@ async def _forget_data_directories(context: ClusterContext, ids: list[int]) -> N
 
 
 def _forget_remote(context: ClusterContext, targets: list[str | int]) -> list[int]:
-    """Forget dead brokers of other hosts, so that `status` does not miss them any more."""
+    """If all targets are dead remote brokers, remove them from `status` and return their ids; otherwise return []."""
     remote = context.remote_brokers
     ids = [int(target) for target in targets if str(target) in map(str, remote.lost)]
     if len(ids) != len(targets):
@@ -318,7 +318,7 @@ def _forget_remote(context: ClusterContext, targets: list[str | int]) -> list[in
 
 
 async def _drain(context: ClusterContext, ids: frozenset[int], within_ms: float, request: Request) -> None:
-    """Have the controller move all replicas of these brokers to others, and wait until it is done."""
+    """Ask the controller to move all replicas off these brokers, and wait until it has finished."""
     asked = False
     with trio.move_on_after(within_ms / 1000):
         while True:
@@ -331,7 +331,7 @@ async def _drain(context: ClusterContext, ids: frozenset[int], within_ms: float,
                 asked = await _request_moves(context, _moves_off(state, ids))
                 if asked:
                     request.step("moving", f"{len(held)} replicas")
-            # The replicas of remote brokers change without an event here.
+            # Also poll, because changes on remote brokers cause no local event.
             with trio.move_on_after(0.5):
                 await context.log.wait_change(after=before)
     raise ClusterError(
@@ -343,7 +343,7 @@ async def _drain(context: ClusterContext, ids: frozenset[int], within_ms: float,
 
 
 async def _request_moves(context: ClusterContext, moves: dict[tuple[str, int], tuple[int, ...]]) -> bool:
-    """Write the request for the controller; False while an earlier one is still there."""
+    """Create the reassignment request znode. Return False if an earlier request is still pending."""
     async with context.coordination.client("remove") as zk:
         try:
             await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(moves).encode())
@@ -353,7 +353,10 @@ async def _request_moves(context: ClusterContext, moves: dict[tuple[str, int], t
 
 
 def _moves_off(state: ClusterState, ids: frozenset[int]) -> dict[tuple[str, int], tuple[int, ...]]:
-    """New replicas for every partition that has one on `ids`; ClusterError 4 when too few brokers would be left."""
+    """Plan new replicas for each partition stored on the brokers `ids`.
+
+    Raise ClusterError if too few brokers remain.
+    """
     racks = {broker_id: worker.rack for broker_id, (worker, _epoch) in state.workers.items() if broker_id not in ids}
     assignments = {key: p.replicas for key, p in state.partitions.items()}
     moves = dict(plan_moves(assignments, racks, gone=ids).assignments)
@@ -373,7 +376,7 @@ def _moves_off(state: ClusterState, ids: frozenset[int]) -> dict[tuple[str, int]
 
 
 async def down(context: ClusterContext, request: Request) -> DownReply:
-    # A client that leaves must not leave half a cluster.
+    # A client that disconnects must not leave the cluster half stopped.
     with trio.CancelScope(shield=True):
         return await context.stop(
             force=request.flag("force"),

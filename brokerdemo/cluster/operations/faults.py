@@ -1,7 +1,7 @@
-"""The requests `kill`, `pause`, `resume`, `cut`, `slow`, `disk` and `heal`; `targets` says what they can hit.
+"""The requests that inject and heal faults: `kill`, `pause`, `resume`, `cut`, `slow`, `disk` and `heal`.
 
-Each answers when its effect was observed, not when the signal was sent. The two ends of a link are target expressions,
-or `clients`. Without the second one, a target is cut off from everybody.
+Each handler replies once its effect has been observed, not when the signal is sent. Each end of a link is a target
+expression or `clients`. If the second end is omitted, the target is cut off from everybody.
 """
 
 import signal
@@ -63,7 +63,7 @@ async def kill(context: ClusterContext, request: Request) -> FaultsReply:
 async def _kill_with_damage(
     context: ClusterContext, targets: list[Target], state: ClusterState, damage: str
 ) -> list[FaultTimeline]:
-    """Kill brokers, and return when their data is damaged. No other command can start them in between."""
+    """Kill brokers and damage their data, holding their locks so that no other command restarts them in between."""
     ids = brokers_among(targets)
     if len(ids) < len(targets):
         raise ClusterError(
@@ -73,7 +73,7 @@ async def _kill_with_damage(
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000):
         fields = {target: FaultCause(damage=damage) for target in targets}
         faults = context.faults.inject(targets, "kill", signal.SIGKILL, state, fields=fields)
-        with trio.CancelScope(shield=True):  # a client that leaves must not leave half of the damage
+        with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
             for broker in ids:
                 await context.brokers.by_id[broker].damage_data(damage)
     return faults
@@ -85,7 +85,7 @@ async def pause(context: ClusterContext, request: Request) -> FaultsReply:
     faults = context.faults.inject(targets, "pause", signal.SIGSTOP, state, for_ms=for_ms)
     if for_ms is not None:
         for target, fault in zip(targets, faults, strict=True):
-            # In the supervisor's nursery, so that the pause ends even if the client has left.
+            # Use the supervisor's nursery, so that the pause ends even if the client disconnects.
             context.nursery.start_soon(_resume_after, context, target, fault, for_ms / 1000)
     return await _report(context, request, faults, wait=request.flag("wait", False))
 
@@ -94,7 +94,7 @@ async def _find_live(context: ClusterContext, request: Request) -> tuple[list[Ta
     targets, state = await context.find_fault_targets(request.targets())
     brokers = context.brokers.by_id
     if targets == sorted(brokers):
-        # `all` means the live ones; when there are none the error says so.
+        # `all` means all live brokers. If none is alive, keep the targets, so that the error says so.
         targets = [broker for broker in sorted(brokers) if brokers[broker].alive] or targets
     return targets, state
 
@@ -105,7 +105,7 @@ async def _resume_after(context: ClusterContext, target: Target, fault: FaultTim
 
 
 async def _report(context: ClusterContext, request: Request, faults: list[FaultTimeline], *, wait: bool) -> FaultsReply:
-    """The reports of these faults; if the client wants to `wait`, once the cluster has recovered from them."""
+    """Return the reports of these faults. With `wait`, first wait until the cluster has recovered from them."""
     ensemble = context.ensemble
     for fault in faults:
         if ensemble is not None and fault.target in ensemble.names and fault.injected["kind"] == "pause":
@@ -114,7 +114,7 @@ async def _report(context: ClusterContext, request: Request, faults: list[FaultT
     streamed: set[tuple[str, str]] = set()
 
     def stream_stages() -> None:
-        """For programs that use the control socket. `brokerdemo kill` shows the stages at the end, from the report."""
+        """Stream each newly reached stage to the client. `brokerdemo kill` ignores these and uses the final report."""
         for fault in faults:
             for stage, t_ns in fault.stages_ns().items():
                 if t_ns is not None and (fault.fault, stage) not in streamed:
@@ -135,15 +135,15 @@ async def _report(context: ClusterContext, request: Request, faults: list[FaultT
 
 
 async def _report_take_over(context: ClusterContext, fault: FaultTimeline, others: str) -> None:
-    """Tell when the other members of the ensemble serve the clients of a paused one, which may never go on.
+    """Emit `coordination_taken_over` once the rest of the ensemble serves the clients of a paused member.
 
-    Until its session timeout is over, a broker may not have noticed yet that its server hangs.
+    This waits a session timeout first, because until then a broker may not have noticed that its server hangs.
     """
     await trio.sleep(context.faults.session_timeout_ms / 1000)
     while not fault.settled:
         with suppress(coordination.CoordinationError):
             async with coordination.connect(others):
-                break  # a new session is a txn, so the others are a quorum
+                break  # creating a session is a txn, so the other members form a quorum
     while not fault.settled:
         if all(b.registered for b in context.brokers.by_id.values() if b.alive and not b.paused):
             context.log.emit({"event": "coordination_taken_over", "process": str(fault.target), "fault": fault.fault})
@@ -159,7 +159,10 @@ async def resume(context: ClusterContext, request: Request) -> ResumeReply:
     resumed: list[Target] = []
     faults: list[str] = []
     lost: dict[int, LocalBroker] = {}
-    """Brokers that were fenced or lost: each registers again, or finds that its session lives on."""
+    """The resumed brokers that were fenced or lost.
+
+    Each will register again, or find that its session is still valid.
+    """
     for target in targets:
         process = context.faults.process(target)
         if process is None or not process.paused:
@@ -187,7 +190,7 @@ async def resume(context: ClusterContext, request: Request) -> ResumeReply:
     return result
 
 
-# --- faults of links and disks, which last
+# --- network and disk faults, which last until they are healed
 
 
 async def cut(context: ClusterContext, request: Request) -> FaultsReply:
@@ -230,7 +233,7 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
     direction = OUT if request.flag("one_way") else BOTH
     brokers = sorted(context.brokers.by_id)
     if targets == [CLIENTS] or (peers and not brokers_among(targets) and brokers_among(peers)):
-        # The fault is told as one of brokers where there are any: they are what fails over.
+        # Record the fault against the brokers at either end, because it is brokers that fail over.
         targets, peers = peers or list(brokers), targets
         direction = IN if direction == OUT else direction
     elif not peers:
@@ -257,7 +260,7 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
 
 
 async def _find_ends(context: ClusterContext, texts: list[str | int]) -> tuple[list[Target], ClusterState]:
-    """The processes at one end of the links; `clients` is one of them here."""
+    """Resolve one end of a network fault. In addition to target expressions, it may name `clients`."""
     pieces = [piece.strip() for text in texts for piece in str(text).split(",")]
     rest: list[str | int] = [piece for piece in pieces if piece != CLIENTS]
     if not rest:

@@ -1,7 +1,7 @@
-"""The requests `load`, `check` and `acks`, about what the prober writes.
+"""The requests `load`, `check` and `acks`, which control and query the prober.
 
-The prober's own topic has a partition for each broker, and each broker leads one whenever it can. Without that, a
-broker that was away would lead nothing that the prober writes to, and its next fault could not be measured.
+The prober's own topic has one partition per broker, and leadership is returned to each broker whenever possible.
+Otherwise a restarted broker would lead none of the prober's partitions, and its next fault could not be measured.
 """
 
 import time
@@ -25,11 +25,11 @@ LAST_CHECK_WITHIN_MS = 1_000
 
 
 async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -> None:
-    """Start the prober with this load, or stop it."""
+    """Restart the prober with this write rate, or stop it if the rate is 0."""
     async with context.prober.changing:
         if context.prober.alive:
-            # What it knows of its records ends with it.
-            with suppress(ClusterError):  # it has just ended
+            # Run a last check: the prober's record of its acknowledged writes is lost when it stops.
+            with suppress(ClusterError):  # the prober has just exited
                 await context.prober.check(within_ms=LAST_CHECK_WITHIN_MS)
         if not rate_per_s:
             await context.prober.stop()
@@ -50,14 +50,14 @@ async def _make_topic(context: ClusterContext) -> int:
     except ClusterError as error:
         if error.code != Code.CONFLICT:
             raise
-        # Kept data, an earlier load, or another host's prober.
+        # The topic exists already: from kept data, an earlier load, or another host's prober.
         return await _partitions_of(context, TOPIC)
     await topics.wait_led(context, TOPIC, brokers, since)
     return brokers
 
 
 async def _spread_leaders(context: ClusterContext) -> None:
-    """Have each broker lead its partition of the prober's topic: a new one, and again one that is back in sync."""
+    """Keep every broker the leader of one partition of the prober's topic, as brokers join or get back in sync."""
     log = context.log
     while True:
         seen = log.last_seq
@@ -69,13 +69,13 @@ async def _spread_leaders(context: ClusterContext) -> None:
             if topic == TOPIC and partition.replicas[0] in partition.isr and partition.leader != partition.replicas[0]
         )
         if led_by_others:
-            with suppress(ClusterError):  # without the service there is no election
+            with suppress(ClusterError):  # no election is possible while the coordination service is down
                 async with context.coordination.client("the election of the prober's leaders") as zk:
                     request = znodes.ElectionRequest(led_by_others).encode()
                     try:
                         await zk.create(znodes.PREFERRED_REPLICA_ELECTION, request)
                     except coordination.NodeExistsError:
-                        await log.wait_change()  # until the controller has done the one before
+                        await log.wait_change()  # wait for the controller to finish the previous request
                         continue
         with suppress(FellBehindError):  # the znodes are read again in any case
             async for record in log.follow(seen):

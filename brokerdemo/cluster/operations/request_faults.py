@@ -1,4 +1,4 @@
-"""The requests `on`, which arms a request fault, and `strikes`, which waits for its strikes."""
+"""The requests `on`, which arms a request fault, and `strikes`, which waits until it has been triggered."""
 
 import os
 
@@ -29,7 +29,7 @@ async def on(context: ClusterContext, request: Request) -> ActiveFault:
 
 
 async def strikes(context: ClusterContext, request: Request) -> FaultsReply:
-    """Return the faults of a rule's strikes, once there are `at_least` so many."""
+    """Wait until a rule has been triggered `at_least` times, and return its fault reports; none after a timeout."""
     with trio.move_on_after(request.ms("within_ms") / 1000):
         return {
             "faults": await context.request_faults.completed_strikes(request.text("rule"), request.whole("at_least", 0))

@@ -1,7 +1,7 @@
-"""The requests `config_get`, `config_set` and `config_watch`: live settings, as brokers have them.
+"""The requests `config_get`, `config_set` and `config_watch`, which read and change settings at run time.
 
-A change is merged into the /config znode by compare-and-set, as any ZooKeeper client could do it. It returns when every
-live broker of this host has reported that version as applied.
+A change is merged into the /config znode by compare-and-set, as any ZooKeeper client could do. The request returns once
+every live broker of this host has reported that it applied the new version.
 """
 
 import time
@@ -27,7 +27,7 @@ ANSWER_WITHIN_MS = 10_000
 
 
 async def config_get(context: ClusterContext, request: Request) -> ConfigGetReply:
-    """Every setting of a scope with its value, default and source; with `key` only that one."""
+    """Return the value, default and source of every setting in a scope, or only of the setting `key`."""
     scope, key = request.text("scope", CLUSTER), request.text("key", "")
     znode, kind = znode_of(scope), scope.partition(":")[0]
     await _check_exists(context, scope)
@@ -48,7 +48,7 @@ async def config_get(context: ClusterContext, request: Request) -> ConfigGetRepl
 
 
 async def _in_force(context: ClusterContext, zk: coordination.Client, scope: str) -> Settings:
-    """The settings as a broker of this scope has them: out of the znodes and the options of `up`."""
+    """Compute the effective settings of a scope from the znodes and the options of `up`, as a broker would."""
     kind, _, name = scope.partition(":")
     broker = int(name) if kind == BROKER else -1
     by_znode = {}
@@ -74,7 +74,7 @@ def _described(setting: Setting[Any], settings: Settings, scope: str, topic: str
 
 
 async def config_set(context: ClusterContext, request: Request) -> ConfigSetReply:
-    """Without `check` the settings are written whatever they are, as any ZooKeeper client can do it."""
+    """Validate and write settings. With `check` false, write them unvalidated, as any ZooKeeper client could."""
     scope, asked = request.text("scope"), request.mapping("settings", required=True)
     within_ms = request.ms("within_ms", ANSWER_WITHIN_MS)
     if not asked or not all(asked):
@@ -102,9 +102,9 @@ async def _check_timing(context: ClusterContext, scope: str, wanted: Mapping[str
 async def _change(
     context: ClusterContext, scope: str, settings: dict[str, str | None], within_ms: float
 ) -> ConfigSetReply:
-    """Write settings, None removes one, and wait until every live broker of this host has applied them.
+    """Write settings, and wait until every live broker of this host has applied them. None removes a setting.
 
-    `rejected` has what brokers say to settings that were written without `checked`.
+    The result's `rejected` lists the invalid settings that brokers found in the znode.
     """
     znode = znode_of(scope)
     await _check_exists(context, scope)
@@ -139,7 +139,7 @@ async def _change(
             if event["event"] == "config_applied":
                 applied.setdefault(broker, {"broker": broker, "delay_ms": delay_ms})
             else:
-                # With `check`, another client wrote this one; it stands beside those that were asked for.
+                # Even with `check`, the znode may hold an invalid setting that another client wrote.
                 key, value, reason = event["key"], event["value"], event["reason"]
                 rejected.append({"broker": broker, "delay_ms": delay_ms, "key": key, "value": value, "reason": reason})
     result: ConfigSetReply = {
@@ -157,7 +157,7 @@ async def _change(
 async def _write(
     zk: coordination.Client, znode: str, settings: Mapping[str, str | None]
 ) -> tuple[coordination.Stat, int]:
-    """Merge settings into the znode, None removes one. Returns the new stat and the instant before the write."""
+    """Merge settings into a znode; None removes one. Return the new stat and the time just before the write."""
     before_ns = 0
 
     def merge(config: Mapping[str, str]) -> dict[str, str]:
@@ -177,7 +177,7 @@ async def _write(
 
 
 async def config_watch(context: ClusterContext, request: Request) -> JSON:
-    """Stream the settings of a scope now and after each change, until the client leaves."""
+    """Stream a scope's current settings, and again after each change, until the client disconnects."""
     scope = request.text("scope", CLUSTER)
     znode = znode_of(scope)
     async with context.coordination.client("config watch") as zk, zk.watch_data(znode) as changes:
@@ -194,7 +194,7 @@ async def config_watch(context: ClusterContext, request: Request) -> JSON:
 
 
 def checked(scope: str, settings: Mapping[str, Any]) -> dict[str, str]:
-    """Settings as they may be written to the scope's znode; ClusterError (usage) naming the first that may not."""
+    """Validate settings for a scope and return them as strings. Raise a usage error for the first invalid one."""
     znode_of(scope)
     config = as_texts(settings)
     _, rejected = SETTINGS.check(scope.partition(":")[0], config)
@@ -204,7 +204,7 @@ def checked(scope: str, settings: Mapping[str, Any]) -> dict[str, str]:
 
 
 def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
-    """A duration is taken for a setting in milliseconds: `session.timeout=2s` becomes `session.timeout.ms=2000`."""
+    """Convert values to strings, and durations to ms: `session.timeout=2s` becomes `session.timeout.ms=2000`."""
     config: dict[str, str] = {}
     for name, value in settings.items():
         in_ms = name if name.endswith(".ms") else f"{name}.ms"
@@ -213,7 +213,7 @@ def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
             try:
                 name, text = in_ms, str(parse_ms(text))
             except ValueError:
-                pass  # the check below says what to write
+                pass  # validation reports the invalid value later
         config[name] = text
     return config
 
@@ -225,7 +225,7 @@ def _usage(scope: str, one: Rejected) -> ClusterError:
 
 
 def znode_of(scope: str) -> str:
-    """`cluster`, `broker:3`, `topic:orders` or `group:shop` as a path; ClusterError (usage) otherwise."""
+    """Return the znode of a scope: `cluster`, `broker:3`, `topic:orders` or `group:shop`. Others are a usage error."""
     kind, _, name = scope.partition(":")
     if kind == CLUSTER and not name:
         return znodes.CONFIG_CLUSTER
@@ -248,7 +248,7 @@ def znode_of(scope: str) -> str:
 
 
 async def _check_exists(context: ClusterContext, scope: str) -> None:
-    """ClusterError (3) for a broker or a topic that the cluster does not have."""
+    """Raise ClusterError (NOT_FOUND) if the scope names a broker or a topic that does not exist."""
     kind, _, name = scope.partition(":")
     if kind in (CLUSTER, GROUP):  # a group may get its settings before its first member
         return

@@ -1,6 +1,6 @@
 """The requests `ping` and `status`.
 
-`status` always answers: while the coordination service is away it shows the last known state, and says how old it is.
+`status` always replies. While the coordination service is unreachable, it returns the last known state and its age.
 """
 
 import os
@@ -80,10 +80,10 @@ async def status(context: ClusterContext, request: Request) -> Status:
 
 
 def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[ScheduledMove]:
-    """Return the scheduled moves that will move something.
+    """Return the scheduled replica moves that will really move a replica.
 
     The controller schedules a check for every broker that joins without replicas, as all brokers of a new cluster do.
-    It leads to a move only if that broker still has none, and another broker has more than one.
+    The check leads to a move only if that broker still has no replica and another broker has more than one.
     """
     held = Counter(broker for partition in state.users().partitions.values() for broker in partition.replicas)
     has_spare = max(held.values(), default=0) > 1
@@ -125,7 +125,7 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
 
 
 def as_served(context: ClusterContext, state: ClusterState, fresh: bool) -> ClusterState:
-    """The state as clients find it: a broker that is dead or fenced leads nothing."""
+    """Return the state as clients experience it: a partition whose leader is dead or fenced has no leader."""
     local = context.brokers.by_id
     states = {
         broker: state_of(local.get(broker), broker in state.workers if fresh else None)
@@ -145,13 +145,13 @@ def _coordination(server: CoordinationServer) -> MemberStatus:
 
 
 def state_of(broker: LocalBroker | None, registered: bool | None) -> BrokerState:
-    """`live`, `suspect`, `paused` or `dead`. `registered` is None when the znodes cannot be read now.
+    """Return the state that `status` shows for a broker. `registered` is None if the znodes cannot be read.
 
-    A broker is suspect while its process and its registration disagree: it runs and is not registered (it is starting
-    or was fenced), or it is dead and its session has not ended yet.
+    A broker is `suspect` while its process and its registration disagree: it is running but not registered (starting or
+    fenced), or it is dead but its session has not ended yet.
     """
     if broker is None:
-        # It runs on another host, and its registration is all that is known of it.
+        # The broker runs on another host, so only its registration is known.
         return "dead" if registered is False else "live"
     if registered is None:
         registered = broker.registered

@@ -1,7 +1,7 @@
-"""The requests `topics_create`, `_list`, `_describe`, `_delete` and `_rebalance`, and what a start needs of them.
+"""The requests that create, list, describe, delete and rebalance topics.
 
 They read and write znodes, as any ZooKeeper client could, and wait for the effect. The supervisor places the replicas
-of a new topic with the controller's own algorithm; leaders are chosen by the controller.
+of a new topic with the controller's algorithm; the controller elects the leaders.
 """
 
 import time
@@ -31,7 +31,10 @@ REBALANCE_WITHIN_MS = 600_000
 async def create(
     context: ClusterContext, name: str, partitions: int, rf: int, configs: dict[str, Any] | None = None
 ) -> None:
-    """Place the replicas and write the topic's znode; ClusterError 4 if it exists, 2 if it is not possible."""
+    """Place a new topic's replicas and create its znode.
+
+    Raise ClusterError if it exists or its arguments are invalid.
+    """
     state = await context.coordination.read()
     try:
         check_new_name(name, state.topics, next(iter(context.brokers.by_id.values())).data_dir)
@@ -74,7 +77,7 @@ async def create(
 
 
 async def wait_led(context: ClusterContext, name: str, partitions: int, since: int) -> None:
-    """Wait until every partition has a leader that serves, or one on another host."""
+    """Wait until every partition of a topic has a leader: a local one that is serving, or an elected remote one."""
     left = set(range(partitions))
     async with trio.open_nursery() as nursery:
 
@@ -84,7 +87,9 @@ async def wait_led(context: ClusterContext, name: str, partitions: int, since: i
                 nursery.cancel_scope.cancel()
 
         async def watch(number: int) -> None:
-            """Brokers of other hosts send no events here."""
+            """Watch a partition's state znode for a remote leader, because remote brokers send no events to
+            this host.
+            """
             async with (
                 context.coordination.client("topics create") as zk,
                 zk.watch_data(znodes.state_path(name, number)) as changes,
@@ -139,7 +144,7 @@ async def topics_describe(context: ClusterContext, request: Request) -> Describe
 
 
 async def topics_delete(context: ClusterContext, request: Request) -> DeletedTopic:
-    """Have the controller delete a topic, and wait until it is gone."""
+    """Ask the controller to delete a topic, and wait until the topic's znode is deleted."""
     name, within_ms = request.text("name"), request.ms("within_ms", ANSWER_WITHIN_MS)
     state = await context.coordination.read()
     if name not in state.topics:
@@ -149,7 +154,7 @@ async def topics_delete(context: ClusterContext, request: Request) -> DeletedTop
         try:
             await zk.create(znodes.delete_topic_path(name), b"", makepath=True)
         except coordination.NodeExistsError:
-            pass  # another client has asked for the same
+            pass  # another client has already requested the deletion
         with trio.move_on_after(within_ms / 1000) as scope:
             async with zk.watch_exists(znodes.topic_path(name)) as changes:
                 async for stat in changes:
@@ -201,7 +206,7 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Rebalan
 
 
 async def _request_rebalance(context: ClusterContext) -> None:
-    """Write the request and wait until the controller has begun the moves, which removes it."""
+    """Create the rebalance request znode, and wait until the controller has started the moves and deleted it."""
     async with context.coordination.client("topics rebalance") as zk:
         try:
             await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(rebalance=True).encode())

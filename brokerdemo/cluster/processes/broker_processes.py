@@ -1,11 +1,11 @@
-"""Brokers of this host: their processes, the events that they send, and the sessions of those that died.
+"""Runs the brokers of this host, receives their events, and closes the sessions of brokers that have died.
 
-A `LocalBroker` lives as long as the supervisor and keeps its id, port and data directory over restarts. Each of its
+A `LocalBroker` lives as long as the supervisor and keeps its id, port and data directory across restarts. Each of its
 processes is a `_Run`.
 
-Death certificates: a broker hands the id and password of its session to the supervisor. Once its pidfd proves that the
-process is dead, the supervisor closes that session, so that nobody waits for the session timeout. Certificates stay in
-memory, are dropped after use and never logged.
+Death certificates work as follows. A broker sends the id and password of its session to the supervisor. Once the pidfd
+shows that the process has exited, the supervisor closes that session, so that failover need not wait for the session
+timeout. Certificates are kept in memory only, dropped after use, and never logged.
 """
 
 import json
@@ -33,21 +33,21 @@ RETRY_AFTER_S = 0.2
 
 
 class _Run:
-    """One process of a broker, from its start to the last event about it."""
+    """The state of one incarnation of a broker."""
 
     def __init__(self, child: Child) -> None:
         self.child = child
         self.certificate: tuple[int, coordination.Secret] | None = None
-        """Session id and password; None once the session is being closed."""
+        """The id and password of the broker's session; None once the supervisor has begun to close that session."""
         self.closing = False
-        """The supervisor is closing its session, or has closed it."""
+        """True if the supervisor is closing the broker's session, or has closed it."""
         self.says_goodbye = False
-        """It stops by itself, and closes its session."""
+        """True if the broker has begun a controlled shutdown, in which it closes its own session."""
         self.loss_reported = False
-        """A controller has reported `broker_lost` for this process."""
+        """True once a controller has reported `broker_lost` for this incarnation."""
 
     def lost_by(self) -> LostBy:
-        """What ended the session of this process, as far as this host knows."""
+        """Return what ended this incarnation's session, as far as the supervisor knows."""
         if self.child.told_to_go or self.says_goodbye:
             return "goodbye"
         return "certificate" if self.closing else "session_timeout"
@@ -66,15 +66,15 @@ class LocalBroker(Process):
         self.data_dir = data_dir
         self.port: int = options["port"]
         self.registered = False
-        """Whether it is registered and not fenced, by its last event about membership."""
+        """Whether the broker is registered and not fenced, according to its latest events."""
         self.change = trio.Lock()
         """Held by the command that restarts or removes this broker (`LocalBrokers.changing`)."""
         self.changed_by: str | None = None
-        """The name of that command."""
+        """The name of the command that holds the lock `change`."""
         self._brokers = brokers
         self._run: _Run | None = None
         self._previous: _Run | None = None
-        """The process before this one, while no controller has reported its loss."""
+        """The previous incarnation, until a controller has reported it as lost."""
         self._forking = trio.Lock()
 
     @property
@@ -82,11 +82,11 @@ class LocalBroker(Process):
         return self.directory / "stderr"
 
     async def start(self, nursery: trio.Nursery) -> Child:
-        """Fork the process and watch it in `nursery`.
+        """Fork the broker's process and monitor it in `nursery`.
 
-        ClusterError 4 when the broker runs already or the cluster is being stopped; 1 when nothing can be forked.
+        Raises ClusterError if the broker is already running, the cluster is stopping, or the zygote has exited.
         """
-        # Shielded: a process that was forked for a cancelled task would run without anyone who knows of it.
+        # Shielded, because a cancellation during the fork would leave an untracked process.
         with trio.CancelScope(shield=True):
             async with self._forking:
                 child = await self._start(nursery)
@@ -122,30 +122,32 @@ class LocalBroker(Process):
         return child
 
     async def stop(self, *, grace_s: float) -> bool:
-        """End the process: SIGCONT if it is paused, SIGTERM, and SIGKILL after `grace_s`. Whether it took SIGKILL."""
-        async with self._forking:  # a process that is being forked can be stopped a moment later
+        """Stop the broker as `Child.stop` does, and return True if it had to be killed."""
+        async with self._forking:  # let a fork that is in progress finish first
             child = self.running
         return child is not None and await child.stop(grace_s=grace_s)
 
     def remove_data(self) -> None:
-        """Remove the data directory: the broker comes back with a new owner id and without replicas."""
+        """Delete the data directory. The broker then restarts with a new owner id and no replicas."""
         assert not self.alive
         shutil.rmtree(self.data_dir, ignore_errors=True)
 
     async def damage_data(self, damage: str) -> None:
-        """Wait for the end of the killed process, then empty its directory or discard what it had not synced."""
+        """Wait for the killed broker to exit, then delete its data (`lose-disk`) or its unsynced writes
+        (`power-cut`).
+        """
         assert self.child is not None
         await self.child.wait_reaped()
         apply = self.remove_data if damage == LOSE_DISK else partial(simulate_power_cut, self.data_dir)
         await trio.to_thread.run_sync(apply)
 
-    # --- its end
+    # --- handling the broker's exit
 
     async def _watch_end(self, run: _Run, nursery: trio.Nursery) -> None:
         ended_ns = await run.child.wait_ended()
         self._brokers.note_unexpected_exit(self, run.child, ended_ns)
         nursery.start_soon(self._report_end, run.child)
-        # In this task, which the pidfd woke: the time until the session is closed is the time of the failover.
+        # Close the session in the task that the pidfd woke, because any delay here adds to the failover time.
         await self._close_session(run)
 
     async def _report_end(self, child: Child) -> None:
@@ -157,9 +159,9 @@ class LocalBroker(Process):
         self._brokers.log.emit(child.exit_event(self.name) | {"broker": self.broker_id})
 
     async def _close_session(self, run: _Run) -> None:
-        """Close the session of a dead process with its certificate.
+        """Close the session of a dead broker, using the id and password that the broker handed over.
 
-        The coordination server then deletes /workers/<id>. The controller watches that: see broker/controller_loop.py.
+        The coordination server then deletes /workers/<id>, which the controller watches (broker/controller_loop.py).
         """
         certificate, run.certificate = run.certificate, None
         if certificate is None or not self._brokers.certificates:
@@ -175,7 +177,7 @@ class LocalBroker(Process):
                 print(f"certificate of {self.name}: {error!r}", file=sys.stderr, flush=True)
             if outcome is not coordination.CloseOutcome.UNREACHABLE:
                 break
-            # A service that was away gives the session its full timeout again, so the certificate is still of use.
+            # A restarted service resets the session's timeout, so closing the session is still worth a retry.
             run.closing = False
             await self._brokers.wait_for_service(RETRY_AFTER_S)
         done_ns = time.monotonic_ns()
@@ -195,10 +197,10 @@ class LocalBroker(Process):
         )
 
     def note_loss(self) -> LostBy:
-        """Note that a controller has reported this broker as lost; what ended its session."""
+        """Record that a controller has reported this broker as lost, and return what ended its session."""
         if self.alive and not self.paused and self._previous is not None:
             previous, self._previous = self._previous, None
-            return previous.lost_by()  # it runs again, so the report is about the process before
+            return previous.lost_by()  # the broker was restarted, so the report is about its previous incarnation
         if self._run is None:
             return "unknown"
         if not self.alive:
@@ -208,7 +210,7 @@ class LocalBroker(Process):
             self.registered = False
         return self._run.lost_by()
 
-    # --- its channel
+    # --- the broker's event channel
 
     def _handle_line(self, run: _Run, nursery: trio.Nursery, line: bytes) -> None:
         try:
@@ -222,7 +224,7 @@ class LocalBroker(Process):
                 return
             event = cast("Event", {**message, "event": str(message["event"]), "t_ns": int(message["t_ns"])})
         except (ValueError, KeyError, TypeError):
-            # Its content may be a password.
+            # Do not log the line: it may contain a password.
             print(f"{self.name} sent {len(line)} bytes that are no event", file=sys.stderr)
             return
         event["source"] = self.name
@@ -254,28 +256,31 @@ class LocalBrokers:
         self.forks = forks
         self.certificates = certificates
         self.connect = ""
-        """Connect string of the coordination service."""
+        """The connect string of the coordination service."""
         self.by_id: dict[int, LocalBroker] = {}
         self.stopping = False
-        """The cluster is being stopped: no process may be started any more."""
+        """True once the cluster is stopping. No process may be started after that."""
         self.note_unexpected_exit: Callable[[LocalBroker, Child, int], None]
-        """Set by the context. The fault must be known before a controller reports the loss of the broker."""
+        """A callback set by `ClusterContext`.
+
+        It records the fault before a controller can report the broker as lost.
+        """
         self.service_up = trio.Event()
 
     def check_not_stopping(self) -> None:
-        """ClusterError 4 when the cluster is being stopped."""
+        """Raise ClusterError (CONFLICT) if the cluster is stopping."""
         if self.stopping:
             raise ClusterError(Code.CONFLICT, "the cluster is being stopped", "", "brokerdemo up")
 
     async def wait_for_service(self, at_most_s: float) -> None:
-        """Wait until the embedded server serves again, at most `at_most_s`; with an external service, that long."""
+        """Wait up to `at_most_s` for the embedded server to be ready again. An external service takes the full time."""
         with trio.move_on_after(at_most_s):
-            while self.service_up.is_set():  # unreachable, but its end is not known yet
+            while self.service_up.is_set():  # the server is unreachable, but its exit has not been detected yet
                 await self.log.wait_change()
             await self.service_up.wait()
 
     def add_cause_of_loss(self, event: Event) -> None:
-        """Add to a controller's `broker_lost` what ended the session: only the host of that broker knows."""
+        """Fill in the field `by` of a `broker_lost` event. Only the lost broker's host knows what ended its session."""
         if event["event"] == "broker_lost":
             lost = self.by_id.get(event.get("broker", -1))
             if lost is not None:
@@ -286,10 +291,10 @@ class LocalBrokers:
 
     @asynccontextmanager
     async def changing(self, broker_ids: Iterable[int], command: str, within_s: float) -> AsyncIterator[None]:
-        """Keep other commands from stopping or starting these brokers.
+        """Lock these brokers, so that no other command stops or starts them.
 
-        Waits until their commands are done; ClusterError 4 after `within_s`. Locks are taken in the order of the ids,
-        so that two commands never wait for each other.
+        Raises ClusterError (CONFLICT) if a lock is not free within `within_s`. Locks are taken in the order of the
+        broker ids, so two commands cannot deadlock.
         """
         async with AsyncExitStack() as stack:
             for broker in [self.by_id[broker_id] for broker_id in sorted(set(broker_ids))]:
@@ -304,9 +309,9 @@ class LocalBrokers:
     async def stop(
         self, brokers: Iterable[LocalBroker], *, grace_s: float, on_stopped: Callable[[str], None]
     ) -> list[int]:
-        """Stop these brokers side by side (`LocalBroker.stop`); the ids of those that took SIGKILL after `grace_s`.
+        """Stop these brokers concurrently, and return the ids of those that had to be killed after `grace_s`.
 
-        `on_stopped` gets the name of each one that has ended.
+        `on_stopped` is called with the name of each broker that has exited.
         """
         killed: list[int] = []
 
@@ -324,7 +329,7 @@ class LocalBrokers:
 
 
 def being_changed(broker: LocalBroker) -> ClusterError:
-    """The error for a command on a broker that another command is stopping or starting."""
+    """Return the error for a broker that another command is currently stopping or starting."""
     return ClusterError(
         Code.CONFLICT,
         f"{broker.name} is being changed by another command ({broker.changed_by})",
@@ -334,7 +339,7 @@ def being_changed(broker: LocalBroker) -> ClusterError:
 
 
 def start_failed(broker: LocalBroker, exited: ProcessExited) -> ClusterError:
-    """The error for a broker that ended while starting, from its `process_exited` event."""
+    """Return the error for a broker that exited while it was starting."""
     code, signum = exited.get("code"), exited.get("signal")
     if signum is not None or code == 0:
         how = signum or "stopped"

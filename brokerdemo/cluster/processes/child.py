@@ -1,7 +1,7 @@
-"""Child processes of the cluster: fork requests to the zygote, signals, and the proof that a process has ended.
+"""The supervisor's handles for child processes: forking through the zygote, sending signals and detecting exits.
 
-Signals go through a pidfd, so they reach that process or none, even if the kernel has reused the pid. The end of a
-process is proven by its pidfd or by the zygote's report that it reaped the process, whichever comes first.
+Signals are sent through a pidfd, so they never reach another process that has reused the pid. An exit is detected
+through the pidfd or through the zygote's report that it reaped the process, whichever comes first.
 """
 
 import json
@@ -26,7 +26,7 @@ FDS_MAX = 8
 
 
 class Child:
-    """One process: forked, maybe ended."""
+    """A handle for one forked process, which may have exited already."""
 
     def __init__(self, pid: int, pidfd: int | None) -> None:
         self.pid = pid
@@ -37,13 +37,13 @@ class Child:
         self.reaped = trio.Event()
         self.code: int | None = None
         self.stopped = False
-        """SIGSTOP was sent and SIGCONT was not."""
+        """True while the process is paused by SIGSTOP."""
         self.told_to_go = False
-        """SIGTERM or SIGINT was sent: it may say goodbye."""
+        """True once SIGTERM or SIGINT was sent, so the process may shut down gracefully."""
         self.doomed = False
-        """A signal that ends it was sent, and the kernel may not have got there yet."""
+        """True once a terminating signal was sent, even if the process has not exited yet."""
         self.expected_end = False
-        """The supervisor itself is stopping the process, so its end is not a fault."""
+        """True if the supervisor itself is stopping the process, so that its exit is not a fault."""
         self._pidfd = pidfd
 
     @property
@@ -51,7 +51,7 @@ class Child:
         return not self.ended.is_set()
 
     def send(self, signum: signal.Signals) -> bool:
-        """Send a signal; False when the process is gone already."""
+        """Send a signal. Return False if the process has already exited."""
         if not self.alive:
             return False
         try:
@@ -72,9 +72,10 @@ class Child:
         return True
 
     async def stop(self, *, grace_s: float) -> bool:
-        """End the process: SIGCONT if it is paused, SIGTERM, and SIGKILL after `grace_s`. Whether it took SIGKILL.
+        """Stop the process, and return True if it had to be killed.
 
-        With `grace_s` 0 the first signal is SIGKILL, also while another task waits for a graceful end.
+        Sends SIGCONT if the process is paused, then SIGTERM, and SIGKILL after `grace_s`. With `grace_s=0` it sends
+        SIGKILL at once, even while another task is waiting for a graceful exit.
         """
         if not self.alive:
             return False
@@ -95,7 +96,10 @@ class Child:
             self.ended.set()
 
     async def wait_ended(self) -> int:
-        """Wait for the end; the monotonic ns at which it was proven. Woken by the kernel, through no other task."""
+        """Wait for the process to exit, and return the monotonic time in ns at which the exit was detected.
+
+        With a pidfd the kernel wakes the caller directly, without a detour through another task.
+        """
         if self._pidfd is not None and self.alive:
             await trio.lowlevel.wait_readable(self._pidfd)
             self.note_end()
@@ -104,13 +108,16 @@ class Child:
         return self.ended_ns
 
     async def wait_reaped(self) -> int | None:
-        """The exit code (negative: the signal), which the zygote reports; None when it does not say within a second."""
+        """Wait up to a second for the zygote to reap the process.
+
+        Returns the exit code, the negated signal number if a signal killed the process, or None after the timeout.
+        """
         with trio.move_on_after(1):
             await self.reaped.wait()
         return self.code
 
     def exit_event(self, process: str) -> ProcessExited:
-        """Return the event that says how the process ended. Call `wait_reaped` first."""
+        """Return the `process_exited` event for this process. Call `wait_reaped` first."""
         event = ProcessExited(
             event="process_exited", process=process, pid=self.pid, certainty="proven", expected=self.expected_end
         )
@@ -129,12 +136,12 @@ class Child:
 
 
 class Process:
-    """A process of the cluster that can be started again: a broker, a coordination server or the prober."""
+    """A restartable member of the cluster: a broker, a coordination server or the prober."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.child: Child | None = None
-        """The present one, or the last one."""
+        """The current process, or the most recent one if none is running."""
 
     @property
     def running(self) -> Child | None:
@@ -150,15 +157,15 @@ class Process:
 
     @property
     def doomed(self) -> bool:
-        """Whether a signal that ends the process has been sent."""
+        """True once a terminating signal has been sent to the process."""
         return self.child is not None and self.child.doomed
 
 
 class MessageSocket:
-    """JSON lines with file descriptors over a unix socket (SCM_RIGHTS), between the supervisor and the zygote.
+    """Carries JSON lines and file descriptors (SCM_RIGHTS) between the supervisor and the zygote.
 
-    A message says how many descriptors it carries; they arrive in order and no later than its last byte. The receiver
-    has to close them.
+    Each message states how many descriptors it carries. They arrive in order, no later than the message's last byte.
+    The receiver must close them.
     """
 
     def __init__(self, sock: socket.socket) -> None:
@@ -167,13 +174,13 @@ class MessageSocket:
         self._fds: list[int] = []
 
     def send(self, message: dict[str, Any], fds: list[int]) -> None:
-        """OSError when the other side is gone."""
+        """Send a message with file descriptors. Raise OSError if the peer has closed the socket."""
         data = json.dumps({**message, "fds": len(fds)}).encode() + b"\n"
         sent = socket.send_fds(self.sock, [data], fds) if fds else self.sock.send(data)
         self.sock.sendall(data[sent:])
 
     def receive(self) -> bool:
-        """Receive once; False at the end of the stream."""
+        """Read once from the socket into the buffer. Return False at end of file."""
         data, fds, _flags, _address = socket.recv_fds(self.sock, 65536, FDS_MAX)
         for fd in fds:
             os.set_inheritable(fd, False)
@@ -182,7 +189,7 @@ class MessageSocket:
         return bool(data)
 
     def messages(self) -> list[tuple[dict[str, Any], list[int]]]:
-        """The messages that are complete, each with its descriptors."""
+        """Remove the complete messages from the buffer and return them, each with its file descriptors."""
         *lines, self._buffer = self._buffer.split(b"\n")
         found = []
         for line in lines:
@@ -194,7 +201,7 @@ class MessageSocket:
 
 
 class ForkServer:
-    """Client of the zygote, which forks the children of the cluster and reports their exit codes."""
+    """The supervisor's client of the zygote, which forks the cluster's processes and reports their exit codes."""
 
     def __init__(self, sock: socket.socket, fault_table: FaultTable) -> None:
         self.fault_table = fault_table
@@ -204,14 +211,14 @@ class ForkServer:
         self._forked, self._next_forked = trio.open_memory_channel[Child](1)
 
     async def run(self) -> None:
-        """Handle the zygote's answers and reports; returns when the zygote has ended."""
+        """Process the zygote's messages until the zygote exits."""
         try:
             while await self._receive():
                 pass
         finally:
             self._forked.close()
             for child in self._children.values():
-                if child.stopped:  # it has to see that the supervisor ends
+                if child.stopped:  # resume it, so that it notices the supervisor's exit
                     child.send(signal.SIGCONT)
 
     async def _receive(self) -> bool:
@@ -234,10 +241,10 @@ class ForkServer:
         return True
 
     async def fork(self, kind: str, name: Target, options: dict[str, Any], fd: int, log: Path) -> Child:
-        """Fork a child that runs `kind` with `options` and inherits `fd`; the caller closes its own copy.
+        """Fork a child that runs `kind` with `options` and inherits `fd`. The caller closes its own copy of `fd`.
 
-        `name` is its row in the fault table. ClusterError 1 when the zygote has ended. Callers shield this from
-        cancellation: the child exists as soon as the request is sent.
+        `name` is the child's key in the fault table. Raises ClusterError if the zygote has exited. Callers must shield
+        this call from cancellation, because the child exists as soon as the request is sent.
         """
         message = {"kind": kind, "name": name, "options": options, "log": os.fspath(log)}
         async with self._forking:
@@ -257,7 +264,7 @@ class ForkServer:
     async def fork_with_socket(
         self, kind: str, name: Target, options: dict[str, Any], log: Path
     ) -> tuple[Child, socket.socket]:
-        """The same with a new socket pair: the child inherits one end, and the caller gets the other one."""
+        """Fork a child that inherits one end of a new socket pair. Return the child and the other end."""
         ours, theirs = socket.socketpair()
         try:
             with theirs:
@@ -268,7 +275,7 @@ class ForkServer:
 
 
 async def read_lines(stream: trio.abc.ReceiveStream, handle: Callable[[bytes], None]) -> None:
-    """Pass each line that a process writes to `handle`, until its end."""
+    """Call `handle` with each line read from the stream, until end of file."""
     rest = b""
     with suppress(trio.BrokenResourceError):
         async with stream:

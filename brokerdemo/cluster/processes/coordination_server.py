@@ -1,8 +1,8 @@
-"""The embedded coordination server, or an ensemble of them: processes that are started again whenever they end.
+"""Runs the embedded coordination server, or an ensemble of them, and restarts each server whenever it exits.
 
-Each runs `coordination serve` on its own data directory and always on the same port, so sessions survive its death. The
-server writes to an inherited pipe: its log, and one line once it serves clients. What a member of an ensemble logs of
-an election becomes an event.
+Each server runs `coordination serve` with its own data directory and a fixed port, so sessions survive a restart. It
+writes its log to an inherited pipe, plus one line when it is ready for clients. The log lines of an ensemble's members
+about elections are converted to events.
 """
 
 import errno
@@ -27,18 +27,20 @@ from brokerdemo.observe.event_types import ELECTION_EVENTS, CoordinationStarted,
 from coordination.ports import check_free
 
 QUORUM_PORTS, ELECTION_PORTS = 100, 200
-"""What is added to a member's client port."""
+"""The offsets from a member's client port to its quorum port and its election port."""
 OWN_PORTS = 13_000, 19_000
-"""Between the default ports of the coordination servers and those of the brokers."""
+"""The range for automatically chosen ports: between the default ports of coordination servers and of brokers."""
 TICK_MS, SYNC_TICKS, INIT_TICKS = 100, 10, 100
-"""A member that hangs is given up after a second, before the sessions of the brokers end."""
+"""With these limits the ensemble drops a hung member after one second, before the brokers' sessions expire."""
 READY_WITHIN_S = 10
 EXIT_STORAGE, EXIT_PORT = 5, 6
-"""The exit codes of `coordination serve` after a write that failed, and for a port that is in use."""
+"""The exit codes of `coordination serve` for a failed write and for a port that is in use."""
 PAUSE_AFTER_DISK_ERROR_S, PAUSE_MAX_S = 0.5, 2.0
-"""A server whose disk is broken ends at its first write. It is tried again until the disk is healed."""
+"""The backoff for restarting a server that exited with a disk error. It is retried until the disk is healed."""
 RESTARTS_MAX = 5
-"""After this many restarts in a row that failed otherwise, it stays down until `brokerdemo restart coordination`."""
+"""After this many failed restarts in a row, not counting disk errors, a server stays down until it is restarted by
+hand.
+"""
 _ROLES: Final[Mapping[str, Literal["leader", "follower", "observer"]]] = {
     "leading": "leader",
     "following": "follower",
@@ -53,7 +55,10 @@ class Ensemble:
     """
 
     def __init__(self, host: str, client_ports: list[int], *, observers: int = 0) -> None:
-        """The last `observers` members have no vote. Port 0 lets the system choose all three ports of a member."""
+        """Assign the members' ports.
+
+        A client port of 0 selects free ports. The last `observers` members have no vote.
+        """
         self._host = "127.0.0.1" if host in ("0.0.0.0", "::") else host
         self._bind = host
         free = _free_ports(self._host)
@@ -68,11 +73,11 @@ class Ensemble:
         return list(self._ports)
 
     def port(self, name: Coordination) -> int:
-        """The client port of a member."""
+        """Return the client port of a member."""
         return self._ports[name][0]
 
     def ports(self, name: Coordination) -> list[int]:
-        """Its client port, its quorum port and its election port."""
+        """Return the client port, the quorum port and the election port of a member."""
         return list(self._ports[name])
 
     @property
@@ -84,7 +89,7 @@ class Ensemble:
         return self.connect_without(None)
 
     def connect_without(self, member: Coordination | None) -> str:
-        """The connect string of the other members."""
+        """Return a connect string that lists every member except the given one."""
         return ",".join(f"{self._host}:{self.port(name)}" for name in self._ports if name != member)
 
     def write_config(self, name: Coordination, data_dir: Path) -> Path:
@@ -112,14 +117,14 @@ class Ensemble:
 
 
 def member(number: int) -> Coordination:
-    """The target that names a member."""
+    """Return the name of the ensemble's member with this server id, such as `coordination:2`."""
     return f"{COORDINATION}:{number}"
 
 
 def _free_ports(host: str) -> Iterator[int]:
-    """Yield unused ports, each once. The members must know each other's ports before they listen on them.
+    """Yield distinct unused ports. Members must know each other's ports before they bind them.
 
-    A port that the system chooses could meanwhile go to a connection of any program. These are too low for that.
+    The ports are below the ephemeral range, so no outgoing connection of another program can take one in the meantime.
     """
     candidates = range(*OWN_PORTS)
     for port in random.sample(candidates, len(candidates)):
@@ -133,7 +138,7 @@ def _free_ports(host: str) -> Iterator[int]:
 
 
 class CoordinationServer(Process):
-    """The process, its port and its data directory."""
+    """An embedded coordination server: its current process, its port and its data directory."""
 
     def __init__(
         self,
@@ -146,16 +151,16 @@ class CoordinationServer(Process):
         name: Coordination = COORDINATION,
         ensemble: Ensemble | None = None,
     ) -> None:
-        """`name`: the target by which users name the process. `ensemble`: the one that it is a member of, if any."""
+        """`name` is the server's name in target expressions. `ensemble` is None for a standalone server."""
         super().__init__(name)
         self.port = port
         self._ensemble = ensemble
         self.ready_ms: float | None = None
-        """How long the last start took."""
+        """How long the server's most recent start took."""
         self.role: Literal["", "looking", "leader", "follower", "observer"] = ""
-        """Its role among the members of an ensemble, by its last word."""
+        """The role in the ensemble that the server last reported."""
         self.epoch = 0
-        """That of the leader that it last followed or was."""
+        """The last epoch in which this server led or followed."""
         self._brokers = brokers
         self._bind = bind
         self._data_dir = data_dir
@@ -163,7 +168,7 @@ class CoordinationServer(Process):
         self._starting = trio.Lock()
         self._ready_port: int | None = None
         self._disk_failed = False
-        """Whether the last process ended because of its disk."""
+        """True if the previous process exited because of a disk error."""
 
     @property
     def leads(self) -> bool:
@@ -171,7 +176,7 @@ class CoordinationServer(Process):
 
     @property
     def ports(self) -> list[int]:
-        """All ports on which it accepts connections."""
+        """All ports on which the server accepts connections."""
         return [self.port] if self._ensemble is None else self._ensemble.ports(self.name)
 
     @property
@@ -182,7 +187,7 @@ class CoordinationServer(Process):
         return f"{'127.0.0.1' if self._bind in ('0.0.0.0', '::') else self._bind}:{self.port}"
 
     def argv(self) -> list[str]:
-        """Its command line. Experiments use session timeouts from 100 ms to 60 s."""
+        """Return the server's arguments. They allow session timeouts from 100 ms to 60 s, for experiments."""
         if self._ensemble is not None:
             return ["serve", "--config", os.fspath(self._ensemble.write_config(self.name, self._data_dir))]
         return [
@@ -191,9 +196,10 @@ class CoordinationServer(Process):
         ]  # fmt: skip
 
     async def start(self, nursery: trio.Nursery, *, again: bool = False) -> None:
-        """Start the process, unless it runs, and wait until it serves clients.
+        """Start the server unless it is running, and wait until it accepts clients.
 
-        ClusterError 7 when it ends first or takes more than 10 s; 4 when the cluster is being stopped.
+        Raises ClusterError: ENVIRONMENT if it exits first or takes more than 10 s, and CONFLICT if its port is in use
+        or the cluster is stopping.
         """
         async with self._starting:
             if not self.alive:
@@ -206,7 +212,7 @@ class CoordinationServer(Process):
         options = {"argv": self.argv()}
         ready_read, ready_write = os.pipe()
         try:
-            with trio.CancelScope(shield=True):  # a child that was forked must be known
+            with trio.CancelScope(shield=True):  # never lose track of a forked child
                 self.child = child = await self._brokers.forks.fork(
                     "coordination", self.name, options, ready_write, self._log
                 )
@@ -217,7 +223,7 @@ class CoordinationServer(Process):
             os.close(ready_write)
         self._brokers.log.emit({"event": "process_started", "process": self.name, "pid": child.pid, "port": self.port})
         if self._brokers.stopping:
-            child.send(signal.SIGKILL)  # `stop` may have looked for a child before there was one
+            child.send(signal.SIGKILL)  # `stop` may have run before the child existed
         answered = trio.Event()
         nursery.start_soon(self._read, ready_read, answered)
         with trio.move_on_after(READY_WITHIN_S):
@@ -246,7 +252,7 @@ class CoordinationServer(Process):
         self._brokers.log.emit(started)
 
     async def _read(self, fd: int, answered: trio.Event) -> None:
-        """Read what the process writes until it ends. `answered` is set when it serves clients, or has ended."""
+        """Read the server's pipe until it closes. Set `answered` when the server is ready or has exited."""
         self._ready_port = None
 
         def handle(line: bytes) -> None:
@@ -262,7 +268,7 @@ class CoordinationServer(Process):
             answered.set()
 
     def _report_election(self, logged: dict[str, Any]) -> None:
-        """Make an event of a log line about an election."""
+        """Update the server's role and emit an event, if the log line is about an election."""
         name = f"coordination_{logged['event']}"
         if self._ensemble is None or name not in ELECTION_EVENTS:
             return
@@ -277,7 +283,7 @@ class CoordinationServer(Process):
         self._brokers.log.append(cast("ElectionEvent", event))
 
     async def stop(self, *, grace_s: float) -> bool:
-        """Stop the process (`Child.stop`) and wait for a start that is under way; whether there was one to stop."""
+        """Stop the server, including a start that is in progress. Return True if it was running."""
         was_alive = self.alive
         if self.running is not None:
             await self.running.stop(grace_s=grace_s)
@@ -288,14 +294,14 @@ class CoordinationServer(Process):
 
     async def _watch_end(self, child: Child, nursery: trio.Nursery) -> None:
         await child.wait_ended()
-        if self._ensemble is None:  # the other members of an ensemble go on
+        if self._ensemble is None:  # an ensemble stays available without one member
             self._brokers.service_up = trio.Event()
         await self._end(child)
         if not self._brokers.stopping:
             nursery.start_soon(self._restart, nursery)
 
     async def _end(self, child: Child) -> int | None:
-        """Wait for the end of the process and report it. Returns its exit code."""
+        """Wait for the process to exit, emit `process_exited`, and return the exit code."""
         await child.wait_ended()
         code = await child.wait_reaped()
         child.close()

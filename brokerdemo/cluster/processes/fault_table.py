@@ -1,11 +1,12 @@
-"""Fault table: the supervisor tells each process the present faults of its links and its disk.
+"""The fault table, through which the supervisor sends each process its active network, disk and request faults.
 
     supervisor  --{"number": 7, "network": ..., "disk": ...}-->  process
-                <--7--  when every part of the table is in force
+                <--7--  when every part of the table has been applied
 
-The table has a row for each process and a part for each kind of fault. What a part holds is a matter between the
-command that announces it and the code that applies it in the process. A process receives the whole of its row whenever
-a part changes. The first time is before it runs, so a process that starts during a fault has it from the beginning.
+The table has a row for each process and a part (a column) for each kind of fault. It does not interpret its cells:
+their format is agreed between the command that sets a part and the code that applies it. A process receives its entire
+row whenever a part changes. It gets the first row before it starts to run, so a process that starts during a fault is
+affected from the beginning.
 """
 
 import json
@@ -26,22 +27,21 @@ PROBER: Final = "prober"
 EVERY_PROCESS: Final = "*"
 """The key of a row for all processes, including those that are added later."""
 BOTH, OUT, IN = "both", "out", "in"
-"""Directions, as the target sees them."""
+"""The directions of a network fault, seen from its target."""
 
 CONFIRM_WITHIN_S = 2.0
-"""A process that does not confirm in this time hangs. It applies the faults when it goes on."""
+"""A process that does not confirm a table within this time counts as hung. It applies the faults when it resumes."""
 
 _Delay: TypeAlias = tuple[float, float]
-"""Delay and jitter in seconds."""
+"""The delay and the jitter of a link, in seconds."""
 _NONE: Final = (0.0, 0.0)
 
 
 def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequence[int]]) -> dict[Target, Any]:
-    """The part `network` of the table. `ports` has every broker and coordination server.
+    """Compute the `network` part of the fault table from the active network faults.
 
-    A fault is an event `fault_injected` with a `target`, its `peers`, a `direction` and a `delay_ms`; without a delay
-    the link is cut. `peers` may name `clients`: every Kafka client outside, and the prober, which stands for them. The
-    worst fault of a link counts if it has several.
+    `ports` lists the ports of every broker and coordination server. A fault without `delay_ms` cuts its links. The peer
+    `clients` means all Kafka clients, including the prober. If a link has several faults, the worst one applies.
     """
     delays: dict[tuple[Target, Target], _Delay] = {}
     for fault in faults:
@@ -55,12 +55,12 @@ def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequenc
     for process, peer in {pair for a, b in delays for pair in ((a, b), (b, a))}:
         (send_s, jitter_s), (receive_s, _) = delays.get((process, peer), _NONE), delays.get((peer, process), _NONE)
         if process == CLIENTS:
-            # The broker delays both directions for all its clients. The prober only keeps from sending into a cut.
+            # The broker delays both directions for all clients. The prober only has to stop sending on a cut link.
             if network.FOREVER not in (send_s, receive_s):
                 continue
             send_s = send_s if send_s == network.FOREVER else 0.0
         elif peer == CLIENTS and receive_s != network.FOREVER:
-            send_s += receive_s  # a client cannot hold its requests back, so the answer waits for both
+            send_s += receive_s  # external clients cannot delay requests, so delay the response by both
         names = [network.CLIENTS] if peer == CLIENTS else [network.source(peer), *ports.get(peer, ())]
         link_faults = {"peers": names, "send_s": send_s, "receive_s": receive_s, "jitter_s": jitter_s}
         found.setdefault(PROBER if process == CLIENTS else process, []).append(link_faults)
@@ -68,21 +68,21 @@ def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequenc
 
 
 class _Process:
-    """What the table knows of one process."""
+    """The delivery state of the fault table for one process."""
 
     def __init__(self) -> None:
         self.running: Callable[[], bool] = lambda: False
-        """Whether the process was forked and is neither paused nor dead."""
+        """Returns True if the process has been forked and is neither paused nor dead."""
         self.confirmed = 0
         self.telling = trio.CancelScope()
 
     def has(self, number: int) -> bool:
-        """Whether the process has this table in force, or cannot do anything without it."""
+        """Return True if the process has applied table `number`, or is not running and so need not be waited for."""
         return self.confirmed >= number or not self.running()
 
 
 class FaultTable:
-    """The present faults of all processes. `nursery` lives as long as they do."""
+    """Distributes the active faults to all processes. `nursery` must outlive those processes."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
@@ -90,10 +90,10 @@ class FaultTable:
         self._number = 1
         self._processes: dict[Target, _Process] = {}
         self._changed = trio.lowlevel.ParkingLot()
-        """Unparked by a new table, and by each confirmation."""
+        """Tasks wait here for a new table or for a confirmation."""
 
     def open(self, name: Target) -> socket.socket:
-        """The end of a socket pair for a process that is about to be forked."""
+        """Register a process that is about to be forked, and return the socket that it must inherit."""
         ours, theirs = socket.socketpair()
         if (before := self._processes.get(name)) is not None:
             before.telling.cancel()
@@ -102,15 +102,14 @@ class FaultTable:
         return theirs
 
     def forked(self, name: Target, running: Callable[[], bool]) -> None:
-        """The process exists: `announce` waits for it while `running` is true."""
+        """Record that a process was forked. `announce` waits for its confirmation as long as `running()` is true."""
         self._processes[name].running = running
 
     async def announce(self, part: str, faults: Mapping[Target, Any]) -> list[Target]:
-        """Replace one part of the table, and wait until it is in force in every process.
+        """Replace one part of the table, and wait until every running process has applied it.
 
-        `faults` has a JSON value for each process that has faults of this kind; the others have none. Returns the
-        processes that hang. A paused one is not waited for: it applies the table when it goes on, and may send a few
-        packets before.
+        `faults` has a JSON value for each affected process. Returns the processes that did not confirm in time. Paused
+        processes are not waited for: they apply the table when they resume, and may send a few packets before that.
         """
         self._parts[part] = dict(faults)
         self._number += 1
@@ -122,8 +121,10 @@ class FaultTable:
         return [name for name, process in self._processes.items() if not process.has(number)]
 
     async def _tell(self, name: Target, process: _Process, stream: trio.SocketStream) -> None:
-        """Send the newest table to a process whenever there is one and the process has confirmed the one before. So a
-        paused process finds no long queue."""
+        """Send a process the latest table each time it has confirmed the previous one.
+
+        A paused process therefore skips the intermediate tables.
+        """
         with process.telling, suppress(trio.BrokenResourceError):
             async with stream:
                 while True:
@@ -142,11 +143,11 @@ class FaultTable:
 
 
 def follow(fd: int, parts: Mapping[str, Callable[[Any], None]], on_end: Callable[[], object] = lambda: None) -> None:
-    """Apply the first table, and each later one in a thread, until the supervisor is gone; then call `on_end`.
+    """Receive fault tables in a child process, and apply them.
 
-    `fd` is one end of a socket pair. A part that has changed is passed to its function in `parts`: whatever the
-    supervisor has announced for this process, or None if there is no such fault. When the function returns, the fault
-    must be in force.
+    The first table is applied before this function returns; a thread applies the later ones, and calls `on_end` when
+    the supervisor closes the socket `fd`. For each part that has changed, its function in `parts` is called with this
+    process's cell, or with None if there is no such fault. The fault must be in effect when that function returns.
     """
     channel = socket.socket(fileno=fd)
     lines = channel.makefile("rb")

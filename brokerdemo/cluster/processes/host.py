@@ -1,4 +1,4 @@
-"""What this host says of its processes, ports and open files, and the checks of them before a start."""
+"""Queries about the host's processes, ports and file limits, and the checks that run before a cluster starts."""
 
 import errno
 import json
@@ -18,9 +18,9 @@ _LISTEN = "0A"
 
 
 def start_time(pid: int) -> int | None:
-    """The start time of a process in clock ticks since boot; None if it has ended, and on systems without /proc.
+    """Return a process's start time in clock ticks since boot; None if it has exited or there is no /proc.
 
-    A pid is reused, a pid with its start time is not.
+    Pids are reused, but the pair of pid and start time identifies a process.
     """
     fields = _stat(pid)
     return None if not fields or fields[0] in "ZX" else int(fields[19])
@@ -32,7 +32,7 @@ def is_stopped(pid: int) -> bool:
 
 
 def _stat(pid: int) -> list[str]:
-    """Return the fields of /proc/PID/stat from the state on. The name before it may hold spaces and brackets."""
+    """Return the fields of /proc/PID/stat that follow the process name, which may contain spaces and brackets."""
     try:
         return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
     except OSError:
@@ -54,13 +54,13 @@ def open_pidfd(pid: int) -> int | None:
 
 
 def left_over(cluster_json: Mapping[str, Any]) -> list[int]:
-    """The pids of the processes named in a cluster.json that still run."""
+    """Return the pids of the processes listed in a cluster.json that are still running."""
     listed = [(process.get("pid"), process.get("start_time")) for process in cluster_json.get("processes", ())]
     return [pid for pid, started in listed if isinstance(pid, int) and started and start_time(pid) == started]
 
 
 def rss_bytes(pid: int) -> int | None:
-    """Resident memory of a process; None on systems without /proc."""
+    """Return the resident memory of a process, or None on systems without /proc."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
     except (OSError, IndexError, ValueError):
@@ -88,9 +88,9 @@ def _readable(log_line: str) -> str:
 
 
 def check_open_files(brokers: int) -> str:
-    """The limit of open files as text; ClusterError 7 when it is too low for a cluster of so many brokers.
+    """Check that the open-file limit suffices for this many brokers, and return a description of the limit.
 
-    Brokers that reach it would hang without a word.
+    Raises ClusterError (ENVIRONMENT) if the limit is too low. Brokers that reached it would hang silently.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
@@ -113,7 +113,7 @@ def check_open_files(brokers: int) -> str:
 
 
 def check_ports_free(host: str, users: Mapping[int, str]) -> None:
-    """Raise ClusterError if a port is in use, or cannot be bound on `host`. `users` says who needs each port."""
+    """Raise ClusterError if a port is in use or cannot be bound on `host`. `users` maps each port to its purpose."""
     for port, user in users.items():
         if not 0 <= port <= PORT_MAX:
             raise ClusterError(Code.USAGE, f"{user} would need port {port}", "", "brokerdemo up --base-port auto")
@@ -140,7 +140,7 @@ def _busy(port: int, user: str) -> ClusterError:
 
 
 def owner(port: int) -> tuple[int, str] | None:
-    """pid and name of the process that listens on `port`; None without /proc or if it is another user's process."""
+    """Return the pid and name of the process listening on `port`; None without /proc or if another user owns it."""
     inodes = set()
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         try:

@@ -1,11 +1,11 @@
-"""Launcher: starts a cluster from the options of `up` and reports each step.
+"""Starts a cluster from the options of `up` and reports the progress.
 
-It starts one interpreter, the zygote, which forks the supervisor and everything else. If the launcher ends before the
-cluster is ready, the supervisor sees the end of their pipe and stops what it has started; afterwards the cluster does
-not need the launcher.
+The launcher starts one interpreter, the zygote, which forks the supervisor and all other processes. If the launcher
+exits before the cluster is ready, the supervisor sees their pipe close and stops what it has started. Once it is ready,
+the cluster no longer needs the launcher.
 
-The command `up` starts the zygote before it imports the libraries of the command line. The two then import side by
-side, which saves 60 to 100 ms. For the same reason this module imports nothing of the project at first.
+`up` starts the zygote before it imports the command-line libraries. Both processes then import in parallel, which saves
+60 to 100 ms. For the same reason, this module has no top-level imports from the project.
 """
 
 import os
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from brokerdemo.cluster.up_options import UpOptions
 
 RECEIVED = b"\n"
-"""What the supervisor is told when the launcher knows that the cluster runs. Without it the cluster ends again."""
+"""The launcher's acknowledgement that the cluster is ready. If it does not arrive, the supervisor stops the cluster."""
 
 
 class Zygote:
-    """The process while it imports, and the pipes to it (`to_fd`) and from it (`from_fd`)."""
+    """The launcher's handle for a zygote process, with the pipes to it (`to_fd`) and from it (`from_fd`)."""
 
     def __init__(self, pid: int, to_fd: int, from_fd: int) -> None:
         self.pid = pid
@@ -32,12 +32,12 @@ class Zygote:
         self.started_ns = time.monotonic_ns()
 
     def abandon(self) -> None:
-        """Close the pipes. A zygote without a cluster ends then."""
+        """Close the pipes. The zygote then exits, unless it is running a cluster."""
         os.close(self.to_fd)
         os.close(self.from_fd)
 
     def wait(self) -> None:
-        """Wait for its end."""
+        """Wait for the zygote to exit, and reap it."""
         _spawned.discard(self.pid)
         os.waitpid(self.pid, 0)
 
@@ -47,13 +47,13 @@ _spawned: set[int] = set()
 
 
 def spawn_early() -> None:
-    """Start a zygote now, for the next `start` in this process."""
+    """Start a zygote ahead of time, for the next call of `start` in this process."""
     global _early
     _early = _early or _spawn()
 
 
 def abandon_early() -> None:
-    """End the zygote that was started early, if no cluster has used it."""
+    """Let the zygote from `spawn_early` exit, if no cluster has used it."""
     global _early
     if _early is not None:
         _early.abandon()
@@ -61,7 +61,7 @@ def abandon_early() -> None:
 
 
 def _spawn() -> Zygote:
-    for pid in list(_spawned):  # reap earlier ones
+    for pid in list(_spawned):  # reap zygotes that have exited
         if os.waitpid(pid, os.WNOHANG)[0] == pid:
             _spawned.discard(pid)
     to_read, to_write = os.pipe()
@@ -79,7 +79,7 @@ def _spawn() -> Zygote:
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
             ],
-            setsigmask=[signal.SIGINT],  # Ctrl-C is for the command, also before the zygote has left the terminal
+            setsigmask=[signal.SIGINT],  # block Ctrl-C until the zygote has detached from the terminal
         )
     finally:
         os.close(to_read)
@@ -89,14 +89,15 @@ def _spawn() -> Zygote:
 
 
 def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
-    """Start a cluster; yield `{"step": {"name", "detail", "ms"}}` for each step as it finishes, then
-    `{"ok": true, "result": {...}}` once every broker is registered and every partition led.
+    """Start a cluster, and yield its progress.
 
-    `result`: `cluster`, `socket`, `connect`, `mode`, `brokers` [{id, host, port, pid}], `controller` {id, epoch},
-    `topics`, `warnings`, `session_timeout_ms`, `ms` (since the interpreter was started), `where_ms` (by step).
-    ClusterError: 4 when one of that name runs, a port is busy or a broker id is taken; 5 when it is not ready in time;
-    7 when the system lacks something. Whatever was started is gone by then. Closing the iterator before the end stops
-    the start.
+    Yields `{"step": {"name", "detail", "ms"}}` for each finished step. Once every broker is registered and every
+    partition has a leader, it yields `{"ok": true, "result": ...}` with an `UpReply`. Closing the generator earlier
+    aborts the start.
+
+    Raises ClusterError, after stopping every process that was started: CONFLICT if a cluster of that name is running or
+    a port or broker id is in use, TIMED_OUT if the cluster is not ready in time, and ENVIRONMENT if the system lacks
+    something.
     """
     global _early
     from brokerdemo.cluster import state_dir
@@ -131,4 +132,4 @@ def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
     finally:
         zygote.abandon()
         if not started:
-            zygote.wait()  # it ends after the processes that it has started
+            zygote.wait()  # the zygote exits after all of its children

@@ -1,6 +1,6 @@
-"""The prober's process, which writes to the cluster all the time and reads everything back after each fault.
+"""Runs the prober process, which writes to the cluster continuously and reads its records back after each fault.
 
-It is started again whenever it ends. What an earlier process wrote is not looked for any more.
+The prober is restarted whenever it exits. A new process does not check the records of earlier ones.
 """
 
 import json
@@ -22,15 +22,15 @@ from brokerdemo.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S
 
 TOPIC = PROBER_TOPIC
 TOPIC_CONFIG = {"segment.bytes": "524288", "retention.bytes": "1048576"}
-"""At most about 1.5 MiB on the disk for each replica."""
+"""The settings of the prober's topic. They limit each replica to about 1.5 MiB on disk."""
 AFTER_FAULT_WITHIN_MS = 1_000
-"""A partition may be offline after a fault; `kill` does not wait for the return of its replicas."""
+"""The timeout of the check after a fault. It is short, because `kill` must not wait for offline partitions."""
 RESTART_AFTER_S = 0.2
 ACKS_WITHIN_S = 1.0
 
 
 class ProberProcess(Process):
-    """The process, its load, and the events that it sends."""
+    """The supervisor's handle for the prober: it starts the process, sends it requests and forwards its events."""
 
     def __init__(self, brokers: LocalBrokers, log_file: Path) -> None:
         super().__init__("prober")
@@ -39,7 +39,7 @@ class ProberProcess(Process):
         """The rate of acknowledged writes while the prober cannot keep up with `rate_per_s`, else None."""
         self.partitions = 0
         self.changing = trio.Lock()
-        """Held while its load is changed."""
+        """Held while the prober's write rate is being changed."""
         self._topic = TOPIC
         self._brokers = brokers
         self._log_file = log_file
@@ -47,18 +47,18 @@ class ProberProcess(Process):
         self._checks = 0
         self._asked = 0
         self._answers: dict[int, list[list[Ack]] | None] = {}
-        """Acknowledgements by the number of the request; None until the prober has answered."""
+        """The prober's replies to `acks` requests, by request number; None while a reply is pending."""
         self._answered = trio.lowlevel.ParkingLot()
 
     @property
     def watching_per_s(self) -> float:
-        """How often it writes during a fault."""
+        """The prober's write rate during a fault; 0 if the prober is not running."""
         if self.alive and self.reached_per_s is not None:
             return self.reached_per_s
         return max(self.rate_per_s, WATCHING_PER_S) if self.alive else 0
 
     async def start(self, topic: str, partitions: int, rate_per_s: float, nursery: trio.Nursery) -> None:
-        """Start the process, in place of one with another load. ClusterError 1 or 4 as for a broker."""
+        """Start the prober, replacing a running one. Raise ClusterError if the cluster is stopping or cannot fork."""
         await self.stop()
         self._brokers.check_not_stopping()
         self.rate_per_s, self._topic, self.partitions = rate_per_s, topic, partitions
@@ -69,7 +69,7 @@ class ProberProcess(Process):
         options = {"topic": self._topic, "partitions": self.partitions, "brokers": addresses}
         options["rate_per_s"] = self.rate_per_s
         self.reached_per_s = None
-        with trio.CancelScope(shield=True):  # a child that was forked must be known
+        with trio.CancelScope(shield=True):  # never lose track of a forked child
             self.child, self._socket = child, channel = await self._brokers.forks.fork_with_socket(
                 "prober", "prober", options, self._log_file
             )
@@ -79,7 +79,7 @@ class ProberProcess(Process):
         nursery.start_soon(self._run, child, trio.SocketStream(trio.socket.from_stdlib_socket(channel)), nursery)
 
     async def stop(self) -> None:
-        """End the process. It has nothing to save."""
+        """Kill the prober. It has no state to save."""
         self.rate_per_s = 0.0
         if self.child is not None:
             await self.child.stop(grace_s=0)
@@ -87,19 +87,20 @@ class ProberProcess(Process):
     # --- requests
 
     def watch(self, fault: str, since_ns: int) -> None:
-        """Have it write to each partition at once, and often, so that a fault is measured from its first moment."""
+        """Make the prober write to every partition now and at a higher rate, to measure a fault from its start."""
         self._ask({"do": "watch", "fault": fault, "since_ns": since_ns})
 
     def serve_brokers(self, brokers: int) -> None:
-        """Have its own topic grow, so that each of so many brokers can lead a partition of it."""
+        """Grow the prober's own topic to one partition per broker, so that every broker can lead one."""
         if self._topic == TOPIC and brokers > self.partitions > 0:
             self.partitions = brokers
             self._ask({"do": "grow", "partitions": brokers})
 
     def read_back(self, since_ns: int | None, within_ms: float = AFTER_FAULT_WITHIN_MS, **fields: Any) -> int:
-        """Have everything read back. An event `records_checked` follows with this number and these fields.
+        """Ask the prober to read its records back, and return the number of this check.
 
-        It is about the waits and losses since then; None: about waits from now on, and all losses.
+        The prober replies with a `records_checked` event that carries this number and `fields`. It covers the waits and
+        losses since `since_ns`. With None, it covers the waits from now on and all losses.
         """
         self._checks += 1
         fields["check"] = self._checks
@@ -107,7 +108,7 @@ class ProberProcess(Process):
         return self._checks
 
     async def check(self, since_ns: int | None = None, within_ms: float = CHECK_WITHIN_MS) -> RecordsChecked:
-        """`read_back`, and wait for the event. ClusterError 4 when the prober does not run."""
+        """Call `read_back` and wait for its event. Raise ClusterError (CONFLICT) if the prober is not running."""
         since = self._brokers.log.last_seq
         if self.alive:
             number = self.read_back(since_ns, within_ms)
@@ -120,8 +121,7 @@ class ProberProcess(Process):
         raise ClusterError(Code.CONFLICT, "the prober does not run", "the load is 0", "brokerdemo up --load 20/s")
 
     async def acks(self, since_ns: int) -> list[list[Ack]]:
-        """What was acknowledged since then, a list for each partition (`ScheduledProducer.acks`); empty when the
-        prober does not answer within a second."""
+        """Return each partition's batches acknowledged since `since_ns`; empty if there is no reply within a second."""
         self._asked += 1
         number = self._asked
         self._answers[number] = None
@@ -136,10 +136,10 @@ class ProberProcess(Process):
 
     def _ask(self, request: dict[str, Any]) -> None:
         if self._socket is not None and self.alive:
-            with suppress(OSError):  # it has just ended, or it hangs
+            with suppress(OSError):  # the prober has just exited, or hangs
                 self._socket.send(json.dumps(request).encode() + b"\n")
 
-    # --- its life
+    # --- monitoring the process
 
     async def _run(self, child: Child, stream: trio.SocketStream, nursery: trio.Nursery) -> None:
         await read_lines(stream, self._handle_line)
@@ -151,7 +151,7 @@ class ProberProcess(Process):
             exited["reason"] = log_tail(self._log_file)
         self._brokers.log.emit(exited)
         if not child.expected_end and not self._brokers.stopping:
-            await trio.sleep(RESTART_AFTER_S)  # one that cannot start must not take all of a processor
+            await trio.sleep(RESTART_AFTER_S)  # avoid a busy loop if the prober cannot start
             if self.child is child and not self._brokers.stopping:
                 await self._fork(nursery)
 

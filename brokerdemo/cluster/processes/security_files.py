@@ -1,7 +1,7 @@
-"""Files for the brokers' secure ports: a certificate made for this cluster, users, and ready settings for clients.
+"""Writes the files for the brokers' TLS and SASL ports: a certificate, the users, and ready-made client settings.
 
-They lie in a directory that only this user may read. The private key of the authority is never written: each start of a
-cluster makes a new one.
+The files are in a directory that only this user can read. The private key of the certificate authority is never stored;
+each start of a cluster creates a new authority.
 """
 
 import os
@@ -21,7 +21,7 @@ _MECHANISM = "SCRAM-SHA-256"
 
 
 def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
-    """Write what the brokers read. ClusterError 7 without the package that makes certificates."""
+    """Write the brokers' certificate and users. Raise ClusterError (ENVIRONMENT) if TLS lacks the `trustme` package."""
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(mode=0o700, parents=True)
     if options.sasl:
@@ -37,7 +37,7 @@ def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
         own = dict.fromkeys(name for name in [*names, "localhost", "127.0.0.1", "::1"] if name not in ("0.0.0.0", "::"))
         try:
             certificate = authority.issue_cert(*own | {socket.gethostname(): None})
-        except ValueError:  # the machine's name is not a DNS name, as `anna_laptop`; clients are not told to use it
+        except ValueError:  # the host name is not a valid DNS name, such as `my_laptop`; it is not advertised
             try:
                 certificate = authority.issue_cert(*own)
             except ValueError:
@@ -48,7 +48,7 @@ def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
 
 
 def write_client_settings(directory: Path, addresses: Sequence[str], options: UpOptions) -> str:
-    """Write the settings of librdkafka's and of Java's clients; the name of the protocol."""
+    """Write properties files for librdkafka and Java clients, and return the `security.protocol`."""
     protocol = ("SASL_" if options.sasl else "") + ("SSL" if options.tls else "PLAINTEXT")
     common = {"bootstrap.servers": ",".join(addresses), "security.protocol": protocol}
     own, java = dict(common), dict(common)
@@ -61,7 +61,7 @@ def write_client_settings(directory: Path, addresses: Sequence[str], options: Up
         module = "org.apache.kafka.common.security.scram.ScramLoginModule"
         quoted = password.replace("\\", "\\\\").replace('"', '\\"')
         java["sasl.mechanism"] = _MECHANISM
-        # Java reads a backslash twice: in the file of properties, and in the quoted password.
+        # Java unescapes backslashes twice: in the properties file, and in the quoted password.
         config = f'{module} required username="{user}" password="{quoted}";'
         java["sasl.jaas.config"] = config.replace("\\", "\\\\")
     for name, settings in ((CLIENT, own), (JAVA_CLIENT, java)):
@@ -70,7 +70,7 @@ def write_client_settings(directory: Path, addresses: Sequence[str], options: Up
 
 
 def read_client_settings(directory: Path) -> dict[str, str]:
-    """The settings of librdkafka's clients; empty for a cluster without secure ports."""
+    """Return the librdkafka settings for the secure ports; empty if the cluster has none."""
     try:
         lines = (directory / CLIENT).read_text().splitlines()
     except FileNotFoundError:

@@ -1,15 +1,15 @@
-"""Zygote: a process that imports everything once and then forks all other processes of the cluster.
+"""The zygote: a process that imports all modules once and then forks the other processes of the cluster.
 
     launcher --options--> zygote --fork--> supervisor --"fork broker 3"--> zygote --fork--> broker 3
                                                      <--pid, pidfd, exits--
 
 A fork takes milliseconds and shares the memory of the imported modules. The zygote has one thread and no event loop, so
-it can fork safely at any time. It opens the pidfd of a child before it can reap the child, so a pidfd never names
+it can fork safely at any time. It opens a child's pidfd before it can reap the child, so a pidfd never refers to
 another process.
 
-No process outlives the cluster. When the supervisor's socket ends, the zygote kills and reaps all children, even if
-they are stopped. When the zygote ends, the supervisor ends, too, and each child with its channel to the supervisor. On
-Linux the kernel kills every child at once (PR_SET_PDEATHSIG).
+No process outlives the cluster. When the supervisor's socket closes, the zygote kills and reaps all children, including
+paused ones. When the zygote exits, the supervisor exits too, and each child exits when its channel to the supervisor
+closes. On Linux the kernel also kills every child at once (PR_SET_PDEATHSIG).
 """
 
 import gc
@@ -36,7 +36,7 @@ _PR_SET_PDEATHSIG = 1
 
 
 def _load() -> dict[str, int]:
-    """Import what the children need; the time when each part was imported (monotonic ns), for `where_ms`."""
+    """Import the modules that the children need. Return a monotonic timestamp for each step, for `where_ms`."""
     # Garbage collection during imports finds nothing and takes an eighth of the time (measured).
     gc.disable()
     at = {"zygote_started": time.monotonic_ns()}
@@ -59,8 +59,11 @@ def _load() -> dict[str, int]:
 
 
 def main(from_launcher: int, to_launcher: int) -> int:
-    """Run until the supervisor ends; its exit code. The arguments are inherited pipes from and to the launcher."""
-    os.setsid()  # Ctrl-C in the terminal must not reach the cluster, and is dropped if it did before
+    """Run the zygote until the supervisor exits, and return the supervisor's exit code.
+
+    The arguments are the inherited pipes from and to the launcher.
+    """
+    os.setsid()  # Ctrl-C in the terminal must not reach the cluster; discard one that is already pending
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -69,7 +72,7 @@ def main(from_launcher: int, to_launcher: int) -> int:
     for fd in launcher:
         os.set_inheritable(fd, False)
     loaded = _load()
-    # Imported objects are never garbage. Frozen, they are not written to by the collector, so children share the pages.
+    # Freeze the imported objects: the collector then never writes to them, so children keep sharing their pages.
     gc.freeze()
     gc.enable()
     loaded["frozen"] = time.monotonic_ns()
@@ -86,7 +89,7 @@ def main(from_launcher: int, to_launcher: int) -> int:
         failure = error if isinstance(error, ClusterError) else state_dir.unwritable(place.state_dir, error)
         os.write(to_launcher, json.dumps({"ok": False, "error": failure.to_json()}).encode() + b"\n")
         return failure.code
-    # The terminal is released here: `up -d | cat` must end with the command.
+    # Release the terminal, so that `up -d | cat` ends when the command does.
     _redirect(log)
     sys.stdout = sys.stderr = io.TextIOWrapper(
         _LogFile(2, "w", closefd=False), errors="backslashreplace", line_buffering=True
@@ -95,7 +98,7 @@ def main(from_launcher: int, to_launcher: int) -> int:
 
 
 class _LogFile(io.FileIO):
-    """The stderr of every process of the cluster. Reporting an error must not raise another one on a full disk."""
+    """The stderr of the cluster's processes. It ignores write errors, so that logging on a full disk never raises."""
 
     def write(self, data: Any, /) -> int:
         try:
@@ -132,7 +135,7 @@ class _Zygote:
             os.close(fd)
 
     def run(self) -> int:
-        """Fork children on request and reap them until the supervisor ends."""
+        """Fork children on request and reap them, until the supervisor exits."""
         poll = select.poll()
         poll.register(self._requests.sock, select.POLLIN)
         poll.register(self._wake_read, select.POLLIN)
@@ -209,7 +212,7 @@ class _Zygote:
                 try:
                     self._requests.send({"exited": pid, "code": os.waitstatus_to_exitcode(status)}, [])
                 except OSError:
-                    return  # the supervisor has ended, as `run` will see next
+                    return  # the supervisor has exited, which `run` notices next
 
     def _end(self) -> int:
         """Kill and reap all children. They are not reaped yet, so their pids cannot have been reused."""
@@ -229,7 +232,7 @@ class _Zygote:
 
 
 def _die_with_parent(parent: int) -> None:
-    """Have the kernel kill this process when the zygote ends (Linux only)."""
+    """Ask the kernel to kill this process when the zygote exits (Linux only)."""
     if not sys.platform.startswith("linux"):
         return
     import ctypes
@@ -237,12 +240,12 @@ def _die_with_parent(parent: int) -> None:
     libc = ctypes.CDLL(None)
     libc.prctl(
         _PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0
-    )  # if a sandbox refuses it, the channel is left, as on macOS
+    )  # if a sandbox refuses this, the process still exits when its channel closes, as on macOS
     if os.getppid() != parent:
-        os._exit(1)  # the zygote had ended before the call
+        os._exit(1)  # the zygote exited before the prctl call
 
 
-# --- what a child runs
+# --- the entry points of the children
 
 
 def _supervisor(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int]) -> int:
@@ -285,7 +288,7 @@ FAULTS: dict[str, Callable[[Any], None]] = {
     "network": network.apply,
     "requests": _apply_request_faults,
 }
-"""What applies each part of the fault table in a process."""
+"""For each part of the fault table, the function that applies it in a child process."""
 
 _KINDS: dict[str, Callable[[dict[str, Any], list[int]], int]] = {
     "broker": _broker,
