@@ -1,10 +1,11 @@
-"""The pages for users: their commands parse, their Python is valid, their links lead somewhere, their tables are right.
+"""Static checks of the manual: commands parse, Python is valid, links resolve, and all commands are listed.
 
-Nothing is run here. `test_examples.py` runs the examples.
+`test_examples.py` runs the examples, and `test_reference.py` checks the generated parts.
 """
 
 import argparse
 import ast
+import functools
 import re
 import shlex
 from collections.abc import Iterator
@@ -17,11 +18,7 @@ import typer.main
 import coordination.cli
 from brokerdemo.cli import COMMANDS as BROKERDEMO
 from brokerdemo.cli import app
-from brokerdemo.cli.up import OPTIONS
-from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.settings import startup as start_settings
-from brokerdemo.settings.definitions import SETTINGS
-from brokerdemo.settings.model import as_text
 from coordination.tools.commands import COMMANDS as COORDINATION
 
 ROOT = Path(__file__).parents[2]
@@ -31,7 +28,7 @@ SEPARATORS = {"|", "||", "&", "&&", ";", "<", "<<", ">", ">>"}
 
 
 def command_lines(text: str) -> Iterator[tuple[int, list[str]]]:
-    """Every command of this project in an indented block, or behind a `$` in a fenced one, with its line number."""
+    """Yield the line number and words of each brokerdemo or coordination command that is indented or follows `$`."""
     for number, line in enumerate(text.splitlines(), 1):
         if not line.startswith(("    ", "$ ")) or not any(f"{program} " in line for program in PROGRAMS):
             continue
@@ -62,11 +59,11 @@ def brokerdemo_command() -> Any:
 
 
 class Parsed(Exception):
-    """The command line is right; the command would run now."""
+    """Raised instead of running a command whose arguments were parsed successfully."""
 
 
 def parse_brokerdemo(command: Any, words: list[str]) -> None:
-    """Parse a command line, and that of each subcommand, without running anything."""
+    """Parse a command line, including its subcommands, without running it."""
     words = app.globals_first(words)
     context = command.make_context("brokerdemo", words)
     while hasattr(command, "resolve_command") and (rest := [*context._protected_args, *context.args]):
@@ -96,7 +93,7 @@ def parse_and_stop(parse: Any) -> Any:
     return parse_then_raise
 
 
-def test_a_wrong_command_is_noticed(brokerdemo_command: Any) -> None:
+def test_an_unknown_option_fails_to_parse(brokerdemo_command: Any) -> None:
     with pytest.raises(Exception, match="No such option"):
         parse_brokerdemo(brokerdemo_command, ["scenario", "run", "kill_master", "--forever"])
 
@@ -108,7 +105,7 @@ def test_python_is_valid(page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_links_lead_somewhere(page: str) -> None:
+def test_links_resolve(page: str) -> None:
     for link, heading in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", PAGES[page]):
         target = (ROOT / page).parent.joinpath(link).resolve() if link else ROOT / page
         assert target.exists(), link
@@ -116,42 +113,18 @@ def test_links_lead_somewhere(page: str) -> None:
             assert heading in anchors(target.read_text()), f"{link}#{heading}"
 
 
+@functools.cache
 def anchors(text: str) -> set[str]:
-    """What GitHub makes of the headings of a page."""
+    """Return the anchors that GitHub generates for the headings of a page."""
     headings = re.findall(r"^#+ (.*)$", text, re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_the_table_of_settings_is_complete() -> None:
-    """After a change in `brokerdemo/settings/definitions.py`, copy the missing rows from the failure into the page."""
-    rows = ["| setting | default | can be set for | |", "|---|---|---|---|"]
-    for one in SETTINGS:
-        default = f"`{as_text(one.default)}`" if one.default != "" else "none"
-        rows.append(f"| `{one.name}` | {default} | {', '.join(sorted(one.scopes)) or 'read-only'} | {one.does} |")
-    assert table_in("docs/settings.md", rows[0]) == rows
-
-
-def test_the_table_of_the_options_of_up_is_complete() -> None:
-    """After a change of `UpOptions` in `brokerdemo/cluster/up_options.py`, copy the rows from the failure."""
-    rows = ["| option of `up` | default | |", "|---|---|---|"]
-    for option in OPTIONS.values():
-        default = f"`{option.default}`" if option.default else "none"
-        rows.append(f"| `{option.name}` | {default} | {option.does} |")
-    assert table_in("docs/settings.md", rows[0]) == rows
-
-
-def test_the_tables_of_commands_are_complete() -> None:
+def test_every_command_is_listed() -> None:
     page = PAGES["docs/commands.md"]
     tables = [table_in("docs/commands.md", line) for line in page.splitlines() if line.startswith("| command |")]
     named = [[name for row in table for name in re.findall(r"`(\w+)`", row.split("|")[1])] for table in tables]
     assert [sorted(names) for names in named] == [sorted(BROKERDEMO), sorted(["serve", *COORDINATION])]
-
-
-def test_the_table_of_metrics_is_complete() -> None:
-    """After a change in `brokerdemo/observe/metrics.py`, copy the rows from the failure into the page."""
-    rows = ["| metric | begins with | ends when | has no value if |", "|---|---|---|---|"]
-    rows += [f"| `{name}` | {one.begins} | {one.ends} | {one.missing} |" for name, one in BUILT_IN.items()]
-    assert table_in("docs/testing.md", rows[0]) == rows
 
 
 def table_in(page: str, header: str) -> list[str]:
