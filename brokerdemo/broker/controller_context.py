@@ -35,7 +35,7 @@ from brokerdemo.znodes import (
 T = TypeVar("T")
 # Enough to keep the connection busy. With thousands in flight, handling the replies would stall the event loop.
 READS_IN_FLIGHT = 128
-# The states of a larger topic are read with multiRead, which is several times cheaper but needs ZooKeeper 3.6.
+# More partition states than this are read with multiRead, which is several times cheaper but needs ZooKeeper 3.6.
 SINGLE_READS_MAX = 500
 READS_PER_BATCH = 250
 
@@ -57,6 +57,7 @@ class ControllerContext:
         self._rejected = rejected
         self.after_read: Callable[[], None] = lambda: None
         self._reported: set[str] = set()
+        self._states_requested = 0  # by the current call of `read_topics`
         self._topics: dict[str, TopicView] = {}
         self.view = ControllerView(version, topics=self._topics)
         self.topic_mzxids: dict[str, int] = {}
@@ -124,6 +125,7 @@ class ControllerContext:
         await self.read_topics(names)
 
     async def read_topics(self, names: Iterable[str]) -> None:
+        self._states_requested = 0
         await side_by_side([partial(self._read_topic, name) for name in names])
 
     async def read_requests(self) -> None:
@@ -193,7 +195,8 @@ class ControllerContext:
             add_state(partition, await self._get(znodes.state_path(name, partition)))
 
         async def read_states(partitions: Sequence[int]) -> None:
-            if len(partitions) <= SINGLE_READS_MAX:
+            self._states_requested += len(partitions)
+            if self._states_requested <= SINGLE_READS_MAX:
                 await side_by_side([partial(read_state, partition) for partition in partitions])
                 return
             for batch in in_batches(partitions):

@@ -82,6 +82,7 @@ class MetadataWatch:
     # --- topics
 
     async def _watch_topics(self) -> None:
+        replicated = {topic for topic, _ in self._replicas.replicas}  # left by an earlier session
         async with trio.open_nursery() as nursery, self._zk.watch_children(znodes.TOPICS) as changes:
             async for names in changes:
                 if names is None:
@@ -90,8 +91,9 @@ class MetadataWatch:
                 for name in self._topics.keys() - present:
                     self._topics.pop(name).cancel()
                     self._unread.discard((name, None))
-                for name in {*self._cache.topics, *(topic for topic, _ in self._replicas.replicas)} - present:
+                for name in {*self._cache.topics, *replicated} - present:
                     await self._forget(name)
+                replicated.clear()
                 for count, name in enumerate(present - self._topics.keys(), 1):
                     self._unread.add((name, None))
                     self._topics[name] = trio.CancelScope()

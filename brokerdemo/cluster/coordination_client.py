@@ -118,13 +118,15 @@ class CoordinationClient:
                 "brokerdemo status, then again",
             ) from error
 
-    async def wait_for_change(self, after: int) -> None:
-        """Wait until the state is worth reading again, given the log's `last_seq` from before the last read.
+    @property
+    def reread_pause_s(self) -> float:
+        """How long to wait between two reads of the state, so that reading does not slow a large cluster down."""
+        return REREAD_PAUSE_S * max(0, len(self.last_known.partitions) - SMALL_CLUSTER_PARTITIONS)
 
-        A large cluster emits thousands of events in a recovery. Reading it after each would slow the recovery down.
-        """
+    async def wait_for_change(self, after: int) -> None:
+        """Wait until the state is worth reading again, given the log's `last_seq` from before the last read."""
         await self._log.wait_change(after=after)
-        await trio.sleep(REREAD_PAUSE_S * max(0, len(self.last_known.partitions) - SMALL_CLUSTER_PARTITIONS))
+        await trio.sleep(self.reread_pause_s)
 
     async def read(self) -> cluster_state.ClusterState:
         """Read the cluster's current state. Raise ClusterError (UNHEALTHY) if the service is silent for a second."""

@@ -317,7 +317,7 @@ class Startup:
         not started.
         """
         while True:
-            await trio.sleep(OFFLINE_CHECK_S)
+            await trio.sleep(OFFLINE_CHECK_S + self._context.coordination.reread_pause_s)
             state, _fresh = await self._context.coordination.read_or_last_known()
             offline = {
                 partition_name(name, number): partition.waiting_for

@@ -40,6 +40,8 @@ from brokerdemo.controller.replica_moves import ReplicaMoves, targets_of
 from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment
 
 STEPS_MAX = 2000
+# Placing a topic looks at every partition of the cluster, so one plan places only a few.
+PLACEMENTS_MAX = 10
 
 
 class _Unsettled(NamedTuple):
@@ -201,12 +203,15 @@ class Controller:
 
     def _creations(self, view: ControllerView, topics: Mapping[str, TopicView]) -> Iterator[Step]:
         taken: dict[tuple[str, int], tuple[int, ...]] = {}
-        live = view.live
+        live, placements = view.live, 0
         for name, topic in topics.items():
             if topic.topic.request is not None and not topic.topic.partitions:
                 request = topic.topic.request
                 if not view.brokers or request.replication_factor > len(view.brokers):
                     continue  # wait for more brokers; a registration triggers the next step
+                if placements == PLACEMENTS_MAX:
+                    continue
+                placements += 1
                 taken = taken or targets_of(topics)
                 placed = placement.assign_new_topic(request.partitions, request.replication_factor, view.racks, taken)
                 taken.update({(name, p): replicas for p, replicas in placed.items()})

@@ -5,6 +5,7 @@ Any broker can create or delete a topic: it writes the znodes, and the controlle
 
 import os
 import uuid
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -112,9 +113,10 @@ def check_topic(
     if replication_factor == DEFAULT:
         # Cap the default at the cluster's size instead of rejecting the request.
         replication_factor = min(present.get(DEFAULT_REPLICATION_FACTOR), max(1, len(live)))
-    _check_size(apis, name, partitions, min(replication_factor, len(live) + len(apis.metadata.absent_brokers())))
     if 1 <= replication_factor <= len(live):
+        _check_size(apis, name, partitions, replication_factor)
         return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))
+    _check_size(apis, name, partitions, min(replication_factor, len(live) + len(apis.metadata.absent_brokers())))
     placed = _place(apis, partitions, replication_factor)  # the controller would wait for enough live brokers
     return Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})
 
@@ -249,9 +251,17 @@ async def create_topics(apis: KafkaApis, request: Request, pending: PendingRespo
     # A broker that has just started does not know how many others there are.
     await apis.metadata.until(lambda: apis.metadata.complete, body.timeout_ms / 1000)
     results = [CreatableTopicResult(name=topic.name) for topic in body.topics]
+    mentions = Counter(topic.name for topic in body.topics)
     async with trio.open_nursery() as nursery:
         for topic, result in zip(body.topics, results, strict=True):
+            if mentions[topic.name] > 1:
+                result.error_code, result.error_message = (
+                    ErrorCode.INVALID_REQUEST,
+                    f"topic {topic.name} is named twice",
+                )
+                continue
             nursery.start_soon(partial(_create, apis, body, topic, result))
+            await trio.lowlevel.checkpoint()  # validating thousands of topics at once would stall the broker
     pending.answer(CreateTopicsResponse(topics=results))
 
 
@@ -259,8 +269,6 @@ async def _create(
     apis: KafkaApis, body: CreateTopicsRequest, asked: CreatableTopic, result: CreatableTopicResult
 ) -> None:
     with errors_in(result):
-        if [topic.name for topic in body.topics].count(asked.name) > 1:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, f"topic {asked.name} is named twice")
         assignment = {one.partition_index: tuple(one.broker_ids) for one in asked.assignments}
         topic = check_topic(apis, asked.name, asked.num_partitions, asked.replication_factor, assignment)
         config = {one.name: one.value for one in asked.configs if one.value is not None}

@@ -321,6 +321,18 @@ def test_a_request_may_keep_the_replica_of_a_dead_broker() -> None:
     assert tree.topic("t").partitions[0] == ReplicaAssignment((1, 4, 3))
 
 
+def test_many_new_topics_are_placed_over_several_plans() -> None:
+    """One plan for all of them would stall the controller until its session expires."""
+    tree, controller, version = cluster(3, HOME)
+    names = [f"new-{number}" for number in range(25)]
+    for name in names:
+        tree.create_topic(name, Topic(name, {}, TopicRequest(1, 1)))
+    first, *_ = facts(run_until_idle(tree, controller, version), "assignment_planned")
+    assert len(first["partitions"]) == 10
+    leaders = [tree.states(name)[0].leader for name in names]
+    assert sorted(leaders.count(broker) for broker in (1, 2, 3)) == [8, 8, 9]
+
+
 def test_small_topics_and_leaders_do_not_wait_behind_a_large_topic(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("brokerdemo.controller.controller.STEPS_MAX", 4)
     tree, controller, version = cluster(3, HOME)
