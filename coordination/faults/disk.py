@@ -19,21 +19,21 @@ class DiskFault(TypedDict):
     delay_ms: float
 
 
-_present: DiskFault | None = None
+_current_fault: DiskFault | None = None
 
 
 def apply(fault: DiskFault | None) -> None:
     """Set this process's disk fault, or clear it with None. It takes effect with the next write."""
-    global _present
-    _present = fault
+    global _current_fault
+    _current_fault = fault
 
 
 def before_write() -> None:
     """Simulate the current disk fault, if any: sleep, or raise `OSError` with ENOSPC or EIO."""
-    if _present is None:
+    if _current_fault is None:
         return
-    if _present["kind"] == "slow":
-        time.sleep(_present["delay_ms"] / 1000)
+    if _current_fault["kind"] == "slow":
+        time.sleep(_current_fault["delay_ms"] / 1000)
     else:
-        code = _ERRORS[_present["kind"]]
+        code = _ERRORS[_current_fault["kind"]]
         raise OSError(code, f"{os.strerror(code)} (a fault that was injected)")

@@ -164,7 +164,7 @@ class HeldOutput:
     """The output queue of one connection during a fault. It is guarded by the lock `Network.changed`.
 
     The fault may end in one thread while another thread is about to call `send` or `close_later`, so both methods check
-    `_over`.
+    `_finished`.
     """
 
     def __init__(self, connection: TcpSocket, network: "Network") -> None:
@@ -174,12 +174,12 @@ class HeldOutput:
         self._queue: deque[tuple[float, float, bytes | None]] = deque()
         """The held output, as (send time, jitter factor, data). None as the data marks the end of the stream."""
         self._closing = False
-        self._over = False
+        self._finished = False
 
     def send(self, data: Any) -> int:
         """Queue all of `data`, as a large socket buffer would, and return its size. None queues a shutdown."""
         with self._network.changed:
-            if self._over:
+            if self._finished:
                 if data is not None:
                     return _send(self._connection, data)
                 socket.socket.shutdown(self._connection, socket.SHUT_WR)
@@ -192,7 +192,7 @@ class HeldOutput:
     def close_later(self) -> None:
         """Close the socket after all queued output has been sent."""
         with self._network.changed:
-            if self._over:
+            if self._finished:
                 # Bypass the connection's own `close`, which called this method and may hold a lock.
                 socket.socket.close(self._connection)
                 return
@@ -209,15 +209,15 @@ class HeldOutput:
         """
         link = self._network.link(self._peer)
         while self._queue:
-            sent_s, luck, data = self._queue[0]
-            due_s = sent_s + link.send_s + luck * link.jitter_s
+            sent_s, jitter, data = self._queue[0]
+            due_s = sent_s + link.send_s + jitter * link.jitter_s
             if due_s > now_s:
                 return due_s
             try:
                 if data is None:
                     socket.socket.shutdown(self._connection, socket.SHUT_WR)
                 elif (count := _send(self._connection, data)) < len(data):
-                    self._queue[0] = (sent_s, luck, data[count:])
+                    self._queue[0] = (sent_s, jitter, data[count:])
                     continue
             except BlockingIOError:
                 return now_s + FULL_PAUSE_S
@@ -231,7 +231,7 @@ class HeldOutput:
             return FOREVER
         else:
             self._connection.held = None  # type: ignore[attr-defined]
-        self._over = True
+        self._finished = True
         return 0
 
 

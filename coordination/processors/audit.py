@@ -111,12 +111,12 @@ def _znode(request: Any, body: Any, *, in_multi: bool = False) -> Line:
 
     `body` is the txn, which has the final name of a sequential znode, or None if the request was rejected.
     """
-    found: Line = {"znode": getattr(body, "path", None) or getattr(request, "path", None)}
+    fields: Line = {"znode": getattr(body, "path", None) or getattr(request, "path", None)}
     if isinstance(request, (requests.Create, requests.CreateTtl)) and 0 <= request.flags < len(_CREATE_MODES):
-        found["znode_type"] = _CREATE_MODES[request.flags]
+        fields["znode_type"] = _CREATE_MODES[request.flags]
     if isinstance(request, requests.SetAcl) and not in_multi:
-        found["acl"] = "".join(map(_acl_text, request.acl or ()))
-    return found
+        fields["acl"] = "".join(map(_acl_text, request.acl or ()))
+    return fields
 
 
 def _acl_text(acl: Acl) -> str:

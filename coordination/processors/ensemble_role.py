@@ -65,7 +65,7 @@ class LearnerRequests:
     def _create_session(self, learner: int, session_id: int, record: bytes) -> CreateSessionTxn:
         timeout_ms, _ = get_int(record, 0, len(record))
         session = self._context.sessions.track(session_id, timeout_ms, self._context.now_ms)
-        self._session_manager.give(session, learner)
+        self._session_manager.assign_to_learner(session, learner)
         return CreateSessionTxn(timeout_ms)
 
     def _check_session(self, learner: int, session_id: int) -> None:
@@ -78,7 +78,7 @@ class LearnerRequests:
             raise SessionExpiredError
         if session.connection is not None or session.learner not in (None, learner):
             raise SessionMovedError
-        self._session_manager.give(session, learner)
+        self._session_manager.assign_to_learner(session, learner)
 
     def revalidate(self, learner: int, session_id: int, timeout_ms: int) -> bool:
         """Return True if a session is still valid, and if so record that its client has moved to `learner`."""
@@ -87,7 +87,9 @@ class LearnerRequests:
             return False
         if isinstance(session.connection, Connection):
             self._context.responses.close(session.connection)
-        self._session_manager.give(self._context.sessions.track(session_id, timeout_ms, self._context.now_ms), learner)
+        self._session_manager.assign_to_learner(
+            self._context.sessions.track(session_id, timeout_ms, self._context.now_ms), learner
+        )
         return True
 
 

@@ -146,10 +146,10 @@ class OutstandingChanges:
 
     def get(self, path: str) -> Node | ChangeRecord:
         """Return the znode's state after all uncommitted txns. Raises `NoNodeError` if it will not exist."""
-        found = self.find(path)
-        if found is None:
+        node = self.find(path)
+        if node is None:
             raise NoNodeError(path)
-        return found
+        return node
 
     # --- adding changes
 

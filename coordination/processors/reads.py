@@ -231,8 +231,8 @@ _WATCHER_TYPES: dict[int, tuple[int, int]] = {
 
 def check_watches(context: Context, connection: Connection, request: requests.CheckWatches) -> bytes:
     in_data, in_child = _modes_of(request.kind, request.path)
-    found = context.watches.data.modes(request.path, connection) & in_data
-    if not found | context.watches.children.modes(request.path, connection) & in_child:
+    data_modes = context.watches.data.modes(request.path, connection) & in_data
+    if not data_modes | context.watches.children.modes(request.path, connection) & in_child:
         raise NoWatcherError(request.path)
     return b""
 

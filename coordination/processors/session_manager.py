@@ -235,7 +235,7 @@ class SessionManager:
 
     # --- sessions whose clients are connected to learners
 
-    def give(self, session: Session, learner: int) -> None:
+    def assign_to_learner(self, session: Session, learner: int) -> None:
         """Touch a session, and record that its client is connected to `learner`.
 
         From now on the session can expire only on the basis of that learner's reports, so pausing the learner does not
@@ -256,12 +256,12 @@ class SessionManager:
 
     def keep_learners(self, connected: Container[int]) -> None:
         """Drop the learners that are not in `connected`, and give their clients a full timeout to reconnect."""
-        gone = {learner for learner in self._reported_ms if learner not in connected}
-        if gone:
-            for learner in gone:
+        disconnected = {learner for learner in self._reported_ms if learner not in connected}
+        if disconnected:
+            for learner in disconnected:
                 del self._reported_ms[learner]
             for session in self._sessions.by_id.values():
-                if session.learner in gone:
+                if session.learner in disconnected:
                     session.learner = None
                     session.touched_ms = self._context.now_ms
 

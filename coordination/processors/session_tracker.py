@@ -111,16 +111,16 @@ class SessionTracker:
         that limit. If more sessions are due, `next_deadline` stays in the past.
         """
         expired: list[Session] = []
-        left = EXPIRED_MAX
-        while self._bucket_ends and self._bucket_ends[0] <= now_ms and left > 0:
+        budget = EXPIRED_MAX
+        while self._bucket_ends and self._bucket_ends[0] <= now_ms and budget > 0:
             bucket_ms = heapq.heappop(self._bucket_ends)
             bucket = self._buckets.pop(bucket_ms)
             for index, session in enumerate(bucket):
-                if left <= 0:
+                if budget <= 0:
                     self._buckets[bucket_ms] = bucket[index:]
                     heapq.heappush(self._bucket_ends, bucket_ms)
                     break
-                left -= 1
+                budget -= 1
                 if session.bucket_ms != bucket_ms or session.closing or self.by_id.get(session.id) is not session:
                     continue
                 known_ms = now_ms if known_until_ms is None else known_until_ms(session)
@@ -129,7 +129,7 @@ class SessionTracker:
                 else:
                     session.closing = True
                     expired.append(session)
-                    left -= extra_cost(session)
+                    budget -= extra_cost(session)
         return expired
 
     def stop_expiring(self) -> None:

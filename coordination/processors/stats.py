@@ -51,10 +51,10 @@ class Histogram:
 
     def percentile(self, share: float) -> int:
         """Return the smallest value that at least `share` (0 to 1) of the samples do not exceed, or 0 if empty."""
-        left = share * self.count
+        remaining = share * self.count
         for value in sorted(self._buckets):
-            left -= self._buckets[value]
-            if left <= 0:
+            remaining -= self._buckets[value]
+            if remaining <= 0:
                 return value
         return self.max
 

@@ -101,14 +101,14 @@ class WatchTable(Generic[W]):
 
     def trigger(self, path: str) -> list[W]:
         """Return the watchers of `path`, and remove its one-shot watches."""
-        found: list[W] = []
+        triggered: list[W] = []
         watchers = self._by_path.get(path)
         if watchers:
-            found = list(watchers)
+            triggered = list(watchers)
             self._remove_one_shots(path, watchers)
         if self.recursive and path != "/":
-            self._add_recursive_parents(path, found)
-        return found
+            self._add_recursive_parents(path, triggered)
+        return triggered
 
     def _remove_one_shots(self, path: str, watchers: dict[W, int]) -> None:
         """Remove all one-shot watches on `path` in a single pass, since there may be thousands."""
@@ -128,15 +128,15 @@ class WatchTable(Generic[W]):
         else:
             del self._by_path[path]
 
-    def _add_recursive_parents(self, path: str, found: list[W]) -> None:
-        seen = set(found)
+    def _add_recursive_parents(self, path: str, triggered: list[W]) -> None:
+        seen = set(triggered)
         parent = path
         while parent != "/":
             parent = parent[: parent.rfind("/")] or "/"
             for watcher, mode in self._by_path.get(parent, {}).items():
                 if mode & RECURSIVE and watcher not in seen:
                     seen.add(watcher)
-                    found.append(watcher)
+                    triggered.append(watcher)
 
     def _set(self, path: str, watcher: W, before: int, after: int) -> None:
         if before & RECURSIVE and not after & RECURSIVE:

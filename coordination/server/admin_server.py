@@ -101,7 +101,7 @@ class Guard:
     def _rejection(self, scope: Scope) -> tuple[int, str] | None:
         headers = scope["headers"]
         hosts = [value.decode("latin-1").lower() for name, value in headers if name.lower() == b"host"]
-        if len(hosts) != 1 or not self._is_us(hosts[0], scope.get("server")):
+        if len(hosts) != 1 or not self._is_own_host(hosts[0], scope.get("server")):
             return 421, (
                 "The Host header does not name this server. "
                 "Use its IP address or localhost, or add the name to admin.allowedHosts "
@@ -111,7 +111,7 @@ class Guard:
             return 403, "Requests from web pages (with an Origin header) are rejected.\n"
         return None
 
-    def _is_us(self, host: str, server: tuple[str, int | None] | None) -> bool:
+    def _is_own_host(self, host: str, server: tuple[str, int | None] | None) -> bool:
         name, port = split_host(host)
         if self._any_name or host in self._allowed or name in self._allowed:
             return True
@@ -229,10 +229,10 @@ class _Pages:
         return HTMLResponse("".join(f'<a href="{url}/{name}">{name}</a>\n<br/>\n' for name in names))
 
     async def command(self, request: Request) -> Response:
-        asked = request.path_params["name"]
-        name = PRIMARY_NAMES.get(asked)
+        alias = request.path_params["name"]
+        name = PRIMARY_NAMES.get(alias)
         if name is None:
-            return _json({"command": asked, "error": f"Unknown command: {asked}"})
+            return _json({"command": alias, "error": f"Unknown command: {alias}"})
         if all(names[0] != name for names in ACTIONS):
             if request.method == "POST":
                 return _rejection(name, 405, "use GET for this command", {"Allow": "GET"})
@@ -250,8 +250,8 @@ class _Pages:
 
     def _is_authorized(self, request: Request) -> bool:
         assert self._token is not None
-        scheme, _, given = request.headers.get("authorization", "").partition(" ")
-        return scheme.lower() == "bearer" and hmac.compare_digest(given.strip().encode(), self._token.reveal())
+        scheme, _, token = request.headers.get("authorization", "").partition(" ")
+        return scheme.lower() == "bearer" and hmac.compare_digest(token.strip().encode(), self._token.reveal())
 
     async def _snapshot(self, request: Request) -> Response:
         if not self._settings.snapshot_enabled or self._take_snapshot is None:

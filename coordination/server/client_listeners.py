@@ -215,9 +215,9 @@ class ConnectionLimits:
         `connections` is the number of open connections. `lingering` is the number of closing ones, which count only
         towards the file descriptor limit.
         """
-        of_host = self._per_host.get(host, 0)
-        if _is_at_limit(of_host, self._settings.connections_per_host_max):
-            return f"{of_host} connections from this host (maxClientCnxns)"
+        host_count = self._per_host.get(host, 0)
+        if _is_at_limit(host_count, self._settings.connections_per_host_max):
+            return f"{host_count} connections from this host (maxClientCnxns)"
         if _is_at_limit(connections, self._settings.connections_max):
             return f"{connections} connections in total (maxCnxns)"
         descriptors = connections + lingering
@@ -233,9 +233,9 @@ class ConnectionLimits:
     def closed(self, connection: Connection) -> None:
         self._sessionless.pop(connection, None)
         host = connection.host
-        left = self._per_host[host] - 1
-        if left:
-            self._per_host[host] = left
+        remaining = self._per_host[host] - 1
+        if remaining:
+            self._per_host[host] = remaining
         else:
             del self._per_host[host]
 
@@ -250,13 +250,13 @@ class ConnectionLimits:
 
     def overdue(self, now_ms: int) -> list[Connection]:
         """Return the connections that have not sent a ConnectRequest by their deadline."""
-        found = []
+        connections = []
         for connection, deadline_ms in self._sessionless.items():
             if deadline_ms > now_ms:
                 break
             if connection.phase == NEW:
-                found.append(connection)
-        return found
+                connections.append(connection)
+        return connections
 
 
 class TlsHandshakes:

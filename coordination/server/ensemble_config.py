@@ -206,16 +206,16 @@ def _own_id(text: str) -> int:
 
 def _check_groups(lines: Mapping[str, str], members: Mapping[int, _Member]) -> None:
     """Check that groups and weights are numbers, and that every voter is in one group and has a weight."""
-    of_groups = [key for key in lines if key.startswith("group")]
-    of_weights = [key for key in lines if key.startswith("weight")]
-    if not of_groups and not of_weights:
+    group_keys = [key for key in lines if key.startswith("group")]
+    weight_keys = [key for key in lines if key.startswith("weight")]
+    if not group_keys and not weight_keys:
         return
-    weighed = set()
-    for key in of_weights:
-        weighed.add(_id(key, lines[key]))
+    weighted_ids = set()
+    for key in weight_keys:
+        weighted_ids.add(_id(key, lines[key]))
         _number(lines[key], _JAVA_LONG_MAX, key, lines[key], "the weight")
     grouped: dict[int, str] = {}
-    for key in of_groups:
+    for key in group_keys:
         _id(key, lines[key])
         for text in _split(lines[key], ":"):
             member = _number(text, _JAVA_LONG_MAX, key, lines[key], "the id of a member")
@@ -225,7 +225,7 @@ def _check_groups(lines: Mapping[str, str], members: Mapping[int, _Member]) -> N
     voters = {number for number, member in members.items() if not member.observes}
     for number in sorted(voters - grouped.keys()):
         raise ConfigError(f"server.{number} is in no group, but groups or weights are set. {_WHAT_TO_DO}")
-    for number in sorted(grouped.keys() - voters - weighed):
+    for number in sorted(grouped.keys() - voters - weighted_ids):
         key = grouped[number]
         raise _rejection(key, lines[key], f"names member {number}, which is not a voter and has no weight")
 
@@ -345,10 +345,10 @@ def _port(key: str, value: str, text: str) -> int:
     return port
 
 
-def _number(text: str, most: int, key: str, value: str, what: str) -> int:
+def _number(text: str, maximum: int, key: str, value: str, label: str) -> int:
     number = int(text) if _JAVA_NUMBER.fullmatch(text) else None
-    if number is None or not -most - 1 <= number <= most:
-        raise _rejection(key, value, f"is invalid: {what} ({text!r}) is not a whole number")
+    if number is None or not -maximum - 1 <= number <= maximum:
+        raise _rejection(key, value, f"is invalid: {label} ({text!r}) is not a whole number")
     return number
 
 
@@ -370,8 +370,8 @@ _MEMBERSHIP_KEYS = ("server.", "group.", "weight.", "peerType", "dynamicConfigFi
 
 def version_of(dynamic_file: str) -> str | None:
     """Return the hexadecimal version in the name of a dynamic configuration file, or None if there is none."""
-    found = _VERSION_IN_NAME.search(dynamic_file)
-    return found[1] if found else None
+    match = _VERSION_IN_NAME.search(dynamic_file)
+    return match[1] if match else None
 
 
 def write_dynamic_configuration(config_file: Path, my_id: int, configuration: Configuration) -> Path:

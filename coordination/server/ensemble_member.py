@@ -173,11 +173,11 @@ class EnsembleMember:
         self._await_read_only()
         self.peer.start()
         if self.peer.abstains:
-            what = (
+            message = (
                 "db.autocreate=false and the database is empty, so this member does not vote until it has copied a "
                 f"leader's data. If the ensemble is new, create {self._store.directory.parent / INITIALIZE} and restart"
             )
-            self._server_log.write("empty_database", what=what)
+            self._server_log.write("empty_database", what=message)
         self._report_missing()
 
     @property

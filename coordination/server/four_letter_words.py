@@ -139,12 +139,15 @@ class FourLetterWords:
         return f"{connections} connections watching {paths} paths\nTotal watches:{watches}\n"
 
     def _wchc(self) -> str:
-        found = self._stats.watched_paths()
-        return "".join(f"{java_hex(each)}\n" + "".join(f"\t{path}\n" for path in found[each]) for each in found) + "\n"
+        paths = self._stats.watched_paths()
+        return "".join(f"{java_hex(each)}\n" + "".join(f"\t{path}\n" for path in paths[each]) for each in paths) + "\n"
 
     def _wchp(self) -> str:
-        found = self._stats.watching_sessions()
-        return "".join(f"{path}\n" + "".join(f"\t{java_hex(each)}\n" for each in found[path]) for path in found) + "\n"
+        sessions = self._stats.watching_sessions()
+        return (
+            "".join(f"{path}\n" + "".join(f"\t{java_hex(each)}\n" for each in sessions[path]) for path in sessions)
+            + "\n"
+        )
 
 
 def _ensemble_lines(peer: QuorumPeer | None) -> str:
@@ -249,11 +252,11 @@ def _configuration(stats: ServerStats) -> Fields:
 
 
 def _connections(stats: ServerStats, *, brief: bool = False) -> Fields:
-    found: Fields = {"connections": [], "secure_connections": []}
+    reply: Fields = {"connections": [], "secure_connections": []}
     for client, fields in stats.connections():
         shown = {key: fields[key] for key in _BRIEF} if brief else fields
-        found["connections" if client.tls is None else "secure_connections"].append(shown)
-    return found
+        reply["connections" if client.tls is None else "secure_connections"].append(shown)
+    return reply
 
 
 def _dump(stats: ServerStats) -> Fields:
@@ -306,8 +309,8 @@ def _watch_summary(stats: ServerStats) -> Fields:
     return dict(zip(("num_connections", "num_paths", "num_total_watches"), stats.watches(), strict=True))
 
 
-def _by_text(found: Mapping[int, Any]) -> Fields:
-    return {str(key): value for key, value in found.items()}
+def _by_text(by_id: Mapping[int, Any]) -> Fields:
+    return {str(key): value for key, value in by_id.items()}
 
 
 def _leader(peer: QuorumPeer | None) -> Fields:
@@ -317,13 +320,13 @@ def _leader(peer: QuorumPeer | None) -> Fields:
     return {
         "is_leader": peer.leader is not None,
         "leader_id": id_,
-        "leader_ip": "" if (found := peer.membership.find(id_)) is None else found.quorum_address.host,
+        "leader_ip": "" if (leader := peer.membership.find(id_)) is None else leader.quorum_address.host,
     }
 
 
 def _observers(peer: QuorumPeer | None) -> Fields:
-    found = [] if peer is None or peer.leader is None else peer.leader.observers
-    return {"synced_observers": len(found), "observers": [{"sid": id_} for id_ in found]}
+    observers = [] if peer is None or peer.leader is None else peer.leader.observers
+    return {"synced_observers": len(observers), "observers": [{"sid": id_} for id_ in observers]}
 
 
 def _voting_view(peer: QuorumPeer | None) -> Fields:

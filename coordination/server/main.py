@@ -80,8 +80,8 @@ def open_admin_ports(config: Config, ports: ExitStack) -> dict[str, socket.socke
 
     Raises `ConfigError` if the HTTP libraries are not installed, and `PortTakenError` if a port cannot be bound.
     """
-    wanted = {name: each for name, each in (("admin", config.admin), ("metrics", config.metrics)) if each is not None}
-    if not wanted:
+    enabled = {name: each for name, each in (("admin", config.admin), ("metrics", config.metrics)) if each is not None}
+    if not enabled:
         return {}
     try:
         import coordination.server.admin_server  # noqa: F401 - imported lazily, because it slows down startup
@@ -90,7 +90,7 @@ def open_admin_ports(config: Config, ports: ExitStack) -> dict[str, socket.socke
             f"the admin server and /metrics need the extra `admin`, and {error.name} is not installed. "
             "Run: pip install 'brokerdemo[admin]', or leave admin.enableServer and metricsProvider.className out."
         ) from None
-    return {name: ports.enter_context(listen(each.host, each.port)) for name, each in wanted.items()}
+    return {name: ports.enter_context(listen(each.host, each.port)) for name, each in enabled.items()}
 
 
 async def _serve(

@@ -153,11 +153,11 @@ class MemberSocket:
 
         The limit bounds the copying after a partial send.
         """
-        unsent, taken, size = self._unsent, [], 0
+        unsent, chunks, size = self._unsent, [], 0
         while unsent and size < SEND_BYTES:
-            taken.append(unsent.popleft())
-            size += len(taken[-1])
-        return taken[0] if len(taken) == 1 else b"".join(taken)
+            chunks.append(unsent.popleft())
+            size += len(chunks[-1])
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def _read_source(self) -> bool:
         """Move the next snapshot chunk into the send buffer. Return False if there is none."""
@@ -262,8 +262,8 @@ class MemberSockets:
             except (socket.gaierror, UnicodeError) as error:
                 if address.host not in self._unresolved:
                     self._unresolved.add(address.host)
-                    what = f"cannot resolve the host name {address.host} ({error}). Check its server.N line and DNS"
-                    self.server_log.write("member_unresolved", host=address.host, what=what)
+                    message = f"cannot resolve the host name {address.host} ({error}). Check its server.N line and DNS"
+                    self.server_log.write("member_unresolved", host=address.host, what=message)
             except OSError:
                 pass
             self._results.append((connected, sock))
@@ -378,11 +378,11 @@ class ElectionPort:
             return
         connection.close()
         if member == self._peer.my_id:
-            what = (
+            message = (
                 f"a server that calls itself {opening.address} has the same id as this one, {member}. Give each member "
                 "its own number in the file myid, and check that no two server.N lines have the same address"
             )
-            self._server_log.write("duplicate_myid", member=member, what=what)
+            self._server_log.write("duplicate_myid", member=member, what=message)
             return
         if older := self._connections.pop(member, None):
             older.close()

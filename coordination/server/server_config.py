@@ -216,7 +216,7 @@ def build(
         leader_serves = reader.flag("leaderServes", True)
         pipeline = replace(config.pipeline, server_id=members.my_id, leader_serves=leader_serves)
         config = replace(config, ensemble=ensemble, pipeline=pipeline)
-    return _with_options(_with_remarks(config, reader, merged, zoo_cfg, named, options), options)
+    return _with_options(_with_diagnostics(config, reader, merged, zoo_cfg, named, options), options)
 
 
 def _with_clients(config: Config, reader: ConfigReader, options: Mapping[str, Any], default_host: str) -> Config:
@@ -286,12 +286,14 @@ def _auth_settings(reader: ConfigReader, properties: Mapping[str, str], jaas_tex
 def _pipeline_settings(
     config: Config, reader: ConfigReader, options: Mapping[str, Any], tick_ms: int, auth: AuthSettings
 ) -> Settings:
-    least = reader.integer("minSessionTimeout", -1, at_least=-1)
-    most = reader.integer("maxSessionTimeout", -1, at_least=-1)
-    least = options.get("min_session_timeout_ms") or (2 * tick_ms if least == -1 else least)
-    most = options.get("max_session_timeout_ms") or (20 * tick_ms if most == -1 else most)
-    if least > most:
-        raise ConfigError(f"minSessionTimeout ({least} ms) is above maxSessionTimeout ({most} ms); swap or widen them.")
+    min_ms = reader.integer("minSessionTimeout", -1, at_least=-1)
+    max_ms = reader.integer("maxSessionTimeout", -1, at_least=-1)
+    min_ms = options.get("min_session_timeout_ms") or (2 * tick_ms if min_ms == -1 else min_ms)
+    max_ms = options.get("max_session_timeout_ms") or (20 * tick_ms if max_ms == -1 else max_ms)
+    if min_ms > max_ms:
+        raise ConfigError(
+            f"minSessionTimeout ({min_ms} ms) is above maxSessionTimeout ({max_ms} ms); swap or widen them."
+        )
     if reader.flag("emulate353TTLNodes", False):
         raise ConfigError(
             "emulate353TTLNodes=true: this server does not know the TTL znodes of ZooKeeper 3.5.3, and would delete "
@@ -299,8 +301,8 @@ def _pipeline_settings(
         )
     return Settings(
         tick_time_ms=tick_ms,
-        min_session_timeout_ms=least,
-        max_session_timeout_ms=most,
+        min_session_timeout_ms=min_ms,
+        max_session_timeout_ms=max_ms,
         frame_bytes_max=reader.integer("jute.maxbuffer", FRAME_BYTES_MAX, at_least=64),
         container_check_ms=reader.integer("znode.container.checkIntervalMs", 60_000, at_least=1),
         connect_tokens=reader.integer("connection_throttle_tokens", 0, at_least=0),
@@ -318,7 +320,7 @@ def _pipeline_settings(
     )
 
 
-def _with_remarks(
+def _with_diagnostics(
     config: Config,
     reader: ConfigReader,
     merged: Mapping[str, str],
@@ -396,17 +398,17 @@ def _remove_member_line(merged: dict[str, str], address: Address | None) -> None
 
 
 def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
-    given = {key: options[key] for key in ("host", "port") if options.get(key) is not None}
-    if "host" in given:
-        given["host"] = given["host"].removeprefix("[").removesuffix("]")
+    overrides = {key: options[key] for key in ("host", "port") if options.get(key) is not None}
+    if "host" in overrides:
+        overrides["host"] = overrides["host"].removeprefix("[").removesuffix("]")
     if options.get("data") is not None:
-        given["data_dir"] = Path(options["data"])
-        given["data_log_dir"] = None
+        overrides["data_dir"] = Path(options["data"])
+        overrides["data_log_dir"] = None
     if options.get("in_memory"):
-        given["data_dir"] = given["data_log_dir"] = None
+        overrides["data_dir"] = overrides["data_log_dir"] = None
     if options.get("log_file") is not None:
-        given["log"] = replace(config.log, file=Path(options["log_file"]))
-    config = replace(config, host_is_default=config.host_is_default and "host" not in given, **given)
+        overrides["log"] = replace(config.log, file=Path(options["log_file"]))
+    config = replace(config, host_is_default=config.host_is_default and "host" not in overrides, **overrides)
     if config.data_dir is None and config.ensemble is not None:
         raise ConfigError("a member of an ensemble needs a data directory: acknowledged writes must be durable.")
     if config.data_dir is None and not options.get("in_memory"):

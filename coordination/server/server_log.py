@@ -110,8 +110,8 @@ class ServerLog:
     def write(self, event: str, **fields: Any) -> None:
         level = _LEVEL_OF.get(event, LEVELS.index("info"))
         sinks = (self._audit_log,) if event == AUDIT and self._audit_log is not None else self._sinks
-        wanted = [sink for sink in sinks if level >= sink.least]
-        if not wanted:
+        enabled = [sink for sink in sinks if level >= sink.least]
+        if not enabled:
             return
         time_ms = int(time.time() * 1000)
         rate_limit = self._rate_limits.get(event)
@@ -123,7 +123,7 @@ class ServerLog:
         line = {"time_ms": time_ms, "level": LEVELS[level], "event": event}
         for key, value in fields.items():
             line[key] = "***" if key in _MASKED else java_hex(value) if key in _IN_HEX else value
-        for sink in wanted:
+        for sink in enabled:
             try:
                 sink.write(sink.render(line) + "\n")
             except (OSError, ValueError):

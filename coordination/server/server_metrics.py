@@ -168,10 +168,10 @@ def _quotas(stats: ServerStats) -> Iterator[tuple[str, dict[str, int]]]:
     A hard limit takes precedence over a soft limit. -1 means unlimited.
     """
     nodes = stats.pipeline.tree.nodes
-    found: dict[str, dict[str, int]] = {}
+    metrics: dict[str, dict[str, int]] = {}
     for path in sorted(stats.pipeline.tree.limited):
         namespace = path.split("/")[1]
-        for znode, what in ((quotas.limits_path(path), "limit"), (quotas.usage_path(path), "usage")):
+        for znode, measure in ((quotas.limits_path(path), "limit"), (quotas.usage_path(path), "usage")):
             node = nodes.get(znode)
             try:
                 numbers = quotas.parse(node.data) if node is not None else {}
@@ -179,9 +179,9 @@ def _quotas(stats: ServerStats) -> Iterator[tuple[str, dict[str, int]]]:
                 continue
             for kind, hard in ((quotas.COUNT, quotas.COUNT_HARD), (quotas.BYTES, quotas.BYTES_HARD)):
                 number = numbers.get(hard, -1)
-                values = found.setdefault(f"quota_{kind}_{what}_per_namespace", {})
+                values = metrics.setdefault(f"quota_{kind}_{measure}_per_namespace", {})
                 values[namespace] = values.get(namespace, 0) + (number if number > -1 else numbers.get(kind, -1))
-    yield from found.items()
+    yield from metrics.items()
 
 
 def _histograms(stats: ServerStats) -> Iterator[tuple[str, str, Histogram]]:

@@ -180,8 +180,8 @@ class ServerStats:
     def directory(self, kind: str) -> Path | None:
         """Return the snapshot directory ("data") or the txn log directory ("log"), or None for an in-memory server."""
         config = self.config
-        top = (config.data_log_dir if kind == "log" else None) or config.data_dir
-        return None if top is None else top.absolute() / VERSION_DIRECTORY
+        root = (config.data_log_dir if kind == "log" else None) or config.data_dir
+        return None if root is None else root.absolute() / VERSION_DIRECTORY
 
     def directory_bytes(self, kind: str) -> int:
         directory, size = self.directory(kind), 0
@@ -261,22 +261,22 @@ class ServerStats:
 
     def sessions_by_expiry(self) -> dict[int, list[int]]:
         """Return the session ids grouped by expiry time, in ms on the server's clock."""
-        found: dict[int, list[int]] = {}
+        by_expiry: dict[int, list[int]] = {}
         for session in self.pipeline.sessions.by_id.values():
-            found.setdefault(expiry_ms(session), []).append(session.id)
-        return dict(sorted(found.items()))
+            by_expiry.setdefault(expiry_ms(session), []).append(session.id)
+        return dict(sorted(by_expiry.items()))
 
     def connections_by_expiry(self) -> dict[int, list[Client]]:
         """Return the clients grouped by deadline: their session's expiry, or else their ConnectRequest timeout."""
-        found: dict[int, list[Client]] = {}
+        by_expiry: dict[int, list[Client]] = {}
         for client in self.port.clients:
             session = client.connection.session
             if session is None:
                 at_ms = client.connection.opened_ms + self.port.settings.sessionless_ms
             else:
                 at_ms = expiry_ms(session)
-            found.setdefault(at_ms, []).append(client)
-        return dict(sorted(found.items()))
+            by_expiry.setdefault(at_ms, []).append(client)
+        return dict(sorted(by_expiry.items()))
 
     def wall_ms(self, at_ms: int) -> int:
         """Convert a time on the server's monotonic clock to Unix time in ms."""

@@ -325,18 +325,18 @@ def write_first(pipeline: Pipeline, store: TxnSnapLog) -> None:
 
 
 async def _write(snapshot: SnapshotWriter) -> Path:
-    taken: list[bytes] = []
-    taken_bytes = 0
+    chunks: list[bytes] = []
+    buffered_bytes = 0
     while (chunk := snapshot.next_slice(SLICE_NODES)) is not None:
-        taken.append(chunk)
-        taken_bytes += len(chunk)
-        if taken_bytes >= WRITE_BYTES:
-            await trio.to_thread.run_sync(snapshot.write, b"".join(taken))
-            taken.clear()
-            taken_bytes = 0
+        chunks.append(chunk)
+        buffered_bytes += len(chunk)
+        if buffered_bytes >= WRITE_BYTES:
+            await trio.to_thread.run_sync(snapshot.write, b"".join(chunks))
+            chunks.clear()
+            buffered_bytes = 0
         else:
             await trio.lowlevel.checkpoint()
-    await trio.to_thread.run_sync(snapshot.write, b"".join(taken))
+    await trio.to_thread.run_sync(snapshot.write, b"".join(chunks))
     return await trio.to_thread.run_sync(snapshot.finish)
 
 

@@ -68,5 +68,5 @@ class DirectoryLockedError(StorageError):
 
 def repair_command(after_zxid: int, data_dir: Path, log_dir: Path) -> str:
     """Return the shell command that truncates the txn log after `after_zxid`, for use in error messages."""
-    apart = f"--log-dir {shlex.quote(str(log_dir))} " if log_dir.absolute() != data_dir.absolute() else ""
-    return f"coordination log truncate --after 0x{after_zxid:x} {apart}{shlex.quote(str(data_dir))}"
+    log_dir_option = f"--log-dir {shlex.quote(str(log_dir))} " if log_dir.absolute() != data_dir.absolute() else ""
+    return f"coordination log truncate --after 0x{after_zxid:x} {log_dir_option}{shlex.quote(str(data_dir))}"

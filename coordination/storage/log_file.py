@@ -261,9 +261,9 @@ def last_used(path: Path, buffer: Buffer, start: int) -> int:
     for begin, stop in _written_extents(path, start, len(buffer)):
         for at in range(stop, begin, -(1 << 20)):
             low = max(begin, at - (1 << 20))
-            found = len(buffer[low:at].rstrip(b"\0"))
-            if found:
-                used = low + found
+            length = len(buffer[low:at].rstrip(b"\0"))
+            if length:
+                used = low + length
                 break
     return used
 

@@ -17,21 +17,21 @@ def purge(store: TxnSnapLog) -> list[Path]:
     why at least three are kept.
     """
     snapshots = snapshot_files(store.directory)
-    whole = [zxid for zxid, path in snapshots if path not in store.passed_over and _looks_whole(path)]
-    if len(whole) < store.retain_count:
+    complete = [zxid for zxid, path in snapshots if path not in store.passed_over and _looks_complete(path)]
+    if len(complete) < store.retain_count:
         return []
-    least = whole[store.retain_count - 1]
+    oldest_kept = complete[store.retain_count - 1]
     logs = store.log.files()
     # The newest log file that begins at or below the snapshot's zxid may contain txns after it.
-    needed_from = max((zxid for zxid, _ in logs if zxid <= least), default=0)
-    removed = [path for zxid, path in snapshots if zxid < least]
+    needed_from = max((zxid for zxid, _ in logs if zxid <= oldest_kept), default=0)
+    removed = [path for zxid, path in snapshots if zxid < oldest_kept]
     removed += [path for zxid, path in logs if zxid < needed_from]
     for path in removed:
         path.unlink()
     return removed
 
 
-def _looks_whole(path: Path) -> bool:
+def _looks_complete(path: Path) -> bool:
     if path.suffix in (".gz", ".snappy"):
         return path.stat().st_size > 20
     with path.open("rb") as file:

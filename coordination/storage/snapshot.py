@@ -85,8 +85,8 @@ def encode_head(sessions: Mapping[int, int], acls: Mapping[int, Sequence[AclEntr
     parts.append(_INT.pack(len(table)))
     for acl_id, entries in table.items():
         parts.append(_ACL_HEAD.pack(acl_id, len(entries)))
-        for perms, scheme, who in entries:
-            parts += (_INT.pack(perms), _string(scheme), _string(who))
+        for perms, scheme, id_ in entries:
+            parts += (_INT.pack(perms), _string(scheme), _string(id_))
     return b"".join(parts), closed_id
 
 
@@ -160,8 +160,8 @@ def decode_head(buffer: Buffer) -> tuple[dict[int, int], dict[int, list[AclEntry
             for _ in range(entries):
                 (perms,) = _INT.unpack_from(buffer, offset)
                 scheme, offset = _get_string(buffer, offset + 4)
-                who, offset = _get_string(buffer, offset)
-                acls[acl_id].append((perms, scheme, who))
+                id_, offset = _get_string(buffer, offset)
+                acls[acl_id].append((perms, scheme, id_))
     except struct.error as error:
         raise ValueError(f"malformed at offset {offset}: {error}") from error
     return sessions, acls, offset
@@ -400,10 +400,10 @@ def snapshot_files(directory: Path) -> list[tuple[int, Path]]:
 
 def remove_temporaries(directory: Path) -> list[Path]:
     """Remove the files of interrupted snapshots, and return their paths."""
-    left = [path for path in directory.iterdir() if _TEMPORARY.fullmatch(path.name)]
-    for path in left:
+    leftovers = [path for path in directory.iterdir() if _TEMPORARY.fullmatch(path.name)]
+    for path in leftovers:
         path.unlink()
-    return left
+    return leftovers
 
 
 def _decompress_snappy(path: Path) -> bytes:

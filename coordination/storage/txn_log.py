@@ -107,7 +107,7 @@ class TxnLog:
         """
         assert prealloc_bytes >= 0
         log = cls(log_dir / VERSION_DIRECTORY, prealloc_bytes, file_bytes_max, data_dir or log_dir)
-        with _wrapped("open the transaction log in", log.directory):
+        with _as_storage_error("open the transaction log in", log.directory):
             log.directory.mkdir(parents=True, exist_ok=True)
             (log.directory / _PREPARED_NAME).unlink(missing_ok=True)
             log._recover()
@@ -137,8 +137,8 @@ class TxnLog:
                     raise not_a_log(path, buffer, last_zxid)
                 size = self._position if newest and path == self._path else len(buffer)
                 end: list[End] = []
-                found = records(buffer, HEADER.size, size, end)
-                for zxid, payload, _ in found:  # only the file's first record; `records` checks the order of the rest
+                entries = records(buffer, HEADER.size, size, end)
+                for zxid, payload, _ in entries:  # only the file's first record; `records` checks the order of the rest
                     if not may_follow(last_zxid, zxid, payload):
                         raise backwards(path, zxid, last_zxid)
                     if last_zxid >= after_zxid and zxid_missing(last_zxid, zxid):
@@ -147,7 +147,7 @@ class TxnLog:
                         yield zxid, payload
                     last_zxid = zxid
                     break
-                for zxid, payload, _ in found:
+                for zxid, payload, _ in entries:
                     if zxid > after_zxid:
                         if zxid > last_zxid + 1 and zxid_missing(known := max(last_zxid, after_zxid), zxid):
                             self.gaps.append(Gap(path, known, zxid))
@@ -269,13 +269,13 @@ class TxnLog:
         """Durably remove all records after `after_zxid`. A crash midway may leave extra records, but never a gap."""
         self.sync()
         self._release()
-        with _wrapped("truncate the transaction log in", self.directory):
+        with _as_storage_error("truncate the transaction log in", self.directory):
             for named, path in reversed(self.files()):
                 if named > after_zxid:
                     path.unlink()
                     sync_directory(self.directory)
                 else:
-                    self._cut_behind(path, after_zxid)
+                    self._truncate_file(path, after_zxid)
                     break
             self.last_zxid = 0
             self._recover()
@@ -339,9 +339,9 @@ class TxnLog:
         """Preallocate zeros, so that most calls of fdatasync need not write a new file length."""
         if not self._prealloc_bytes or not hasattr(os, "posix_fallocate"):
             return
-        wanted = self._position + batch_bytes + _PADDING_RESERVE_BYTES
+        needed = self._position + batch_bytes + _PADDING_RESERVE_BYTES
         step = self._prealloc_bytes
-        target = (wanted // step + 1) * step
+        target = (needed // step + 1) * step
         try:
             os.posix_fallocate(self._fd, self._allocated, target - self._allocated)
         except OSError:
@@ -355,31 +355,31 @@ class TxnLog:
         for _, path in reversed(self.files()):
             with mapped(path) as buffer:
                 end = newest_end(buffer, path)
-                left = last_used(path, buffer, end.offset)
-                if left > end.offset:
-                    next_good = find_record(buffer, end.offset, left, end.last_zxid)
-                    if next_good is not None or was_whole(buffer, end.offset, left):
+                used_end = last_used(path, buffer, end.offset)
+                if used_end > end.offset:
+                    next_good = find_record(buffer, end.offset, used_end, end.last_zxid)
+                    if next_good is not None or was_whole(buffer, end.offset, used_end):
                         raise damaged(path, end, next_good, self._data_dir)
-                    what = f"torn tail ({end.fault or 'something lies after the zeros that end the log'})"
-                    self.repairs.append(Repair(path, end.offset, left - end.offset, end.last_zxid, what))
-                whole = len(buffer)
+                    reason = f"torn tail ({end.fault or 'something lies after the zeros that end the log'})"
+                    self.repairs.append(Repair(path, end.offset, used_end - end.offset, end.last_zxid, reason))
+                file_size = len(buffer)
             if not end.last_zxid:
                 # The crash came before the first record was durable. Delete the file, so that its name can be reused.
-                if left <= end.offset:
+                if used_end <= end.offset:
                     self.repairs.append(Repair(path, 0, 0, 0, "log file without a record removed"))
                 path.unlink()
                 sync_directory(self.directory)
                 continue
             self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
-            self._path, self._position, self._allocated = path, end.offset, whole
+            self._path, self._position, self._allocated = path, end.offset, file_size
             self.last_zxid = end.last_zxid
-            if left > end.offset:
+            if used_end > end.offset:
                 os.ftruncate(self._fd, end.offset)
                 self._allocated = end.offset
             fsync(self._fd)
             return
 
-    def _cut_behind(self, path: Path, after_zxid: int) -> None:
+    def _truncate_file(self, path: Path, after_zxid: int) -> None:
         with mapped(path) as buffer:
             end: list[End] = []
             keep = HEADER.size
@@ -396,7 +396,7 @@ class TxnLog:
 
 
 @contextmanager
-def _wrapped(doing: str, path: Path) -> Iterator[None]:
+def _as_storage_error(doing: str, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:

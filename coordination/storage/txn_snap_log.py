@@ -62,8 +62,8 @@ class Restored:
 
         Raises `LogDamagedError` if the log is corrupt, or if txns are missing between the snapshot and the log.
         """
-        found = self._log.read(self.zxid)
-        for zxid, payload in found:
+        entries = self._log.read(self.zxid)
+        for zxid, payload in entries:
             if self._begins_too_late(zxid):
                 since = (
                     f"the newest good snapshot ends at 0x{self.zxid:x}"
@@ -79,7 +79,7 @@ class Restored:
                     zxid,
                 )
             yield zxid, payload
-            yield from found
+            yield from entries
 
     def _begins_too_late(self, zxid: int) -> bool:
         if self.snapshot is None or zxid >> 32 != self.zxid >> 32:
@@ -227,8 +227,8 @@ class TxnSnapLog:
 
 def _check_zxids(snap_directory: Path, log_directory: Path) -> None:
     """Reject files whose names hold a zxid above 2^63 - 1: clients would read it as a negative number."""
-    found = snapshot_files(snap_directory) + (log_files(log_directory) if log_directory.is_dir() else [])
-    for zxid, path in found:
+    files = snapshot_files(snap_directory) + (log_files(log_directory) if log_directory.is_dir() else [])
+    for zxid, path in files:
         if zxid >= 1 << 63:
             raise StorageError(
                 f"{path} cannot be used: the zxid in its name, 0x{zxid:x}, is negative for ZooKeeper and its clients, "
@@ -239,10 +239,10 @@ def _check_zxids(snap_directory: Path, log_directory: Path) -> None:
 def _check_kinds(snap_directory: Path, log_directory: Path) -> None:
     """Reject swapped dataDir and dataLogDir, which would look like an empty server (ZOOKEEPER-2967)."""
     for directory, kind, other in ((snap_directory, "log", "dataLogDir"), (log_directory, "snapshot", "dataDir")):
-        found = next((path for path in directory.glob(f"{kind}.*")), None) if directory.is_dir() else None
-        if found:
+        misplaced = next((path for path in directory.glob(f"{kind}.*")), None) if directory.is_dir() else None
+        if misplaced:
             raise StorageError(
-                f"{directory} holds {found.name}, a {kind}, which belongs in {other}. "
+                f"{directory} holds {misplaced.name}, a {kind}, which belongs in {other}. "
                 "Check dataDir and dataLogDir in the configuration, or move the file there."
             )
 

@@ -61,15 +61,15 @@ def parse(data: bytes | None) -> dict[str, int]:
     if data is None:
         raise MarshallingError(message="the data of a quota is null")
     text = data.decode("utf-8", "replace")
-    found: dict[str, int] = {}
+    numbers: dict[str, int] = {}
     for pair in _SEPARATOR.split(text) if text else ():
         key, _, value = pair.partition("=")
         number = value.partition("=")[0]
         match = _NUMBER.fullmatch(number)
         if match is None or int(match[1] + match[2]) not in _LONGS:
             raise MarshallingError(message=f"a quota holds {pair[:80]!r}, which is not key=number")
-        found[key] = int(match[1] + match[2])
-    return found
+        numbers[key] = int(match[1] + match[2])
+    return numbers
 
 
 def encode(numbers: Mapping[str, int]) -> bytes:
@@ -100,16 +100,16 @@ def exceeded(path: str, limits: bytes | None, usage: bytes | None, count: int, s
     not change is not checked. Raises `MarshallingError` if the limits or the usage cannot be parsed.
     """
     allowed = parse(limits)
-    found: list[Exceeded] = []
-    for what, hard_key, growth in ((COUNT, COUNT_HARD, count), (BYTES, BYTES_HARD, size)):
+    violations: list[Exceeded] = []
+    for kind, hard_key, growth in ((COUNT, COUNT_HARD, count), (BYTES, BYTES_HARD, size)):
         hard = allowed.get(hard_key, -1)
-        limit = hard if hard > -1 else allowed.get(what, -1)
+        limit = hard if hard > -1 else allowed.get(kind, -1)
         if growth == 0 or limit == -1:
             continue
-        would_be = parse(usage).get(what, -1) + growth
+        would_be = parse(usage).get(kind, -1) + growth
         if would_be > limit:
-            found.append(Exceeded(path, what, limit, would_be, hard > -1))
-    return found
+            violations.append(Exceeded(path, kind, limit, would_be, hard > -1))
+    return violations
 
 
 def nearest(limited: Collection[str], path: str) -> str | None:
@@ -205,13 +205,13 @@ class QuotaUsage:
 
     def _below(self, path: str) -> list[str]:
         """Return the paths of all descendants of `path`."""
-        found: list[str] = []
+        descendants: list[str] = []
         todo = [path]
         while todo:
             at = todo.pop()
             node = self._nodes.get(at)
             if node is not None and node.children:
                 below = [f"{at}/{name}" for name in node.children]
-                found += below
+                descendants += below
                 todo += below
-        return found
+        return descendants

@@ -173,14 +173,14 @@ class TreeDigest:
 
     def finish_recovery(self) -> list[tuple[str, dict[str, Any]]]:
         """Finish recovery, and return a (name, fields) log event for each kind of mismatch that was found."""
-        found: list[tuple[str, dict[str, Any]]] = []
+        events: list[tuple[str, dict[str, Any]]] = []
         if self.first_mismatch is not None:
-            found.append(("digest_mismatch", {**self.first_mismatch._asdict(), "mismatches": self.mismatches}))
+            events.append(("digest_mismatch", {**self.first_mismatch._asdict(), "mismatches": self.mismatches}))
         if self._expected is not None:
-            found.append(("snapshot_ahead_of_log", {"zxid": self._expected.zxid, "log_zxid": self._tree.last_zxid}))
+            events.append(("snapshot_ahead_of_log", {"zxid": self._expected.zxid, "log_zxid": self._tree.last_zxid}))
         self._expected = None
         self._applied = ZxidDigest(self._tree.last_zxid, self._current())
-        return found
+        return events
 
     def restart(self) -> None:
         """Recompute the digest from scratch, after the tree was changed without going through `precalculate`."""
@@ -201,11 +201,11 @@ class TreeDigest:
         return logged is not None and logged.version == DIGEST_VERSION and self._differs(zxid, logged.digest)
 
     def _differs(self, zxid: int, expected: int) -> bool:
-        found = self._current()
-        if found == expected & _LONG:
+        actual = self._current()
+        if actual == expected & _LONG:
             return False
         self.mismatches += 1
-        self.first_mismatch = self.first_mismatch or Mismatch(zxid, expected & _LONG, found)
+        self.first_mismatch = self.first_mismatch or Mismatch(zxid, expected & _LONG, actual)
         return True
 
     def _current(self) -> int:

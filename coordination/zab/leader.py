@@ -98,7 +98,7 @@ class Leader:
         self.learners.pop(connection, None)
         self._check_quorum()
 
-    def _hang_up(self, learner: LearnerHandler) -> None:
+    def _disconnect(self, learner: LearnerHandler) -> None:
         self._out.close.append(learner.connection)
         self.disconnected(learner.connection)
 
@@ -389,9 +389,9 @@ class Leader:
             return
         self._ping_at_ms = now_ms + timing.ping_ms
         for learner in list(self.learners.values()):
-            patience_ms = timing.sync_ms if learner.phase is Phase.BROADCAST else timing.init_ms
-            if now_ms >= learner.heard_ms + patience_ms:
-                self._hang_up(learner)
+            timeout_ms = timing.sync_ms if learner.phase is Phase.BROADCAST else timing.init_ms
+            if now_ms >= learner.heard_ms + timeout_ms:
+                self._disconnect(learner)
             elif learner.phase is Phase.BROADCAST:
                 learner.send(encode(packets.PING, self.last_zxid))
         self._check_quorum()

@@ -104,12 +104,12 @@ class NotificationReader:
     """Splits the byte stream of an election connection into notifications. Starts after the `Opening` message."""
 
     def __init__(self) -> None:
-        self._kept = b""
+        self._buffer = b""
 
     def receive_data(self, data: bytes) -> list[Notification]:
         """Buffer `data` and return all complete notifications. Raises `RemoteProtocolError` on malformed input."""
-        data = self._kept + data
-        found: list[Notification] = []
+        data = self._buffer + data
+        notifications: list[Notification] = []
         pos = 0
         while len(data) - pos >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(data, pos)
@@ -118,10 +118,10 @@ class NotificationReader:
             end = pos + _LENGTH.size + length
             if end > len(data):
                 break
-            found.append(decode_notification(data[pos + _LENGTH.size : end]))
+            notifications.append(decode_notification(data[pos + _LENGTH.size : end]))
             pos = end
-        self._kept = data[pos:]
-        return found
+        self._buffer = data[pos:]
+        return notifications
 
 
 FINALIZE_WAIT_MS = 200
@@ -143,7 +143,7 @@ class Vote(NamedTuple):
     leader: int
 
 
-class _Heard(NamedTuple):
+class _ReceivedVote(NamedTuple):
     """The latest vote received from another member, with that member's election round and state."""
 
     vote: Vote
@@ -179,8 +179,8 @@ class LeaderElection:
         self.decided: Vote | None = None
         self._first_vote = self.vote
         self._membership = Membership(Configuration({}))
-        self._votes: dict[int, _Heard] = {}
-        self._outside: dict[int, _Heard] = {}
+        self._votes: dict[int, _ReceivedVote] = {}
+        self._out_of_election: dict[int, _ReceivedVote] = {}
         """Votes of members that are already following or leading, from any round (outofelection in ZooKeeper)."""
         self._agreed_ms: int | None = None
         self._resend_at_ms = 0
@@ -193,7 +193,7 @@ class LeaderElection:
         self.decided = None
         self._first_vote = self.vote = vote
         self._votes.clear()
-        self._outside.clear()
+        self._out_of_election.clear()
         self._resend_after_ms = RESEND_MS
         self._notify_all(now_ms)
         self._count(now_ms)
@@ -203,35 +203,35 @@ class LeaderElection:
         epoch = self.vote.peer_epoch if peer_epoch is None else peer_epoch
         return Notification(state, self.vote.leader, self.vote.zxid, self.round, epoch, str(self._membership.committed))
 
-    def receive(self, sender: int, heard: Notification, now_ms: int) -> None:
+    def receive(self, sender: int, notification: Notification, now_ms: int) -> None:
         """Handle a notification from a voter while this member is LOOKING."""
-        if heard.zxid == EMPTY_ZXID or heard.leader not in self._membership.voters:
+        if notification.zxid == EMPTY_ZXID or notification.leader not in self._membership.voters:
             return
-        vote = Vote(heard.peer_epoch, heard.zxid, heard.leader)
-        if heard.state is ServerState.LOOKING:
-            self._outside.pop(sender, None)  # the sender no longer follows its previous leader
+        vote = Vote(notification.peer_epoch, notification.zxid, notification.leader)
+        if notification.state is ServerState.LOOKING:
+            self._out_of_election.pop(sender, None)  # the sender no longer follows its previous leader
             if not self._abstains:
-                self._receive_vote(sender, _Heard(vote, heard.round, heard.state), now_ms)
-        elif heard.state is not ServerState.OBSERVING:
-            self._receive_outcome(sender, _Heard(vote, heard.round, heard.state))
+                self._receive_vote(sender, _ReceivedVote(vote, notification.round, notification.state), now_ms)
+        elif notification.state is not ServerState.OBSERVING:
+            self._receive_outcome(sender, _ReceivedVote(vote, notification.round, notification.state))
 
     @property
     def _abstains(self) -> bool:
         return self._first_vote.zxid == EMPTY_ZXID
 
-    def _receive_vote(self, sender: int, heard: _Heard, now_ms: int) -> None:
-        if heard.round < self.round:
+    def _receive_vote(self, sender: int, received: _ReceivedVote, now_ms: int) -> None:
+        if received.round < self.round:
             self._notify(sender, self.notification())
             return
-        if heard.round > self.round:
-            self.round = heard.round
+        if received.round > self.round:
+            self.round = received.round
             self._votes.clear()
-            self.vote = max(self._first_vote, self._eligible(heard.vote))
+            self.vote = max(self._first_vote, self._eligible(received.vote))
             self._notify_all(now_ms)
-        elif self._eligible(heard.vote) > self.vote:
-            self.vote = heard.vote
+        elif self._eligible(received.vote) > self.vote:
+            self.vote = received.vote
             self._notify_all(now_ms)
-        self._votes[sender] = heard
+        self._votes[sender] = received
         self._count(now_ms)
 
     def _eligible(self, vote: Vote) -> Vote:
@@ -244,7 +244,7 @@ class LeaderElection:
         If a connected voter could still send a better vote, start the finalize wait instead.
         """
         voters = self._membership.voters
-        same = {id_ for id_, heard in self._votes.items() if heard.vote == self.vote}
+        same = {id_ for id_, received in self._votes.items() if received.vote == self.vote}
         if self._my_id in voters and not self._abstains:
             same.add(self._my_id)
         if not self._membership.has_quorum(same):
@@ -254,32 +254,32 @@ class LeaderElection:
         elif self._agreed_ms is None:
             self._agreed_ms = now_ms
 
-    def _receive_outcome(self, sender: int, heard: _Heard) -> None:
+    def _receive_outcome(self, sender: int, received: _ReceivedVote) -> None:
         """Handle a vote from a member that is already following or leading.
 
         This member joins that leader if a quorum supports it and the leader itself reports LEADING.
         """
-        if heard.round == self.round:
-            self._votes[sender] = heard
-            if self._is_outcome(self._votes, heard, self.round):
-                self.vote = self.decided = heard.vote
+        if received.round == self.round:
+            self._votes[sender] = received
+            if self._is_outcome(self._votes, received, self.round):
+                self.vote = self.decided = received.vote
                 return
-        self._outside[sender] = heard
-        if self._is_outcome(self._outside, heard, heard.round):
-            self.round = heard.round
-            self.vote = self.decided = heard.vote
+        self._out_of_election[sender] = received
+        if self._is_outcome(self._out_of_election, received, received.round):
+            self.round = received.round
+            self.vote = self.decided = received.vote
 
-    def _is_outcome(self, votes: dict[int, _Heard], heard: _Heard, round_: int) -> bool:
-        wanted, leader = heard.vote, heard.vote.leader
-        same = {id_ for id_, other in votes.items() if other.supports(wanted)}
-        if votes is self._votes and self.vote == wanted:
+    def _is_outcome(self, votes: dict[int, _ReceivedVote], received: _ReceivedVote, round_: int) -> bool:
+        vote, leader = received.vote, received.vote.leader
+        same = {id_ for id_, other in votes.items() if other.supports(vote)}
+        if votes is self._votes and self.vote == vote:
             same.add(self._my_id)
         if not self._membership.has_quorum(same):
             return False
         if leader == self._my_id:
             return round_ == self.round  # votes of other rounds predate this member's restart
-        says = votes.get(leader)
-        return says is not None and says.state is ServerState.LEADING
+        leaders_vote = votes.get(leader)
+        return leaders_vote is not None and leaders_vote.state is ServerState.LEADING
 
     def _notify_all(self, now_ms: int) -> None:
         self._agreed_ms = None

@@ -129,14 +129,14 @@ class Learner:
         Raises `RemoteProtocolError` or `RejectedError` if this member must stop following.
         """
         self._heard_ms = now_ms
-        left = deque(received)
-        while left and self.phase in _UNTIL_NEWLEADER:
+        pending = deque(received)
+        while pending and self.phase in _UNTIL_NEWLEADER:
             if self.phase is Phase.DISCOVERY:
-                self._accept_epoch(left.popleft())
+                self._accept_epoch(pending.popleft())
             else:
-                self._receive_history(left.popleft())
-        if left:
-            self._receive_broadcast(left)
+                self._receive_history(pending.popleft())
+        if pending:
+            self._receive_broadcast(pending)
 
     def _accept_epoch(self, packet: Packet) -> None:
         if packet.type != packets.LEADERINFO:

@@ -262,19 +262,19 @@ def reconfigure(
         raise BadVersionError
     try:
         if request.new_members is not None:
-            found = parse_configuration(request.new_members.replace(",", "\n"))
-            found = Configuration(found.members, zxid, found.groups, found.weights)
+            new = parse_configuration(request.new_members.replace(",", "\n"))
+            new = Configuration(new.members, zxid, new.groups, new.weights)
         elif current.groups:
             raise ValueError("an ensemble with groups does not support incremental reconfig")
         else:
-            found = Configuration(_changed(dict(current.members), request.joining or "", request.leaving or ""), zxid)
+            new = Configuration(_changed(dict(current.members), request.joining or "", request.leaving or ""), zxid)
     except (ValueError, RemoteProtocolError) as error:
         raise BadArgumentsError(message=str(error)) from None
-    if len(found.voters) < voters_min:
+    if len(new.voters) < voters_min:
         raise BadArgumentsError(message=f"the ensemble would have fewer than {voters_min} voters")
-    if not found.has_quorum(synced):
+    if not new.has_quorum(synced):
         raise NewConfigNoQuorumError
-    return found
+    return new
 
 
 def _changed(members: dict[int, Member], joining: str, leaving: str) -> dict[int, Member]:

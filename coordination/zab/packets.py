@@ -188,7 +188,7 @@ class PacketReader:
 
     def __init__(self, data_bytes_max: int = DATA_BYTES_MAX) -> None:
         self._data_bytes_max = data_bytes_max
-        self._kept = bytearray()
+        self._buffer = bytearray()
         self._needed = 0
         self._snapshot: SnapshotScanner | None = None
         self._snapshot_zxid = 0
@@ -200,12 +200,12 @@ class PacketReader:
         """Buffer `data` and return all complete packets. Raises `RemoteProtocolError` on malformed input."""
         if self._snapshot is not None:
             return self._receive_snapshot(self._snapshot, data)
-        if self._kept:
-            self._kept += data
-            if len(self._kept) < self._needed:
+        if self._buffer:
+            self._buffer += data
+            if len(self._buffer) < self._needed:
                 return []
-            data = bytes(self._kept)
-            self._kept.clear()
+            data = bytes(self._buffer)
+            self._buffer.clear()
         packets: list[Packet] = []
         pos, size = 0, len(data)
         add, head, head_bytes, limit = packets.append, _HEAD.unpack_from, _HEAD.size, self._data_bytes_max
@@ -230,11 +230,11 @@ class PacketReader:
                 body += len(self._encoded_authinfo)
                 authinfo = self._authinfo
             else:
-                found = _decode_authinfo(data, body)
-                if found is None:
+                decoded = _decode_authinfo(data, body)
+                if decoded is None:
                     needed = size - pos + 1
                     break
-                authinfo, end = found
+                authinfo, end = decoded
                 self._authinfo, self._encoded_authinfo = authinfo, data[body:end]
                 body = end
             pos = body
@@ -243,7 +243,7 @@ class PacketReader:
                 return packets + self._receive_snapshot(self._snapshot, data[pos:])
             add(tuple.__new__(Packet, (type_, zxid, value, authinfo)))  # faster than the constructor
         if pos < size:
-            self._kept += data[pos:]
+            self._buffer += data[pos:]
             self._needed = needed or _BARE.size
         return packets
 

@@ -88,7 +88,7 @@ class QuorumPeer:
         self._connect_at_ms: int | None = None
         self._readers: dict[int, PacketReader] = {}
         """The packet reader of each quorum connection."""
-        self._early: dict[int, list[bytes]] = {}
+        self._early_data: dict[int, list[bytes]] = {}
         """Data from learners that connected before this member knew that it had won the election, by connection."""
 
     # --- state
@@ -160,7 +160,7 @@ class QuorumPeer:
                 self.now_ms,
                 reconfig_enabled=self._reconfig_enabled,
             )
-            early, self._early = self._early, {}
+            early, self._early_data = self._early_data, {}
             for connection, received in early.items():
                 self.leader.connected(connection, self.now_ms)
                 for data in received:
@@ -172,9 +172,9 @@ class QuorumPeer:
             self.output.connect = decided.leader
 
     def _close_early(self) -> None:
-        for connection in self._early:
+        for connection in self._early_data:
             self._close(connection)
-        self._early.clear()
+        self._early_data.clear()
 
     def _close(self, connection: int) -> None:
         self.output.close.append(connection)
@@ -207,27 +207,27 @@ class QuorumPeer:
 
     # --- the election port
 
-    def notified(self, sender: int, heard: Notification) -> None:
+    def notified(self, sender: int, notification: Notification) -> None:
         """Handle an election notification from another member."""
-        if self._reconfig_enabled and self.state is ServerState.LOOKING and heard.config:
-            self._adopt(heard.config)
+        if self._reconfig_enabled and self.state is ServerState.LOOKING and notification.config:
+            self._adopt(notification.config)
         if self.state is ServerState.LOOKING and sender in self.membership.voters:
             if self._electing:
-                self.election.receive(sender, heard, self.now_ms)
+                self.election.receive(sender, notification, self.now_ms)
                 self._follow_decision()
-        elif heard.state is ServerState.LOOKING:
+        elif notification.state is ServerState.LOOKING:
             self.output.notify.append((sender, self._outcome()))
 
     def _adopt(self, text: str) -> None:
         """Adopt another member's configuration if it is newer, which means that this member missed a reconfig."""
         if text == str(self.configuration):
             return
-        found = parse_configuration(text)
-        if found.version > self.configuration.version:
-            self.membership.committed = found
-            if self.membership.newest.version <= found.version:
+        received = parse_configuration(text)
+        if received.version > self.configuration.version:
+            self.membership.committed = received
+            if self.membership.newest.version <= received.version:
                 self.membership.proposed = None
-            self.output.deliver.append(ConfigurationChanged(found))
+            self.output.deliver.append(ConfigurationChanged(received))
             self.start()
 
     def _outcome(self) -> Notification:
@@ -296,17 +296,17 @@ class QuorumPeer:
             self.leader.connected(connection, self.now_ms)
         elif self.state is ServerState.LOOKING:
             self._readers[connection] = PacketReader(self._packet_bytes_max)
-            self._early[connection] = []
+            self._early_data[connection] = []
         else:
             self.output.close.append(connection)
 
     def disconnected(self, connection: int) -> None:
         """Handle the loss of a quorum connection."""
         self._readers.pop(connection, None)
-        self._early.pop(connection, None)
+        self._early_data.pop(connection, None)
         if self.leader is not None:
             self.leader.disconnected(connection)
-            self._end_ended_role()
+            self._check_role_ended()
         elif self.learner is not None and self.learner.connection == connection:
             self.end_role("the connection to the leader has ended")
 
@@ -315,8 +315,8 @@ class QuorumPeer:
         reader = self._readers.get(connection)
         if reader is None:
             return
-        if connection in self._early:
-            self._early[connection].append(data)
+        if connection in self._early_data:
+            self._early_data[connection].append(data)
             return
         try:
             received = reader.receive_data(data)
@@ -333,9 +333,9 @@ class QuorumPeer:
                 if isinstance(error, SnapshotNeededError):
                     self._snapshot_epoch = error.epoch
                 self.end_role(str(error))
-        self._end_ended_role()
+        self._check_role_ended()
 
-    def _end_ended_role(self) -> None:
+    def _check_role_ended(self) -> None:
         role = self.leader or self.learner
         if role is not None and role.ended is not None:
             self.end_role(role.ended)
@@ -354,7 +354,7 @@ class QuorumPeer:
             self._follow_decision()
         if role := self.leader or self.learner:
             role.tick(self.now_ms)
-            self._end_ended_role()
+            self._check_role_ended()
         if self._start_at_ms is not None and self.now_ms >= self._start_at_ms:
             self._start_at_ms = None
             self.start()
