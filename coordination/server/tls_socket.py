@@ -1,11 +1,11 @@
-"""A non-blocking TLS socket, for the server's side and for connections to other members.
+"""Non-blocking TLS sockets for the client port and for connections between members, and certificate reloading.
 
-ZooKeeper counterpart: ZKTrustManager and the SSL handler of NettyServerCnxnFactory.
+* A client certificate is reported only after the handshake has verified it against the trust store. Hostname
+  verification compares the client's address with the addresses in the certificate, and never uses DNS (CVE-2026-24281).
+* `receive` returns every byte that can be decrypted, because the poller sees only the socket and would miss bytes that
+  remain buffered in the TLS layer.
 
-(1) A client certificate is reported only after the handshake has verified it against the trust store. A hostname check
-    compares the client's address with the addresses in the certificate. It never asks DNS (CVE-2026-24281).
-(2) `receive` returns every byte that can be decrypted. A poller sees the socket only, so bytes that stayed behind in
-    the TLS object would not be noticed.
+ZooKeeper counterparts: ZKTrustManager and the SSL handler of NettyServerCnxnFactory.
 """
 
 import os
@@ -24,13 +24,15 @@ from coordination.zab.quorum_peer import QuorumPeer
 
 RECEIVE_BYTES = 65536
 SEND_BYTES = 1 << 18
-"""At most this many bytes are encrypted at a time. It limits the memory for a client that reads slowly."""
+"""The maximum number of bytes encrypted at a time. This bounds the memory used for a slow reader."""
 HANDSHAKE = b"\x16"
-"""The first byte of a TLS client: the type of a handshake record. No valid ConnectRequest and no four letter word
-begins with it."""
+"""The first byte that a TLS client sends: the record type "handshake".
+
+No valid ConnectRequest or four letter word starts with this byte.
+"""
 
 _TRUST_ALERTS = ("UNKNOWN_CA", "BAD_CERTIFICATE", "CERTIFICATE_UNKNOWN", "CERTIFICATE_EXPIRED")
-# OpenSSL's short reasons, explained with the names of the settings.
+# Explanations of OpenSSL's reason codes, in terms of the server's settings.
 _EXPLANATIONS = {
     "UNSUPPORTED_PROTOCOL": "the client offers no version of TLS that ssl.enabledProtocols has",
     "NO_SHARED_CIPHER": "the client offers no cipher suite that the server has (ssl.ciphersuites)",
@@ -43,19 +45,19 @@ _EXPLANATIONS = {
 
 
 def failure_reason(error: OSError) -> str:
-    """The reason of a failed `receive`, for the log: an explanation, then OpenSSL's own words."""
+    """Describe a TLS error for the log: an explanation, if there is one, followed by OpenSSL's message."""
     explanation = _EXPLANATIONS.get(getattr(error, "reason", None) or "")
     return f"{explanation}: {error}" if explanation else str(error)
 
 
 class ReloadedContext:
-    """An `SSLContext` that is created again when the files of its certificates change, for the next connection.
+    """Provides an `SSLContext` for new connections, and recreates it whenever its certificate files change.
 
-    Files that cannot be used leave the old certificates in place, and the log says why.
+    If the new files are unusable, the error is logged and the previous context stays in use.
     """
 
     def __init__(self, files: Sequence[Path], create: Callable[[], ssl.SSLContext], server_log: ServerLog) -> None:
-        """Raises the `TlsError` of `create`."""
+        """Build the first context with `create`, which may raise `TlsError`, and watch `files` for changes."""
         self._files = files
         self._create = create
         self._server_log = server_log
@@ -74,7 +76,7 @@ class ReloadedContext:
         return self._context
 
     def _file_versions(self) -> list[tuple[int, int, int] | None]:
-        """Modification time, size and inode of each file; None for a file that is missing."""
+        """Return the modification time, size and inode of each file, or None for a missing file."""
         found: list[tuple[int, int, int] | None] = []
         for file in self._files:
             try:
@@ -99,9 +101,10 @@ class TlsSocket:
         client_hosts: Collection[str] = (),
         server_host: str | None = None,
     ) -> None:
-        """`client_hosts`: the client's certificate must contain one of these addresses and names; none: any will do.
-        `server_host`: the host that this side has connected to, and begins the handshake with; None: this side has
-        accepted the connection.
+        """Wrap a connected socket.
+
+        For an outgoing connection, `server_host` is the remote host, and the handshake starts here. For an accepted
+        connection it is None, and the client's certificate must name one of `client_hosts`, unless that is empty.
         """
         self._sock = sock
         self._tls = TlsConnection(context, server_host)
@@ -111,17 +114,17 @@ class TlsSocket:
         self.established = False
         self.certificate: bytes | None = None
         if not accepted:
-            self._shake_hands()  # its first message leaves with the first `send`
+            self._shake_hands()  # the ClientHello goes out with the first `send`
 
     @property
     def pending(self) -> bool:
-        """Whether there are encrypted bytes that the socket has not taken yet."""
+        """True if there are encrypted bytes that the socket has not accepted yet."""
         return self._tls.has_unsent
 
     def receive(self) -> bytes | None:
-        """Return decrypted bytes: b"" at the end of the stream, None if only TLS's own records came.
+        """Return the decrypted bytes, b"" at the end of the stream, or None if no application data has arrived.
 
-        Raises `OSError`; `ssl.SSLError` if the handshake fails or the client violates TLS.
+        Raises `ssl.SSLError` if the handshake fails or the peer violates TLS, and `OSError` for a socket error.
         """
         try:
             data = self._sock.recv(RECEIVE_BYTES)
@@ -139,7 +142,7 @@ class TlsSocket:
                 return None
             return self._tls.decrypt()
         finally:
-            self.flush()  # this sends the alert, too, that tells the client what went wrong
+            self.flush()  # after an error, this also sends the TLS alert to the peer
 
     def _shake_hands(self) -> bool:
         if not self._tls.shake_hands():
@@ -151,7 +154,10 @@ class TlsSocket:
         return True
 
     def send(self, data: bytes) -> int:
-        """Encrypt and send; return how many of these bytes were taken, 0 while the socket is full."""
+        """Encrypt and send `data`.
+
+        Return the number of bytes consumed: 0 during the handshake or if the socket is full.
+        """
         if not self.flush() or not self.established or not data:
             return 0
         taken = self._tls.encrypt(memoryview(data)[:SEND_BYTES])
@@ -159,7 +165,7 @@ class TlsSocket:
         return taken
 
     def flush(self) -> bool:
-        """Send what is encrypted already; return whether nothing is left."""
+        """Send the pending encrypted bytes. Return True if all of them were sent."""
         try:
             self._tls.flush(self._sock.send)
         except BlockingIOError:
@@ -167,7 +173,7 @@ class TlsSocket:
         return True
 
     def send_close_notify(self) -> None:
-        """End the TLS connection, without waiting for the client's close_notify."""
+        """Send close_notify to end the TLS connection, without waiting for the peer's reply."""
         if not self.established:
             return
         try:
@@ -181,7 +187,7 @@ class TlsSocket:
 
 
 def _check_hosts(certificate: Mapping[str, object], hosts: Collection[str]) -> None:
-    """Raise `ssl.SSLError` unless the certificate contains one of these addresses and names."""
+    """Raise `ssl.SSLError` unless the certificate's subjectAltName matches one of `hosts`."""
     entries = certificate.get("subjectAltName", ())
     assert isinstance(entries, tuple)
     named = {_comparable(value) for kind, value in entries if kind in ("IP Address", "DNS")}
@@ -195,14 +201,14 @@ def _check_hosts(certificate: Mapping[str, object], hosts: Collection[str]) -> N
 
 
 def _comparable(host: str) -> object:
-    """An IP address in one form, however it is written; a name in lower case."""
+    """Normalise a host for comparison: parse an IP address, or convert a name to lower case."""
     return acl.parse_address(acl.java_text(host.lower())) or host.lower()
 
 
 def load_member_certificates(
     certificates: tls.TlsSettings, server_log: ServerLog
 ) -> tuple[ReloadedContext, ReloadedContext]:
-    """The contexts for connections that other members open, and for those that this one opens. Raises `ConfigError`."""
+    """Return the TLS contexts for incoming and for outgoing member connections. Raises `ConfigError`."""
     try:
         return (
             ReloadedContext(certificates.files, lambda: tls.server_context(certificates), server_log),
@@ -213,26 +219,29 @@ def load_member_certificates(
 
 
 class MemberTls:
-    """TLS between members: `sslQuorum`, `portUnification` and the settings `ssl.quorum.*`.
+    """TLS between ensemble members, as configured by `sslQuorum`, `portUnification` and `ssl.quorum.*`.
+
+    Both sides present a certificate. A member's certificate must name either its IP address or its host as written in a
+    `server.N` line. DNS is not used.
 
     ZooKeeper counterparts: QuorumX509Util and UnifiedServerSocket.
-
-    Both sides show a certificate. That of a member must name its host, as a line `server.N` has it, or its address. DNS
-    is not asked.
     """
 
     def __init__(self, settings: MemberTlsSettings, peer: QuorumPeer, server_log: ServerLog) -> None:
-        """Raises `ConfigError`."""
+        """Load the members' certificates. Raises `ConfigError` if they are unusable."""
         self._settings = settings
         self._peer = peer
         self._accepting, self._connecting = load_member_certificates(settings.certificates, server_log)
 
     def connected(self, sock: socket.socket, host: str) -> TlsSocket | None:
-        """TLS on a connection that was opened to this host; None: members do not encrypt yet."""
+        """Start TLS on an outgoing connection to `host`. Return None if sslQuorum is off."""
         return TlsSocket(sock, self._connecting.current(), server_host=host) if self._settings.encrypts else None
 
     def accepted(self, sock: socket.socket) -> TlsSocket | None:
-        """TLS on a connection that has its first bytes; None: it is a plain one, and may be."""
+        """Start TLS on an accepted connection whose first bytes have arrived.
+
+        Returns None if the peer does not use TLS and portUnification allows that.
+        """
         if self._settings.accepts_plain and sock.recv(1, socket.MSG_PEEK) != HANDSHAKE:
             return None
         hosts: list[str] = []

@@ -64,7 +64,7 @@ class Change(NamedTuple):
     """A change to a znode, which may trigger watches."""
 
     type: int
-    """EVENT_CREATED, EVENT_DELETED or EVENT_DATA_CHANGED."""
+    """The kind of change: EVENT_CREATED, EVENT_DELETED or EVENT_DATA_CHANGED."""
     path: str
     acl: tuple[Acl, ...]
     parent_acl: tuple[Acl, ...]
