@@ -98,11 +98,14 @@ def parse_network(text: str) -> tuple[bytes, int] | None:
 @lru_cache(maxsize=1024)
 def in_network(address: str, network: str) -> bool:
     """Return whether `address` is in `network`. The result is False if either is malformed or their families differ."""
-    wanted, have = parse_network(network), parse_address(address)
-    if wanted is None or have is None or len(have) != len(wanted[0]):
+    parsed_network, host = parse_network(network), parse_address(address)
+    if parsed_network is None or host is None:
         return False
-    shift = len(have) * 8 - wanted[1]
-    return int.from_bytes(have, "big") >> shift == int.from_bytes(wanted[0], "big") >> shift
+    base, prefix_bits = parsed_network
+    if len(host) != len(base):
+        return False
+    host_bits = len(host) * 8 - prefix_bits
+    return int.from_bytes(host, "big") >> host_bits == int.from_bytes(base, "big") >> host_bits
 
 
 def java_text(address: str) -> str:
@@ -297,10 +300,13 @@ class AccessControl:
                 continue
             if scheme == "world" and expression == "anyone":
                 return True
-            ids, judge = mine.get(scheme), self._schemes.get(scheme)
-            if ids is None or judge is None:
+            ids, provider = mine.get(scheme), self._schemes.get(scheme)
+            if ids is None or provider is None:
                 continue
-            if expression in ids if judge.literal else any(judge.matches(id_, expression) for id_ in ids):
+            if provider.literal:
+                if expression in ids:
+                    return True
+            elif any(provider.matches(id_, expression) for id_ in ids):
                 return True
         return False
 
@@ -336,8 +342,8 @@ class AccessControl:
                     raise InvalidACLError(path)
                 out.extend(mine)
             else:
-                judge = self._schemes.get(entry.scheme)
-                if judge is None or not judge.is_valid(entry.id):
+                provider = self._schemes.get(entry.scheme)
+                if provider is None or not provider.is_valid(entry.id):
                     raise InvalidACLError(path)
                 out.append(entry)
         stored = tuple(out)
@@ -355,8 +361,8 @@ class AccessControl:
         """Return the (scheme, user name) pairs for a whoAmI reply, without digest hashes (source: AuthUtil)."""
         out = []
         for scheme, id_ in identities:
-            judge = self._schemes.get(scheme)
-            out.append((scheme, "" if judge is None else judge.user_name(id_)))
+            provider = self._schemes.get(scheme)
+            out.append((scheme, "" if provider is None else provider.user_name(id_)))
         return out
 
     def _is_someone(self, identity: Identity) -> bool:

@@ -141,6 +141,5 @@ def _element(der: bytes, pos: int, end: int) -> tuple[int, int, int]:
 
 def _elements(der: bytes, pos: int, end: int) -> Iterator[tuple[int, int, int]]:
     while pos < end:
-        found = _element(der, pos, end)
-        yield found
-        pos = found[2]
+        tag, start, pos = _element(der, pos, end)
+        yield tag, start, pos

@@ -95,13 +95,17 @@ async def connect(
         if scheme == "sasl":  # kazoo's way of passing SASL credentials
             user, _, password = credential.partition(":")
             sasl = user, password
+    login = None
+    if sasl:
+        user, secret = sasl
+        login = user, secret if isinstance(secret, Secret) else Secret(secret.encode())
     new_session = partial(
         KazooSession,
         hosts,
         auth=[pair for pair in auth if pair[0] != "sasl"],
         read_only=read_only,
         tls=tls,
-        sasl=sasl and (sasl[0], sasl[1] if isinstance(sasl[1], Secret) else Secret(sasl[1].encode())),
+        sasl=login,
         jute_maxbuffer=jute_maxbuffer,
     )
     client = Client(hosts, new_session, session_timeout_ms, connect_timeout_ms, close_timeout_ms)

@@ -119,7 +119,9 @@ Result = str | Stat | bool
 
 
 def create_flags(ephemeral: bool, sequence: bool) -> int:
-    return opcodes.EPHEMERAL * ephemeral + opcodes.PERSISTENT_SEQUENTIAL * sequence
+    if ephemeral:
+        return opcodes.EPHEMERAL_SEQUENTIAL if sequence else opcodes.EPHEMERAL
+    return opcodes.PERSISTENT_SEQUENTIAL if sequence else opcodes.PERSISTENT
 
 
 def kazoo_acl(acl: Sequence[Acl] | None) -> list[Any]:

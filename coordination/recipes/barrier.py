@@ -13,7 +13,7 @@ from coordination.errors import NodeExistsError, NoNodeError
 from coordination.recipes.base import Block, OwnZnode, children_of, in_each_session, in_order, sequence_of
 
 MEMBER, READY = "member-", "ready-"
-READY_NAME = re.compile(rf"{READY}(\d+)-(\d+)")
+READY_NAME = re.compile(rf"{READY}(?P<first>\d+)-(?P<last>\d+)")
 
 
 class Barrier(Block):
@@ -75,8 +75,8 @@ def round_of(names: Iterable[str], mine: str) -> tuple[int, int] | None:
     number = sequence_of(mine)
     for name in names:
         ready = READY_NAME.fullmatch(name)
-        if ready and number is not None and int(ready[1]) <= number <= int(ready[2]):
-            return int(ready[1]), int(ready[2])
+        if ready and number is not None and int(ready["first"]) <= number <= int(ready["last"]):
+            return int(ready["first"]), int(ready["last"])
     return None
 
 
@@ -84,7 +84,7 @@ def ended_rounds(names: Iterable[str]) -> list[str]:
     """Return the names of the `ready` znodes whose rounds have no members left."""
     rounds = {round_of(names, name) for name in names if name.startswith(MEMBER)}
     found = [ready for name in names if (ready := READY_NAME.fullmatch(name))]
-    return [ready[0] for ready in found if (int(ready[1]), int(ready[2])) not in rounds]
+    return [ready.string for ready in found if (int(ready["first"]), int(ready["last"])) not in rounds]
 
 
 def full_round(names: list[str], size: int) -> str | None:

@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import NamedTuple, Self, TypeVar
 
 import trio
 
@@ -31,13 +31,18 @@ from coordination.exception_groups import first_leaf, leaves
 T = TypeVar("T")
 
 
+class _Entered(NamedTuple):
+    task: trio.lowlevel.Task
+    manager: AbstractAsyncContextManager[None]
+
+
 class Block(ABC):
     """A base class for async context managers that are written as one generator method, `_run`.
 
     If several tasks enter the same object concurrently, each gets its own generator.
     """
 
-    _running: tuple[tuple[trio.lowlevel.Task, AbstractAsyncContextManager[None]], ...] = ()
+    _running: tuple[_Entered, ...] = ()
 
     @abstractmethod
     def _run(self) -> AbstractAsyncContextManager[None]: ...
@@ -46,15 +51,15 @@ class Block(ABC):
         running = self._run()
         await running.__aenter__()
         # Register only after entering: if several tasks enter a lock at once, only one of them holds it.
-        self._running = (*self._running, (trio.lowlevel.current_task(), running))
+        self._running = (*self._running, _Entered(trio.lowlevel.current_task(), running))
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        mine = [entry for entry in self._running if entry[0] is trio.lowlevel.current_task()] or self._running
+        mine = [entry for entry in self._running if entry.task is trio.lowlevel.current_task()] or self._running
         self._running = tuple(entry for entry in self._running if entry is not mine[-1])
-        return await mine[-1][1].__aexit__(kind, error, traceback)
+        return await mine[-1].manager.__aexit__(kind, error, traceback)
 
 
 async def in_each_session(zk: Client, work: Callable[[], Awaitable[T]]) -> T:

@@ -30,11 +30,12 @@ from coordination.storage.log_file import (
     was_whole,
     zxid_missing,
 )
-from coordination.storage.snapshot import OPEN_ACL_ID, Snapshot, snapshot_files
+from coordination.storage.snapshot import OPEN_ACL_ID, PersistedStat, Snapshot, snapshot_files
 from coordination.storage.txn_log import VERSION_DIRECTORY
 from coordination.tree import txn
 from coordination.tree.data_tree import DataTree
 from coordination.tree.tree_digest import DIGEST_VERSION, TreeDigest, ZxidDigest, digest_stat, znode_digest
+from coordination.wire.records import Stat
 
 CLEAN, TORN, DAMAGED = "clean", "torn", "damaged"
 
@@ -197,7 +198,9 @@ def scan_log(path: Path) -> LogReport:
             report.txns += 1
             report.last_zxid = zxid
             try:
-                report.digests += txn.decode_entry(payload)[2] is not None
+                _, _, digest = txn.decode_entry(payload)
+                if digest is not None:
+                    report.digests += 1
             except RemoteProtocolError as error:
                 report.undecodable.append(f"zxid 0x{zxid:x}: {error}")
         _judge_end(report, buffer, end[0])
@@ -208,13 +211,19 @@ def _judge_end(report: LogReport, buffer: Buffer, end: End) -> None:
     used = len(buffer)
     next_good = find_record(buffer, end.offset, used, end.last_zxid)
     if next_good is not None:
-        report.end, report.resumes_zxid = DAMAGED, next_good[1]
+        report.end = DAMAGED
+        _, report.resumes_zxid = next_good
         report.fault = end.fault or "zeros end the log, but records follow them"
     elif was_whole(buffer, end.offset, used):
         report.end, report.fault = DAMAGED, f"{end.fault}, although it was written completely"
     elif end.fault or used > end.offset:
         report.end = TORN
         report.fault = end.fault or "there is data after the zeros that end the log"
+
+
+def named_stat(stat: PersistedStat) -> Stat:
+    """Convert a snapshot's stat tuple to a Stat. The data length and child count are not stored, and are set to 0."""
+    return Stat(*stat[:-1], data_length=0, num_children=0, pzxid=stat[-1])
 
 
 def scan_snapshot(path: Path) -> SnapshotReport:
@@ -231,10 +240,12 @@ def scan_snapshot(path: Path) -> SnapshotReport:
             for node, data, acl_id, stat in snapshot.nodes():
                 report.znodes += 1
                 counted += znode_digest(node, data, digest_stat(stat))
-                report.newest_zxid = max(report.newest_zxid, stat[1], stat[8])
+                named = named_stat(stat)
+                report.newest_zxid = max(report.newest_zxid, named.mzxid, named.pzxid)
                 if node != "/" and (node.rpartition("/")[0] or "/") not in known:
                     report.fault = f"{node} has no parent"
-                report.acls_elsewhere += acl_id != OPEN_ACL_ID and acl_id not in snapshot.acls
+                if acl_id != OPEN_ACL_ID and acl_id not in snapshot.acls:
+                    report.acls_elsewhere += 1
                 known.add(node)
             if snapshot.digest is not None and snapshot.digest[0]:
                 report.digest = ZxidDigest(*snapshot.digest)
@@ -276,7 +287,8 @@ def gaps(reports: list[LogReport]) -> list[tuple[LogReport, LogReport, int]]:
     found = []
     held = [report for report in reports if report.txns]
     for before, after in pairwise(held):
-        if after.first_zxid < before.last_zxid + (not after.repeats):
+        lowest_allowed = before.last_zxid if after.repeats else before.last_zxid + 1
+        if after.first_zxid < lowest_allowed:
             found.append((before, after, -1))
         elif before.last_zxid >> 32 == after.first_zxid >> 32 and after.first_zxid > before.last_zxid + 1:
             found.append((before, after, after.first_zxid - before.last_zxid - 1))
@@ -338,7 +350,8 @@ def check_digests(place: Path, reports: list[LogReport]) -> DigestCheck | None:
                 digest.before_replay(header, body)
                 tree.apply(header, body, [])
                 digest.after_replay(zxid, logged)
-                compared += logged is not None and logged.version == DIGEST_VERSION
+                if logged is not None and logged.version == DIGEST_VERSION:
+                    compared += 1
         wrong = digest.first_mismatch
         return DigestCheck(path, compared, digest.mismatches, wrong.zxid if wrong else 0) if compared else None
     return None

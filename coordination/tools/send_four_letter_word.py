@@ -8,6 +8,7 @@ import re
 import socket
 import ssl
 import sys
+from typing import NamedTuple
 
 from coordination import connect_string
 from coordination.errors import LocalProtocolError
@@ -41,6 +42,12 @@ _EPILOG = (
     + "".join(f"  {word}  {what}\n" for word, what in WORDS.items())
     + "\nexit codes: 0 success, 2 usage error, 4 word not whitelisted, 5 server unreachable, 6 server not serving"
 )
+
+
+class _Failure(NamedTuple):
+    message: str
+    hint: str
+    exit_code: int
 
 
 def ask(address: tuple[str, int], word: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> str:
@@ -108,21 +115,23 @@ def run(argv: list[str]) -> int:
         server = f"{host}:{port}"
         try:
             answer = ask((host, port), word, timeout_s, tls)
-            complaint = _complaint(word, answer)
+            failure = _failure_in(word, answer)
         except (OSError, UnicodeError) as error:
             answer = ""
-            complaint = (f"{server} does not answer: {_reason(error)}", "is it up? coordination serve", Exit.NO_ANSWER)
-        worst = worst or (complaint[2] if complaint else Exit.OK)
+            failure = _Failure(
+                f"{server} does not answer: {_reason(error)}", "is it up? coordination serve", Exit.NO_ANSWER
+            )
+        worst = worst or (failure.exit_code if failure else Exit.OK)
         if as_json:
             answers.append({"server": server, "word": word, "answer": answer, "fields": fields(word, answer)})
-            if complaint:
-                answers[-1]["error"] = dict(zip(("message", "hint", "exit_code"), complaint, strict=True))
+            if failure:
+                answers[-1]["error"] = failure._asdict()
         elif answer:
             if len(where.addresses) > 1:
                 print(f"== {server}")
             sys.stdout.write(answer if answer.endswith("\n") else answer + "\n")
-        if complaint:
-            fail(*complaint)
+        if failure:
+            fail(*failure)
     if as_json:
         print(json.dumps(answers if len(answers) > 1 else answers[0]))
     return worst
@@ -134,25 +143,25 @@ def _reason(error: OSError | UnicodeError) -> str:
     return "no answer in time" if isinstance(error, TimeoutError) else (error.strerror or str(error)).lower()
 
 
-def _complaint(word: str, answer: str) -> tuple[str, str, int] | None:
-    """Return (message, hint, exit code) if the reply indicates an error, or else None."""
+def _failure_in(word: str, answer: str) -> _Failure | None:
+    """Return the failure that a reply indicates, or None if it is a normal reply."""
     if _REJECTED in answer:
-        return (
+        return _Failure(
             "the word is not in the server's whitelist",
             "4lw.commands.whitelist=* in zoo.cfg, or coordination serve --4lw all",
             Exit.REJECTED,
         )
     if not answer and word not in WORDS:
         # A server reads an unknown word as an invalid frame length, and closes the connection.
-        return "the server does not know the word", f"one of {' '.join(WORDS)}", Exit.REJECTED
+        return _Failure("the server does not know the word", f"one of {' '.join(WORDS)}", Exit.REJECTED)
     if not answer:
-        return (
+        return _Failure(
             "the server closed the connection without an answer",
             "has it reached maxClientCnxns, or is this its TLS port? --tls-ca PEM",
             Exit.DAMAGED,
         )
     if _NOT_SERVING in answer or (word == "ruok" and answer.strip() != "imok"):
-        return (
+        return _Failure(
             "the server is not serving requests",
             "does its ensemble have a quorum? coordination 4lw srvr on each member",
             Exit.DAMAGED,

@@ -11,22 +11,22 @@ import json
 from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from coordination.durable_file import replace_file
 from coordination.paths import is_under
 from coordination.storage.errors import StorageError
-from coordination.storage.snapshot import OPEN_ACL_ID, AclEntry, PersistedStat, Snapshot, SnapshotNode
+from coordination.storage.snapshot import OPEN_ACL_ID, AclEntry, Snapshot
 from coordination.tools import log_scan
 from coordination.tools.commands import Exit, Parser, fail, run_on_files
 from coordination.tools.log_scan import SnapshotReport
 from coordination.tools.shell import zkcli_texts
 from coordination.tools.txn_text import Show, acl_text, masked
+from coordination.tree import znode
 from coordination.tree.tree_digest import ZxidDigest
 from coordination.wire.opcodes import PERM_ALL
 from coordination.wire.records import Acl, Stat
 
-_CONTAINER = -(1 << 63)
-_TTL_MASK = 0xFF << 56
 _EPILOG = """\
 commands:
   dump FILE|DATADIR        print every znode with its Stat, ACL and data size
@@ -76,24 +76,29 @@ def _acl_of(snapshot: Snapshot, acl_id: int) -> tuple[Acl, ...]:
     return tuple(Acl(*entry) for entry in entries)
 
 
-def _stat_json(stat: PersistedStat) -> dict[str, object]:
-    shown = zkcli_texts.stat_json(Stat(*stat[:8], 0, 0, stat[8]))
+def _stat_json(stat: Stat) -> dict[str, object]:
+    shown = zkcli_texts.stat_json(stat)
     return {name: value for name, value in shown.items() if name not in ("dataLength", "numChildren")}
 
 
 def kind_of(owner: int) -> str:
     """Describe the type of znode that an ephemeralOwner value encodes (source: EphemeralType)."""
-    if owner == 0:
-        return "persistent"
-    if owner == _CONTAINER:
-        return "container"
-    if owner & _TTL_MASK == _TTL_MASK:
-        return f"ttl {owner & 0xFFFFFFFFFF} ms"
-    return "ephemeral"
+    kind = znode.kind_of(owner)
+    if kind == znode.TTL:
+        return f"ttl {znode.ttl_of_owner(owner)} ms"
+    return "persistent" if kind == znode.PLAIN else kind
 
 
-def _nodes(snapshot: Snapshot, under: str | None) -> Iterator[SnapshotNode]:
-    return (node for node in snapshot.nodes() if under is None or is_under(node[0], under))
+class _Node(NamedTuple):
+    data: bytes | None
+    acl: tuple[Acl, ...]
+    stat: Stat
+
+
+def _nodes(snapshot: Snapshot, under: str | None) -> Iterator[tuple[str, _Node]]:
+    for path, data, acl_id, stat in snapshot.nodes():
+        if under is None or is_under(path, under):
+            yield path, _Node(data, _acl_of(snapshot, acl_id), log_scan.named_stat(stat))
 
 
 # --- dump
@@ -106,13 +111,13 @@ def _dump(options: Namespace) -> int:
         owners: dict[int, int] = {}
         if not options.json:
             print(f"# {snapshot.path}")
-        for path, data, acl_id, stat in _nodes(snapshot, options.path):
-            newest = max(newest, stat[1], stat[8])
-            owners[stat[7]] = owners.get(stat[7], 0) + 1
-            acl = masked(_acl_of(snapshot, acl_id), show)
+        for path, (data, acl, stat) in _nodes(snapshot, options.path):
+            newest = max(newest, stat.mzxid, stat.pzxid)
+            owners[stat.ephemeral_owner] = owners.get(stat.ephemeral_owner, 0) + 1
+            acl = masked(acl, show)
             if options.json:
                 value = zkcli_texts.data_json(data) if options.data else {"dataLength": len(data or b"")}
-                kind = {"kind": kind_of(stat[7]), "acl": zkcli_texts.acl_json(acl)}
+                kind = {"kind": kind_of(stat.ephemeral_owner), "acl": zkcli_texts.acl_json(acl)}
                 print(json.dumps({"path": path, **value, **kind, "stat": _stat_json(stat)}))
             else:
                 print(_node_text(path, data, acl, stat, show))
@@ -128,10 +133,10 @@ def _dump(options: Namespace) -> int:
     return Exit.OK
 
 
-def _node_text(path: str, data: bytes | None, acl: tuple[Acl, ...], stat: PersistedStat, show: Show) -> str:
-    owner, pzxid = stat[7:]
+def _node_text(path: str, data: bytes | None, acl: tuple[Acl, ...], stat: Stat, show: Show) -> str:
+    owner = stat.ephemeral_owner
     lines = [
-        *zkcli_texts.stat_lines(Stat(*stat[:8], 0, 0, pzxid)).splitlines()[:9],
+        *zkcli_texts.stat_lines(stat).splitlines()[:9],
         f"acl = {acl_text(acl, Show(digests=True))}",
     ]
     lines[8] += f" ({kind_of(owner)})" if owner else ""
@@ -184,10 +189,9 @@ def _diff(options: Namespace) -> int:
     with Snapshot(_newest(options.places[0])) as old, Snapshot(_newest(options.places[1])) as new:
         if not options.json:
             print(f"--- {old.path} (zxid 0x{old.zxid:x})\n+++ {new.path} (zxid 0x{new.zxid:x})")
-        before = {path: (data, _acl_of(old, acl_id), stat) for path, data, acl_id, stat in _nodes(old, options.path)}
-        for path, data, acl_id, stat in _nodes(new, options.path):
+        before = dict(_nodes(old, options.path))
+        for path, now in _nodes(new, options.path):
             was = before.pop(path, None)
-            now = (data, _acl_of(new, acl_id), stat)
             if was == now:
                 continue
             differences += 1
@@ -195,24 +199,21 @@ def _diff(options: Namespace) -> int:
         for path in sorted(before):
             differences += 1
             _print_difference(options.json, "-", path, {})
-        gone, come = set(old.sessions) - set(new.sessions), set(new.sessions) - set(old.sessions)
+        removed, added = set(old.sessions) - set(new.sessions), set(new.sessions) - set(old.sessions)
     if not options.json:
-        print(f"{differences} znodes differ; {len(come)} sessions added, {len(gone)} removed")
+        print(f"{differences} znodes differ; {len(added)} sessions added, {len(removed)} removed")
     return Exit.DAMAGED if differences else Exit.OK
-
-
-_Node = tuple[bytes | None, tuple[Acl, ...], PersistedStat]
 
 
 def _what_changed(was: _Node | None, now: _Node, show: Show) -> dict[str, object]:
     if was is None:
-        return {"dataLength": len(now[0] or b"")}
+        return {"dataLength": len(now.data or b"")}
     found: dict[str, object] = {}
-    if was[0] != now[0]:
-        found["dataLength"] = [len(was[0] or b""), len(now[0] or b"")]
-    if was[1] != now[1]:
-        found["acl"] = [acl_text(was[1], show), acl_text(now[1], show)]
-    old, new = _stat_json(was[2]), _stat_json(now[2])
+    if was.data != now.data:
+        found["dataLength"] = [len(was.data or b""), len(now.data or b"")]
+    if was.acl != now.acl:
+        found["acl"] = [acl_text(was.acl, show), acl_text(now.acl, show)]
+    old, new = _stat_json(was.stat), _stat_json(now.stat)
     return found | {name: [old[name], new[name]] for name in old if old[name] != new[name]}
 
 

@@ -227,7 +227,8 @@ class Shell:
         if self.print_watches:
             self.out.event(zkcli_texts.event_lines(event), zkcli_texts.event_json(event))
         with self._news:
-            self._events += event.type != -1
+            if event.type != -1:
+                self._events += 1
             self._news.notify_all()
 
     def _stay(self, count: int) -> None:

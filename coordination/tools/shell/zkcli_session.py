@@ -39,8 +39,9 @@ from coordination.wire.records import ConnectRequest, ConnectResponse
 from coordination.wire.replies import WatcherEvent
 from coordination.wire.requests import Auth, CloseSession, Ping, Request, SetWatches
 
-# The (base, maximum) of the exponential backoff after all servers have failed, in seconds.
-_RETRY_S = (0.05, 1.0)
+# The exponential backoff after all servers have failed.
+_BACKOFF_BASE_S = 0.05
+_BACKOFF_MAX_S = 1.0
 _CLOSE_TIMEOUT_S = 3.0
 _CONNECT_TIMEOUT_S = 5.0
 _SILENCE_SHARE = 2 / 3  # disconnect if the server is silent for this fraction of the session timeout
@@ -317,10 +318,11 @@ class Session:
             except SessionExpiredError as error:
                 self._end(State.EXPIRED, "Expired", error)
             except (OSError, BrokenConnectionError, RemoteProtocolError) as error:
-                failures += not self.state.is_connected
+                if not self.state.is_connected:
+                    failures += 1
                 self._disconnected(address, error)
                 if failures and failures % len(servers) == 0:
-                    self._closing.wait(min(_RETRY_S[0] * 2 ** (failures // len(servers)), _RETRY_S[1]))
+                    self._closing.wait(min(_BACKOFF_BASE_S * 2 ** (failures // len(servers)), _BACKOFF_MAX_S))
 
     def _attach(self, sock: socket.socket) -> int:
         """Create or resume the session on `sock`, restore its credentials and watches, and mark it connected.
@@ -418,7 +420,8 @@ class Session:
         if not self.state.is_alive:
             return
         was_connected = self.state.is_connected
-        self._problem = f"{address[0]}:{address[1]}: {reason_of(error)}"
+        host, port = address
+        self._problem = f"{host}:{port}: {reason_of(error)}"
         lost = ConnectionLossError("", f"connection lost ({self._problem}); the operation may have been executed")
         with self._lock:
             self.state = State.CONNECTING
