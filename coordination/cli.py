@@ -10,10 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from coordination.text_files import JAVA, TextFileError, read_text
-from coordination.tools.commands import COMMANDS, duration_ms, port_number
+from coordination.tools.commands import COMMANDS, Exit, duration_ms, port_number
 from coordination.tools.commands import run as run_tool
 
-EXIT_USAGE = 2
 _SERVE_EPILOG = """\
 examples:
   coordination serve --in-memory
@@ -113,10 +112,10 @@ def _serve(options: argparse.Namespace) -> int:
     except (OSError, TextFileError) as error:
         hint = " Check the paths given, and those inside the files." if isinstance(error.__cause__, OSError) else ""
         print(f"Cannot read the settings: {str(error).removesuffix('.')}.{hint}", file=sys.stderr)
-        return EXIT_USAGE
+        return Exit.USAGE
     except ConfigError as error:
         print(f"Cannot use the settings: {error.located(places)}", file=sys.stderr)
-        return EXIT_USAGE
+        return Exit.USAGE
     if options.check:
         print(report)
         return 0
@@ -127,7 +126,7 @@ def _serve(options: argparse.Namespace) -> int:
         server_log = open_server_log(config.log, options.log_level, config.audit, fd=options.log_fd)
     except ConfigError as error:
         print(f"Cannot use the settings: {error.located(places)}", file=sys.stderr)
-        return EXIT_USAGE
+        return Exit.USAGE
     return run(config, server_log, ready_fd=options.ready_fd)
 
 

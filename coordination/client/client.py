@@ -20,7 +20,6 @@ from coordination.client import watches
 from coordination.client.connection_state import ConnectionState, ConnectionStateManager, StateChanges
 from coordination.client.kazoo_session import KazooSession
 from coordination.client.operations import (
-    ANY_VERSION,
     Acl,
     CreateContainer,
     MultiRead,
@@ -45,7 +44,7 @@ from coordination.errors import (
 from coordination.exception_groups import leaves
 from coordination.secret import Secret
 from coordination.wire.jute import FRAME_BYTES_MAX
-from coordination.wire.opcodes import CONTAINER, PERSISTENT_SEQUENTIAL
+from coordination.wire.opcodes import ANY_VERSION, CONTAINER, PERSISTENT_SEQUENTIAL
 
 T = TypeVar("T")
 

@@ -15,9 +15,7 @@ from kazoo.security import ACL, OPEN_ACL_UNSAFE, Id
 from coordination import paths
 from coordination.errors import BadArgumentsError, MultiError, from_code
 from coordination.wire import opcodes, replies, requests
-
-ANY_VERSION = -1
-HEADER_BYTES = 8  # xid and type
+from coordination.wire.opcodes import ANY_VERSION
 
 # (permissions, scheme, id), such as (31, "world", "anyone"). The bits: 1 read, 2 write, 4 create, 8 delete, 16 admin.
 Acl = tuple[int, str, str]
@@ -195,7 +193,7 @@ class MultiRead:
 
     def serialize(self) -> bytes:
         reads = requests.MultiRead(0, [requests.GetData(0, path, watch=False) for path in self.server_paths])
-        return requests.encode(reads)[int_struct.size + HEADER_BYTES :]
+        return requests.encode(reads)[int_struct.size + requests.HEADER_BYTES :]
 
     @classmethod
     def deserialize(cls, buffer: bytes, offset: int) -> list[replies.ReadResult]:
@@ -231,7 +229,7 @@ class EncodedRequest:
             raise BadArgumentsError(
                 path, f"the request has a number that the protocol cannot express ({error})"
             ) from None
-        self.size_bytes = len(self._body) + HEADER_BYTES
+        self.size_bytes = len(self._body) + requests.HEADER_BYTES
         if bytes_max is not None and self.size_bytes > bytes_max:
             raise BadArgumentsError(
                 path, f"the request has {self.size_bytes} bytes, more than connect(jute_maxbuffer={bytes_max}) allows"

@@ -11,7 +11,7 @@ from enum import Enum
 from typing import Any
 from uuid import uuid4
 
-JAVA_INT_MAX = 2**31 - 1
+from coordination.properties import JAVA_INT_MAX, PORT_MAX
 
 
 class ServiceType(Enum):
@@ -162,7 +162,7 @@ def from_fields(record: dict[str, Any]) -> ServiceInstance:
 def check_ports(instance: ServiceInstance) -> ServiceInstance:
     """Return `instance` unchanged. Raise ValueError if a port or the registration time is out of range."""
     for port in (instance.port, instance.ssl_port):
-        if port is not None and not 0 < port < 65536:
+        if port is not None and not 0 < port <= PORT_MAX:
             raise ValueError(f"{port} is not a port; a port is 1 to 65535")
     if abs(instance.registration_time_utc) >= 1 << 63:
         raise ValueError("registrationTimeUTC is too large; it is the time in ms since 1970")

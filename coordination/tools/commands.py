@@ -17,6 +17,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, NoReturn, TextIO
 
 from coordination.durations import parse_ms
+from coordination.properties import JAVA_INT_MAX, PORT_MAX, parse_properties
 from coordination.text_files import JAVA, TextFileError, read_bytes, read_lines, read_text, without_bom
 
 if TYPE_CHECKING:
@@ -42,7 +43,6 @@ COMMANDS = {
 DEFAULT_CONNECT = "localhost:2181"
 CONNECT_HELP = f"connect string, HOST:PORT[,...][/CHROOT] (default: $COORDINATION_CONNECT or {DEFAULT_CONNECT})"
 AUTH_HELP = "authenticate, for example with digest:USER:PASSWORD; may be repeated"
-_DURATION_MS_MAX = (1 << 31) - 1
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
@@ -98,14 +98,14 @@ def fail(message: str, hint: str = "", exit_code: int = Exit.USAGE, as_json: boo
 def duration_ms(text: str, bare: str = "") -> int:
     """Parse a duration into milliseconds. Raise ValueError if it is invalid or too large for a session timeout."""
     found = parse_ms(text, bare=bare)
-    if found > _DURATION_MS_MAX:
-        raise ValueError(f'"{text}" is longer than {_DURATION_MS_MAX}ms, the maximum session timeout')
+    if found > JAVA_INT_MAX:
+        raise ValueError(f'"{text}" is longer than {JAVA_INT_MAX}ms, the maximum session timeout')
     return found
 
 
 def port_number(text: str) -> int:
     """Parse a listening port from 0 to 65535, for argparse."""
-    if not (text.isascii() and text.isdigit() and int(text[:9]) < 65536):
+    if not (text.isascii() and text.isdigit() and int(text[:9]) <= PORT_MAX):
         raise argparse.ArgumentTypeError(f"{text!r} is not a port; a port is a number from 0 to 65535")
     return int(text)
 
@@ -163,9 +163,9 @@ def context_of_file(path: str) -> "ssl.SSLContext | None":
     that
     it refers to, is invalid.
     """
-    from coordination import properties, tls
+    from coordination import tls
 
-    found = properties.parse_properties(read_text(path, legacy=JAVA))
+    found = parse_properties(read_text(path, legacy=JAVA))
     values = {key.removeprefix("zookeeper."): value for key, value in found.items()}
     if values.get("client.secure", "false").lower() != "true":
         return None

@@ -10,6 +10,7 @@ import trio
 
 import coordination
 from coordination.discovery import ServiceDiscovery, ServiceInstance
+from coordination.properties import PORT_MAX
 from coordination.text_files import TextFileError, parse_json
 from coordination.tools import recipe_commands
 from coordination.tools.commands import Exit, fail, port_number
@@ -78,7 +79,7 @@ def _ttl(text: str) -> int:
 
 async def _register(options: argparse.Namespace, zk: coordination.Client) -> int:
     host, _, port = options.address.rpartition(":")
-    if not host or not (port.isascii() and port.isdigit() and 0 < int(port[:9]) < 65536):
+    if not host or not (port.isascii() and port.isdigit() and 0 < int(port[:9]) <= PORT_MAX):
         return fail(f"{options.address} is not a valid HOST:PORT", "10.0.0.1:80", as_json=options.json)
     instance = ServiceInstance(options.name, host.strip("[]"), int(port), payload=options.payload)
 

@@ -154,7 +154,7 @@ async def run_while(
         )
 
 
-def add_command(parser: Parser, what: str) -> None:
+def add_command(parser: argparse.ArgumentParser, what: str) -> None:
     parser.add_argument("command", nargs=argparse.REMAINDER, metavar="-- COMMAND", help=what)
 
 

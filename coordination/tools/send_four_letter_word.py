@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from coordination import connect_string
 from coordination.errors import LocalProtocolError
-from coordination.tools.commands import Exit, Parser, add_tls_options, duration_ms, fail, tls_context
+from coordination.tools.commands import DEFAULT_CONNECT, Exit, Parser, add_tls_options, duration_ms, fail, tls_context
 
 WORDS = {
     "conf": "print the server's configuration",
@@ -92,7 +92,7 @@ def run(argv: list[str]) -> int:
     parser = Parser("coordination 4lw", "Send a four letter word to ZooKeeper servers and print the replies.", _EPILOG)
     parser.add_argument("word", metavar="WORD", help="the command to send; see words below")
     parser.add_argument(
-        "server", nargs="?", default="localhost:2181", metavar="HOST:PORT",
+        "server", nargs="?", default=DEFAULT_CONNECT, metavar="HOST:PORT",
         help="server address, or several separated by commas (default: localhost:2181)",
     )  # fmt: skip
     parser.add_argument("--timeout", default="5s", metavar="DURATION", help="timeout for each server (default: 5s)")

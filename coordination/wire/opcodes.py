@@ -67,6 +67,9 @@ EVENT_DATA_CHANGED = 3
 EVENT_CHILDREN_CHANGED = 4
 STATE_SYNC_CONNECTED = 3
 
+# the expected version that matches any version
+ANY_VERSION = -1
+
 # reserved xids
 XID_NOTIFICATION = -1
 XID_PING = -2

@@ -24,7 +24,7 @@ _WATCH_KINDS = (
     ("r", opcodes.WATCHES_PERSISTENT_RECURSIVE),
     ("a", opcodes.WATCHES_ANY),
 )
-_ASKED_AHEAD = 200
+READS_IN_FLIGHT_MAX = 200
 _MODES = {"PERSISTENT": False, "PERSISTENT_RECURSIVE": True}
 
 
@@ -37,7 +37,7 @@ def walk(client: Client, top: str, watch: bool = False) -> Iterator[str]:
     while stack:
         if stack[-1] not in asked:
             # Pipeline the requests, because one round trip per znode would be slow for a large tree.
-            for path in stack[-_ASKED_AHEAD:]:
+            for path in stack[-READS_IN_FLIGHT_MAX:]:
                 if path not in asked:
                     asked[path] = client.submit_children(path, watch)
         path = stack.pop()

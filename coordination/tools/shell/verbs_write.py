@@ -17,18 +17,17 @@ from coordination.paths import join
 from coordination.text_files import JAVA, TextFileError, read_text
 from coordination.tools.shell import zkcli_texts
 from coordination.tools.shell.verb import Call, Options, Verb, VerbError, as_given
-from coordination.tools.shell.verbs_read import walk
+from coordination.tools.shell.verbs_read import READS_IN_FLIGHT_MAX, walk
 from coordination.tools.shell.zkcli_client import Client, check_path
 from coordination.tools.shell.zkcli_session import PendingRequest
+from coordination.tree.znode import TTL_MS_MAX
 from coordination.wire import opcodes, replies
 from coordination.wire.records import OPEN_ACL, Acl
 from coordination.wire.requests import Delete
 
-TTL_MS_MAX = (1 << 40) - 1
 _BATCH = 1000
 _BATCH_BYTES_MAX = 256 << 10  # below any server's jute.maxbuffer
-_BATCHES_UNDER_WAY = 10
-_ASKED_AHEAD = 200
+_BATCHES_IN_FLIGHT_MAX = 10
 
 
 def _create(call: Call) -> None:
@@ -74,7 +73,7 @@ def _set(call: Call) -> None:
             raise VerbError(f"the data of -b is not base64: {error}") from None
     else:
         data = as_given(text)
-    stat = call.client.set(call.path, data, call.integer("v", -1, "-v argument must be an int value"))
+    stat = call.client.set(call.path, data, call.integer("v", opcodes.ANY_VERSION, "-v argument must be an int value"))
     call.out.put(path=call.path)
     call.show_stat(stat)
 
@@ -82,7 +81,7 @@ def _set(call: Call) -> None:
 def _delete(call: Call) -> None:
     if len(call.words.args) > 1:
         call.out.note("'delete path [version]' has been deprecated. Please use 'delete [-v version] path' instead.")
-    call.client.delete(call.path, call.integer("v", -1, "-v argument must be an int value"))
+    call.client.delete(call.path, call.integer("v", opcodes.ANY_VERSION, "-v argument must be an int value"))
     call.out.put(path=call.path, deleted=1)
 
 
@@ -110,7 +109,7 @@ def _breadth_first(call: Call) -> list[str]:
     asked: deque[PendingRequest] = deque()
     at = 0  # the index of the first znode whose children have not been requested yet
     for seen, path in enumerate(found, 1):  # the loop appends to `found`
-        while at < len(found) and len(asked) < _ASKED_AHEAD:
+        while at < len(found) and len(asked) < READS_IN_FLIGHT_MAX:
             asked.append(client.submit_children(found[at]))
             at += 1
         try:
@@ -126,13 +125,13 @@ def _breadth_first(call: Call) -> list[str]:
 
 def _delete_tree(client: Client, tree: list[str], batch: int) -> Iterator[KeeperError | None]:
     """Delete the znodes of `tree` in batches, and yield None for each deleted znode or the error of a failed batch."""
-    under_way: deque[tuple[list[str], PendingRequest]] = deque()
+    in_flight: deque[tuple[list[str], PendingRequest]] = deque()
     for paths in _batches(tree, batch):
-        if len(under_way) == _BATCHES_UNDER_WAY:
-            yield from _results_of(*under_way.popleft())
-        under_way.append((paths, client.submit_multi([Delete(0, path, -1) for path in paths])))
-    while under_way:
-        yield from _results_of(*under_way.popleft())
+        if len(in_flight) == _BATCHES_IN_FLIGHT_MAX:
+            yield from _results_of(*in_flight.popleft())
+        in_flight.append((paths, client.submit_multi([Delete(0, path, opcodes.ANY_VERSION) for path in paths])))
+    while in_flight:
+        yield from _results_of(*in_flight.popleft())
 
 
 def _batches(tree: list[str], batch: int) -> Iterator[list[str]]:
@@ -165,7 +164,7 @@ def _results_of(paths: list[str], pending: PendingRequest) -> Iterator[KeeperErr
 
 def _set_acl(call: Call) -> None:
     acl = _acl(call, call.words.args[1])
-    version = call.integer("v", -1, "-v argument must be an int value")
+    version = call.integer("v", opcodes.ANY_VERSION, "-v argument must be an int value")
     call.out.put(path=call.path)
     if not call.has("R"):
         call.show_stat(call.client.set_acl(call.path, acl, version))

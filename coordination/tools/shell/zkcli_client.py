@@ -14,10 +14,10 @@ from coordination.errors import KeeperError, LocalProtocolError, NoNodeError, No
 from coordination.tools.shell.zkcli_session import Event, PendingRequest, Session
 from coordination.wire import opcodes, replies, requests
 from coordination.wire.client_connection import Reply
+from coordination.wire.opcodes import ANY_VERSION
 from coordination.wire.records import OPEN_ACL, Acl, Stat
 
 CONFIG_PATH = "/zookeeper/config"
-ANY_VERSION = -1
 
 
 class LocalPathError(LocalProtocolError):
