@@ -67,7 +67,7 @@ def test_a_relative_name_of_two_parts() -> None:
     assert subject(certificate((CN, "a"), (ORG, "b"), together=True)) in ("CN=a+O=b", "O=b+CN=a")
 
 
-@given(st.text(st.characters(codec="utf-8", exclude_characters="\0"), min_size=1, max_size=20))
+@given(st.text(',+=;"\\<># \nOCNaé漢', min_size=1, max_size=20))
 def test_a_common_name_cannot_write_another_part(value: str) -> None:
     text = subject(certificate((ORG, "Acme"), (CN, value)))
     assert text.endswith(",O=Acme")

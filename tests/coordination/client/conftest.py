@@ -11,7 +11,8 @@ import pytest
 import trustme
 
 import coordination
-from coordination.testing import apache, server
+from coordination.testing import apache
+from tests.coordination import forked_server
 
 SESSION_TIMEOUT_MS = 4000
 
@@ -31,7 +32,7 @@ class RunningServer(Protocol):
 
 def start(name: str, data_dir: Any) -> AbstractContextManager[RunningServer]:
     if name == "ours":
-        return server.serve(data_dir)
+        return forked_server.serve(data_dir)
     reason = apache.why_unavailable()
     if reason:
         pytest.skip(reason)
@@ -40,7 +41,9 @@ def start(name: str, data_dir: Any) -> AbstractContextManager[RunningServer]:
 
 
 @contextmanager
-def secure_server(directory: Path, authority: trustme.CA, client_auth: str = "none") -> Iterator[server.Server]:
+def secure_server(
+    directory: Path, authority: trustme.CA, client_auth: str = "none"
+) -> Iterator[forked_server.ForkedServer]:
     """Our server with TLS, and with a certificate for its address."""
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(directory / "server.pem")
     authority.cert_pem.write_to_path(directory / "authority.pem")
@@ -49,7 +52,7 @@ def secure_server(directory: Path, authority: trustme.CA, client_auth: str = "no
         f"client.portUnification=true\nssl.clientAuth={client_auth}\n4lw.commands.whitelist=*\n"
         f"ssl.keyStore.location={directory}/server.pem\nssl.trustStore.location={directory}/authority.pem\n"
     )
-    with server.serve(options=["--config", str(settings)]) as running:
+    with forked_server.serve(options=["--config", str(settings)]) as running:
         yield running
 
 

@@ -11,7 +11,7 @@ import trio
 
 import coordination
 from coordination import Check, ConnectionState, Create, Delete, Set
-from coordination.testing.server import serve
+from tests.coordination import forked_server
 
 
 async def test_a_znode_lives_through_its_operations(zk: coordination.Client, root: str) -> None:
@@ -254,7 +254,7 @@ async def test_a_container_is_created_like_any_znode(zk: coordination.Client, ro
 async def test_the_server_deletes_a_container_that_has_no_children_any_more(tmp_path: Path) -> None:
     settings = tmp_path / "props"
     settings.write_text("znode.container.checkIntervalMs=50\n")
-    with serve(options=["--props", str(settings)]) as server, trio.fail_after(20):
+    with forked_server.serve(options=["--props", str(settings)]) as server, trio.fail_after(20):
         async with coordination.connect(server.connect) as zk:
             await zk.ensure_path("/container/inner", container=True)
             await zk.create("/persistent/child", makepath=True)

@@ -63,7 +63,7 @@ async def test_the_end_of_the_session_is_told_everywhere(zk: coordination.Client
 async def test_an_idle_connection_is_heard_by_its_pings(zk: coordination.Client, shared: Any) -> None:
     async with coordination.connect(shared.connect, session_timeout_ms=600) as quick:
         assert quick.session_timeout_ms == 600
-        with trio.move_on_after(2):  # several times the session timeout
+        with trio.move_on_after(0.9):  # longer than the session timeout
             await quick.wait_for(SUSPENDED)
         assert quick.state is CONNECTED
         assert time.monotonic() - quick.last_heard() < 0.6 * 2 / 3

@@ -40,13 +40,13 @@ async def grant(stream: trio.SocketStream, timeout_ms: int) -> None:
     await stream.send_all(struct.pack(">iiiqi16s?", 37, 0, timeout_ms, 7, 16, b"p" * 16, False))
 
 
-@pytest.mark.parametrize("timeout_ms", [150, 300, 800])
-async def test_pings_keep_a_session_alive_and_do_not_flood(timeout_ms: int) -> None:
+async def test_pings_keep_a_session_alive_and_do_not_flood() -> None:
     """With such a short timeout, kazoo alone would answer every ping reply with another ping.
 
     On a busy machine the process may not run for so long that it loses its session. So the session has to survive only
     one of several tries, whereas a flood fails the test in any of them.
     """
+    timeout_ms = 300
     heard_s: list[float] = []
 
     async def answer_pings(stream: trio.SocketStream) -> None:

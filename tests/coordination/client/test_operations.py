@@ -14,7 +14,7 @@ import trustme
 import coordination
 from coordination import ConnectionState
 from coordination.client.exactly_once import RetryPolicy, exactly_once
-from coordination.testing import server
+from tests.coordination import forked_server
 from tests.coordination.client.conftest import secure_server
 
 
@@ -53,7 +53,7 @@ async def test_a_request_that_the_server_drops_for_its_size_is_not_repeated(zk: 
 
 async def test_a_large_value_is_sent_unless_the_client_was_given_a_limit(tmp_path: Path) -> None:
     (tmp_path / "props").write_text("jute.maxbuffer=4000000")
-    with server.serve(options=["--props", str(tmp_path / "props")]) as running:
+    with forked_server.serve(options=["--props", str(tmp_path / "props")]) as running:
         async with coordination.connect(running.connect) as zk:
             await zk.create("/large", bytes(2_000_000))
         async with coordination.connect(running.connect, jute_maxbuffer=1_500_000) as zk:
@@ -140,7 +140,7 @@ async def test_tls_names_a_certificate_that_it_rejects(tmp_path: Path) -> None:
 @pytest.mark.parametrize("restored", [True, False])
 async def test_after_a_long_outage_the_session_ends_only_if_writes_were_lost(tmp_path: Path, restored: bool) -> None:
     data, backup = tmp_path / "data", tmp_path / "backup"
-    with server.serve(data) as running:
+    with forked_server.serve(data) as running:
         async with coordination.connect(running.connect, session_timeout_ms=2000) as zk:
             await zk.create("/early")
             shutil.copytree(data, backup)  # which has the session

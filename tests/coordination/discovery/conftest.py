@@ -1,5 +1,5 @@
 """The server, clients and paths of the recipes' tests."""
 
-from tests.coordination.recipes.conftest import hosts, other, path, shared, unlucky, zk
+from tests.coordination.recipes.conftest import hosts, other, path, quick_reconnects, shared, unlucky, zk
 
-__all__ = ["hosts", "other", "path", "shared", "unlucky", "zk"]
+__all__ = ["hosts", "other", "path", "quick_reconnects", "shared", "unlucky", "zk"]

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 import coordination
+from coordination.client import kazoo_session
 from coordination.recipes import Election, Lock, ReadWriteLock, Semaphore, SimpleLock
 from tests.coordination.client.conftest import RunningServer, shared
 
@@ -123,7 +124,13 @@ class FirstReplies:
 
 
 @pytest.fixture
-async def unlucky(hosts: str) -> AsyncIterator[coordination.Client]:
+def quick_reconnects(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the clients' first reconnect delay, for tests that lose hundreds of connections."""
+    monkeypatch.setitem(kazoo_session.PAUSES, "delay", 0.001)
+
+
+@pytest.fixture
+async def unlucky(hosts: str, quick_reconnects: None) -> AsyncIterator[coordination.Client]:
     """A client that loses the connection between each request and its reply, once for each request."""
     replies = FirstReplies()
     async with trio.open_nursery() as nursery:

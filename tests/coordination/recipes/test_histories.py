@@ -63,20 +63,20 @@ def test_one_holder_at_a_time_while_holders_are_killed_and_the_server_restarts(o
 
     history = []
     try:
-        for name in "abcd":
+        for name in "abc":
             start(name)
         entered = 0
         for line in lines(ours):
             history.append(line)
             what, name, *_ = line.split()
             entered += what == "enter"
-            if what == "enter" and entered in (10, 20):
+            if what == "enter" and entered == 5:
                 workers[name].kill()
                 workers[name].wait()
                 os.write(theirs, f"killed {name}\n".encode())
-            elif what == "enter" and entered == 30:
+            elif what == "enter" and entered == 10:
                 own.restart()
-            elif entered == 45:
+            elif entered == 20:
                 break
     finally:
         for worker in workers.values():

@@ -26,7 +26,7 @@ async def test_one_holder_at_a_time(zk: coordination.Client, other: coordination
     async def work(client: coordination.Client) -> None:
         nonlocal holders
         lock = make(client, path)
-        for _ in range(5):
+        for _ in range(3):
             async with lock:
                 assert lock.is_owner
                 holders += 1

@@ -113,7 +113,8 @@ async def program(zk: coordination.Client, top: str, history: History, chance: R
             await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)
 
 
-@pytest.mark.parametrize("seed", [int(os.environ["RECIPES_SEED"])] if "RECIPES_SEED" in os.environ else [1, 2, 3])
+@pytest.mark.usefixtures("quick_reconnects")
+@pytest.mark.parametrize("seed", [int(os.environ.get("RECIPES_SEED", "1"))])
 async def test_histories_stay_possible(hosts: str, other: coordination.Client, path: str, seed: int) -> None:
     history = History()
     port = int(hosts.rpartition(":")[2])

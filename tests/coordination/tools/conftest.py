@@ -13,13 +13,14 @@ import pytest
 from coordination.connect_string import parse
 from coordination.storage import SnapshotWriter, TxnLog
 from coordination.storage.log_file import HEADER, records
-from coordination.testing import server
 from coordination.tools import commands
 from coordination.tools.shell.zkcli_client import Client
 from coordination.tools.shell.zkcli_session import Event
 from coordination.tree import txn
 from coordination.tree.txn import SetDataTxn, TxnBody, TxnHeader
 from coordination.wire import opcodes
+from tests.coordination import forked_server
+from tests.coordination.forked_server import ForkedServer
 
 LINES = Path(__file__).with_name("zkcli_lines.txt")
 PROPERTIES = "zookeeper.extendedTypesEnabled=true\n"
@@ -30,16 +31,16 @@ SESSION = 0x1000
 
 
 @pytest.fixture(scope="session")
-def zk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[server.Server]:
+def zk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ForkedServer]:
     """A server that all tests share. Each test uses its own znodes."""
     properties = tmp_path_factory.mktemp("server") / "props"
     properties.write_text(PROPERTIES)
-    with server.serve(options=["--props", str(properties), "--4lw", "ruok,srvr,mntr,conf,cons"]) as running:
+    with forked_server.serve(options=["--props", str(properties), "--4lw", "ruok,srvr,mntr,conf,cons"]) as running:
         yield running
 
 
 @pytest.fixture
-def top(zk: server.Server) -> str:
+def top(zk: ForkedServer) -> str:
     """A znode for this test alone."""
     path = f"/{uuid4().hex[:8]}"
     with Client(parse(zk.connect)).start() as client:
@@ -48,7 +49,7 @@ def top(zk: server.Server) -> str:
 
 
 @pytest.fixture
-def client(zk: server.Server) -> Iterator[Client]:
+def client(zk: ForkedServer) -> Iterator[Client]:
     with Client(parse(zk.connect)).start() as client:
         yield client
 
@@ -146,7 +147,7 @@ def run(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> R
 
 
 @pytest.fixture
-def cli(run: Run, zk: server.Server) -> Run:
+def cli(run: Run, zk: ForkedServer) -> Run:
     """`cli("ls", "/")` runs one command of the shell against the shared server."""
 
     def running(*argv: object, stdin: str = "") -> Ran:

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from coordination.testing import server
 from coordination.tools.shell.shell import USAGES
 from coordination.tools.shell.verb_help import DESCRIPTIONS
 from coordination.tools.shell.zkcli_client import Client
 from coordination.wire import opcodes
+from tests.coordination import forked_server
+from tests.coordination.forked_server import ForkedServer
 
 from .conftest import LINES, PROPERTIES, Run
 
@@ -29,7 +30,7 @@ def test_a_long_conversation_is_word_for_word_zookeepers(tmp_path: Path, run: Ru
     """The expected output is that of Apache ZooKeeper 3.9.5, which test_real_zookeeper checks."""
     properties = tmp_path / "props"
     properties.write_text(PROPERTIES)
-    with server.serve(options=["--props", str(properties)]) as fresh:
+    with forked_server.serve(options=["--props", str(properties)]) as fresh:
         ran = run("cli", "-c", fresh.connect, stdin=LINES.read_text())
     expected = LINES.with_name("zkcli_stdout.txt").read_text(), LINES.with_name("zkcli_stderr.txt").read_text()
     assert masked(ran.out) == expected[0]
@@ -101,7 +102,7 @@ def test_json_holds_more_than_the_text(cli: Run, top: str) -> None:
     assert json.loads(cli("--json", "whoami").out)["identities"][0]["scheme"] == "ip"
 
 
-def test_a_session_closed_and_opened_as_json(run: Run, zk: server.Server) -> None:
+def test_a_session_closed_and_opened_as_json(run: Run, zk: ForkedServer) -> None:
     ran = run("cli", "-c", zk.connect, "--json", stdin=f"close\nls /\nconnect {zk.connect}\n")
     found = [json.loads(line) for line in ran.out.splitlines()]
     assert [each for each in found if "connected" in each] == [
@@ -143,7 +144,7 @@ def test_a_bad_command_line(run: Run, arguments: list[str]) -> None:
     assert ran.err.splitlines()[-1].startswith("  try: ")
 
 
-def test_zkclis_own_options_are_taken(run: Run, zk: server.Server) -> None:
+def test_zkclis_own_options_are_taken(run: Run, zk: ForkedServer) -> None:
     ran = run("cli", "-server", zk.connect, "-timeout", "5000", "-waitforconnection", "-r", "ls", "/zookeeper")
     assert ran.out == "[config, quota]\n"
 
@@ -154,7 +155,7 @@ def test_identities_on_the_command_line(cli: Run) -> None:
     assert "secret" not in ran.out + ran.err
 
 
-def test_a_chroot(run: Run, zk: server.Server, top: str) -> None:
+def test_a_chroot(run: Run, zk: ForkedServer, top: str) -> None:
     ran = run("cli", "-c", zk.connect + top, stdin="create /a x\nls /\nget /no\n")
     assert ran.out.endswith("[a]\n")
     assert "Node does not exist: /no" in ran.err
@@ -192,7 +193,7 @@ def test_events_come_as_they_happen(cli: Run, top: str) -> None:
     assert ran.out.count(f"type:NodeDataChanged path:{top}") == 1
 
 
-def test_watch_stays_until_it_has_seen_enough(cli: Run, zk: server.Server, top: str) -> None:
+def test_watch_stays_until_it_has_seen_enough(cli: Run, zk: ForkedServer, top: str) -> None:
     lines = f"addWatch {top}\ncreate {top}/a\nset {top}/a x\nwatch -n 0x {top}\n"
     ran = cli(stdin=lines)
     assert ran.code == 2
@@ -205,7 +206,7 @@ def test_the_exit_code_is_the_last_lines(cli: Run, top: str) -> None:
     assert cli(stdin=f"ls {top}/no\nquit\nls /").code in (0, 3)
 
 
-def test_closing_and_connecting_again(cli: Run, zk: server.Server, top: str) -> None:
+def test_closing_and_connecting_again(cli: Run, zk: ForkedServer, top: str) -> None:
     lines = f"close\nls {top}\nclose\nconnect {zk.connect}\nls {top}\nconnect 127.0.0.1:1/\nls {top}\n"
     ran = cli("--connect-timeout", "1s", stdin=lines)
     assert ran.err.count("Not connected") == 3
@@ -241,7 +242,7 @@ def test_bytes_are_kept_as_they_were_given(cli: Run, client: Client, top: str) -
     assert client.get(top)[0] == "gr\u00fc\u00df".encode()
 
 
-def test_words_that_are_not_utf8(cli: Run, zk: server.Server, top: str) -> None:
+def test_words_that_are_not_utf8(cli: Run, zk: ForkedServer, top: str) -> None:
     """A value and a credential are bytes in any encoding. Everything else is text."""
     odd = os.fsdecode(b"u:\xff")
     assert cli("addauth", "digest", odd).code == 0

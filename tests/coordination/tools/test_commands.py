@@ -8,27 +8,27 @@ from pathlib import Path
 import pytest
 
 from coordination.storage import TxnSnapLog
-from coordination.testing import server
 from coordination.tools import commands, send_four_letter_word
 from coordination.wire import opcodes
+from tests.coordination.forked_server import ForkedServer
 
 from .conftest import Run
 
 
-def test_a_word_and_its_answer(run: Run, zk: server.Server) -> None:
+def test_a_word_and_its_answer(run: Run, zk: ForkedServer) -> None:
     assert run("4lw", "ruok", zk.connect).out == "imok\n"
     assert "Mode: standalone" in run("4lw", "srvr", zk.connect).out
 
 
 @pytest.mark.parametrize("arguments", [("mntr", "--json", "{}"), ("--json", "mntr", "{}"), ("mntr", "{}", "--json")])
-def test_the_fields_of_an_answer(run: Run, zk: server.Server, arguments: tuple[str, ...]) -> None:
+def test_the_fields_of_an_answer(run: Run, zk: ForkedServer, arguments: tuple[str, ...]) -> None:
     found = json.loads(run("4lw", *(each.format(zk.connect) for each in arguments)).out)
     assert found["word"] == "mntr"
     assert found["fields"]["zk_server_state"] == "standalone"
     assert found["fields"]["zk_znode_count"] >= 4
 
 
-def test_a_word_that_is_not_allowed(run: Run, zk: server.Server) -> None:
+def test_a_word_that_is_not_allowed(run: Run, zk: ForkedServer) -> None:
     ran = run("4lw", "dump", zk.connect)
     assert ran.code == 4
     assert "not in the whitelist" in ran.out
@@ -55,19 +55,19 @@ def test_a_time_longer_than_javas(run: Run, duration: str) -> None:
     assert run("cli", "--session-timeout", duration, "ls", "/").code == 2
 
 
-def test_several_servers(run: Run, zk: server.Server) -> None:
+def test_several_servers(run: Run, zk: ForkedServer) -> None:
     ran = run("4lw", "ruok", f"{zk.connect},127.0.0.1:1")
     assert ran.code == 5
     assert ran.out == f"== {zk.connect}\nimok\n"
 
 
-def test_a_word_no_server_knows(run: Run, zk: server.Server) -> None:
+def test_a_word_no_server_knows(run: Run, zk: ForkedServer) -> None:
     ran = run("4lw", "xxxx", zk.connect)
     assert (ran.code, ran.out) == (4, "")
     assert "the server does not know the word" in ran.err
 
 
-def test_errors_as_json(run: Run, zk: server.Server) -> None:
+def test_errors_as_json(run: Run, zk: ForkedServer) -> None:
     """The result for one server is an object. With several servers, each has its own error."""
     rejected = json.loads(run("4lw", "--json", "dump", zk.connect).out)
     assert (rejected["word"], rejected["error"]["exit_code"]) == ("dump", 4)
@@ -176,7 +176,7 @@ def test_the_command_knows_them() -> None:
         assert what.split(":")[0] in " ".join(done.stdout.split())
 
 
-def test_a_port_alone_is_a_server_of_this_machine(run: Run, zk: server.Server) -> None:
+def test_a_port_alone_is_a_server_of_this_machine(run: Run, zk: ForkedServer) -> None:
     port = zk.connect.rpartition(":")[2]
     assert run("cli", "-c", port, "ls", "/zookeeper").out == "[config, quota]\n"
     assert run("4lw", "ruok", port).out == "imok\n"

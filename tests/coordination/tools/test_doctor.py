@@ -7,8 +7,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from coordination.testing import server
 from coordination.tools import doctor, log_scan
+from tests.coordination import forked_server
 
 from .conftest import Run, damage, without_records, write_log, write_snapshot
 
@@ -43,7 +43,7 @@ def test_an_empty_directory_is_healthy(run: Run, data: Path) -> None:
 
 
 def test_a_directory_in_use(run: Run, data: Path) -> None:
-    with server.serve(data):
+    with forked_server.serve(data):
         found = levels(run, data)
         assert found["lock"] == ["WARN"]
     assert "lock" not in levels(run, data)

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from coordination.testing import server
+from tests.coordination.forked_server import ForkedServer
 
 from .conftest import Run
 
 
-def test_a_queue(run: Run, zk: server.Server, top: str) -> None:
+def test_a_queue(run: Run, zk: ForkedServer, top: str) -> None:
     queue = ("queue", "-c", zk.connect)
     assert run(*queue, "peek", top).code == 3
     assert run(*queue, "take", "--timeout", "10ms", top).code == 3
@@ -26,14 +26,14 @@ def test_a_queue(run: Run, zk: server.Server, top: str) -> None:
     assert run(*queue, "put", top).code == run(*queue, "take", top, "a").code == 2
 
 
-def test_a_barrier_and_a_counter(run: Run, zk: server.Server, top: str) -> None:
+def test_a_barrier_and_a_counter(run: Run, zk: ForkedServer, top: str) -> None:
     barrier, counter = ("barrier", "-c", zk.connect), ("counter", "-c", zk.connect, f"{top}/counter")
     codes = [run(*barrier, action, f"{top}/b").code for action in ("create", "create", "remove", "remove", "wait")]
     assert codes == [0, 4, 0, 3, 0]
     assert [run(*counter).out, run(*counter, "5").out, run(*counter, "-2").out] == ["0\n", "5\n", "3\n"]
 
 
-def test_a_command_runs_while_the_lock_is_held(run: Run, zk: server.Server, top: str, tmp_path: Path) -> None:
+def test_a_command_runs_while_the_lock_is_held(run: Run, zk: ForkedServer, top: str, tmp_path: Path) -> None:
     told, path = tmp_path / "told", f"{top}/lock"
     script = f'echo "$COORDINATION_FENCING_TOKEN" > {told}; exit 7'
     assert run("lock", "-c", zk.connect, path, "--", "sh", "-c", script).code == 7
@@ -43,24 +43,18 @@ def test_a_command_runs_while_the_lock_is_held(run: Run, zk: server.Server, top:
     assert run("lock", "-c", zk.connect, path, "--", *inner).code == 1
 
 
-def test_who_leads_and_who_is_there(run: Run, zk: server.Server, top: str) -> None:
+def test_who_leads_and_who_is_there(run: Run, zk: ForkedServer, top: str) -> None:
     def asks(command: str) -> list[str]:
         return [sys.executable, "-m", "coordination", command, "-c", zk.connect, f"{top}/{command}"]
 
     assert run(*asks("elect")[3:]).code == 3
     for command in ("elect", "party"):
-        ran = subprocess.run(
-            [*asks(command)[:-1], "--name", "me", asks(command)[-1], "--", *asks(command)],
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=True,
-        )
-        assert ran.stdout == "me\n"
+        ran = run(command, "-c", zk.connect, "--name", "me", f"{top}/{command}", "--", *asks(command))
+        assert (ran.code, ran.out) == (0, "me\n")
     assert run(*asks("party")[3:]).out == ""
 
 
-def test_discovery(run: Run, zk: server.Server, top: str) -> None:
+def test_discovery(run: Run, zk: ForkedServer, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect, "--base-path", top)
     assert run(*discovery, "resolve", "shop").code == 3
     assert run(*discovery, "register", "shop", "here").code == 2
@@ -84,7 +78,7 @@ def test_no_server(run: Run, command: str) -> None:
 
 @pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_no_part_of_a_command_outlives_its_lock(
-    run: Run, zk: server.Server, top: str, tmp_path: Path, sent: signal.Signals
+    run: Run, zk: ForkedServer, top: str, tmp_path: Path, sent: signal.Signals
 ) -> None:
     """The script's child holds the pipe open for as long as it lives."""
     command = [sys.executable, "-m", "coordination", "lock", "-c", zk.connect, top, "--"]
@@ -97,7 +91,7 @@ def test_no_part_of_a_command_outlives_its_lock(
         assert run("lock", "-c", zk.connect, "--timeout", "0s", top, "--", "true").code == 0
 
 
-def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: server.Server, top: str) -> None:
+def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: ForkedServer, top: str) -> None:
     """The service echoes a line that it gets after the command has ended."""
     command = [sys.executable, "-m", "coordination", "lock", "-c", zk.connect, top, "--"]
     script = "exec 3<&0; head -n 1 <&3 &"
@@ -106,7 +100,7 @@ def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: server.Server
         assert process.communicate(b"alive\n")[0] == b"alive\n"
 
 
-def test_mistakes_have_messages(run: Run, zk: server.Server, top: str) -> None:
+def test_mistakes_have_messages(run: Run, zk: ForkedServer, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect)
     assert run("cli", "-c", zk.connect, "create", f"{top}/n", "abc").code == 0
     assert "not a whole number" in run("counter", "-c", zk.connect, f"{top}/n").err

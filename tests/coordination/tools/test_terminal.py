@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from coordination.testing import server
 from coordination.tools.shell import verb
 from coordination.tools.shell.shell import OWN_VERBS, VERBS
 from coordination.tools.shell.terminal import complete
 from coordination.tools.shell.verb import Output
 from coordination.tools.shell.zkcli_client import Client
+from tests.coordination.forked_server import ForkedServer
 
 WAIT_S = 20.0
 TREE = {"/": ["app", "apple", "zookeeper"], "/app": ["config", "lock"], "/app/config": []}
@@ -102,7 +102,7 @@ def shell(where: str, home: Path) -> Iterator[tuple[Terminal, subprocess.Popen[b
         os.close(controller)
 
 
-def test_at_a_terminal(zk: server.Server, client: Client, top: str, tmp_path: Path) -> None:
+def test_at_a_terminal(zk: ForkedServer, client: Client, top: str, tmp_path: Path) -> None:
     client.create(f"{top}/only-one", b"")
     with shell(zk.connect, tmp_path) as (terminal, process):
         terminal.expect(r"\(CONNECTED\) 0\] ")
@@ -131,7 +131,7 @@ def test_at_a_terminal(zk: server.Server, client: Client, top: str, tmp_path: Pa
 
 
 def test_control_characters_in_a_value_do_not_drive_the_terminal(
-    zk: server.Server, client: Client, top: str, tmp_path: Path
+    zk: ForkedServer, client: Client, top: str, tmp_path: Path
 ) -> None:
     client.set(top, b"\x1b[2Jgone")
     with shell(zk.connect, tmp_path) as (terminal, _):
@@ -141,7 +141,7 @@ def test_control_characters_in_a_value_do_not_drive_the_terminal(
         terminal.type("\x04")
 
 
-def test_ctrl_c_ends_a_watch_and_nothing_else(zk: server.Server, client: Client, top: str) -> None:
+def test_ctrl_c_ends_a_watch_and_nothing_else(zk: ForkedServer, client: Client, top: str) -> None:
     command = [sys.executable, "-m", "coordination", "cli", "-c", zk.connect, "--json", "watch", "-R", top]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
@@ -152,7 +152,7 @@ def test_ctrl_c_ends_a_watch_and_nothing_else(zk: server.Server, client: Client,
         assert process.wait(WAIT_S) == 130
 
 
-def test_watch_ends_after_as_many_events_as_asked_for(zk: server.Server, client: Client, top: str) -> None:
+def test_watch_ends_after_as_many_events_as_asked_for(zk: ForkedServer, client: Client, top: str) -> None:
     command = [sys.executable, "-m", "coordination", "cli", "-c", zk.connect, "watch", "-n", "2", top]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         process.stderr.readline()

@@ -14,7 +14,6 @@ import pytest
 from coordination import errors
 from coordination.connect_string import parse
 from coordination.errors import ConnectionLossError
-from coordination.testing import server
 from coordination.tools.shell.zkcli_client import Client
 from coordination.tools.shell.zkcli_session import Event, Session, State, WatchesToSetAgain
 from coordination.wire import opcodes, replies
@@ -22,6 +21,8 @@ from coordination.wire.jute import FrameBuffer
 from coordination.wire.records import Acl, ConnectResponse
 from coordination.wire.replies import frame, reply
 from coordination.wire.requests import Delete, Ping, encode
+from tests.coordination import forked_server
+from tests.coordination.forked_server import ForkedServer
 
 WAIT_S = 20.0
 
@@ -48,7 +49,7 @@ class Heard:
         return [(each.type, each.path) for each in self.events if each.type != -1]
 
 
-def test_a_rejected_identity_ends_the_client(zk: server.Server) -> None:
+def test_a_rejected_identity_ends_the_client(zk: ForkedServer) -> None:
     heard = Heard()
     client = Client(parse(zk.connect), on_event=heard).start()
     with pytest.raises(errors.AuthFailedError):
@@ -59,7 +60,7 @@ def test_a_rejected_identity_ends_the_client(zk: server.Server) -> None:
     client.close()
 
 
-def test_a_chroot_is_seen_nowhere(zk: server.Server, top: str) -> None:
+def test_a_chroot_is_seen_nowhere(zk: ForkedServer, top: str) -> None:
     heard = Heard()
     with Client(parse(f"{zk.connect}{top}"), on_event=heard).start() as client:
         client.add_watch("/", recursive=True)
@@ -76,7 +77,7 @@ def test_a_chroot_is_seen_nowhere(zk: server.Server, top: str) -> None:
         assert outside.child_names(top) == []
 
 
-def test_closing_ends_the_session(zk: server.Server, top: str, client: Client) -> None:
+def test_closing_ends_the_session(zk: ForkedServer, top: str, client: Client) -> None:
     heard = Heard()
     other = Client(parse(zk.connect), on_event=heard).start()
     other.create(f"{top}/e", b"", flags=opcodes.EPHEMERAL)
@@ -90,7 +91,7 @@ def test_closing_ends_the_session(zk: server.Server, top: str, client: Client) -
 
 def test_a_restart_keeps_session_identities_and_watches(tmp_path: Path) -> None:
     heard = Heard()
-    with server.serve(tmp_path / "data") as running:
+    with forked_server.serve(tmp_path / "data") as running:
         client = Client(parse(running.connect), on_event=heard, session_timeout_ms=20_000).start()
         client.add_auth("digest", b"u:p")
         client.create("/a", b"", (Acl(31, "auth", ""),))
@@ -113,7 +114,7 @@ def test_a_restart_keeps_session_identities_and_watches(tmp_path: Path) -> None:
         client.close()
 
 
-def test_a_session_that_is_gone_is_expired(zk: server.Server) -> None:
+def test_a_session_that_is_gone_is_expired(zk: ForkedServer) -> None:
     heard = Heard()
     session = Session(parse(zk.connect), on_event=heard)
     session.session_id = 0x1234
@@ -122,7 +123,7 @@ def test_a_session_that_is_gone_is_expired(zk: server.Server) -> None:
     assert [event.state for event in heard.events] == ["Expired"]
 
 
-def test_another_server_of_the_list_is_taken(zk: server.Server) -> None:
+def test_another_server_of_the_list_is_taken(zk: ForkedServer) -> None:
     with Client(parse(f"127.0.0.1:1,{zk.connect},127.0.0.1:1")).start(WAIT_S) as client:
         assert client.state is State.CONNECTED
 
@@ -206,7 +207,7 @@ def test_pings_keep_an_idle_session() -> None:
         client.close(timeout_s=0)
 
 
-def test_the_first_request_may_wait_for_the_server_as_long_as_later_ones(zk: server.Server) -> None:
+def test_the_first_request_may_wait_for_the_server_as_long_as_later_ones(zk: ForkedServer) -> None:
     with Session(parse(zk.connect), session_timeout_ms=30_000).start() as session:
         assert session._socket.gettimeout() == 20
 
