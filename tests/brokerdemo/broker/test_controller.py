@@ -2,8 +2,11 @@
 
 from typing import Any
 
+import pytest
+
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker import controller_loop, main
 from brokerdemo.znodes import Config, MasterEpoch, ReassignRequest, ReplicaAssignment, Topic, TopicRequest
 
 
@@ -158,8 +161,10 @@ async def test_a_restart_of_the_coordination_server_moves_nothing(own_cluster: A
     assert cluster.events.all(since, event="leader_started", topic="t") == []
 
 
-async def test_a_deletion_that_cannot_be_holds_nobody_up(cluster: Any) -> None:
+async def test_a_deletion_that_cannot_be_holds_nobody_up(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A foreign znode below a partition: the deletion is rejected for as long as it is there, elections go on."""
+    monkeypatch.setattr(controller_loop, "PAUSE_MAX_S", 0.2)
+    monkeypatch.setattr(main, "HAND_OVER_S", 0.2)  # a topic that is being deleted is never handed over
     await cluster.up(1, 2, 3)
     await cluster.topic("t", (1, 2), (2, 1))
     await cluster.topic("u", (1, 2, 3))

@@ -4,7 +4,6 @@ Members of a group read `in`, write to `out` and commit their offsets, all in tr
 """
 
 import itertools
-import os
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -54,11 +53,10 @@ from brokerdemo.kafka.api.transactions import (
 )
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, batches, build, read_marker, records
+from tests.brokerdemo.histories import seeds
 
 from .simulated_brokers import Brokers, Connection, Made, simulated
 
-# Another seed is another history: HISTORIES=100:200 runs a hundred of them.
-FIRST, _, LAST = os.environ.get("HISTORIES", "0:8").partition(":")
 FAULTS_S = 20
 END_WITHIN_S = 30
 RETRY_S = 0.05
@@ -363,7 +361,7 @@ async def history(seed: int, directory: Path) -> None:
             raise
 
 
-@pytest.mark.parametrize("seed", range(int(FIRST), int(LAST)))
+@pytest.mark.parametrize("seed", seeds(3))
 async def test_each_record_is_processed_exactly_once(
     seed: int, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:

@@ -191,7 +191,7 @@ async def test_a_broker_killed_and_started_again_does_not_wait_for_its_old_sessi
     await killed.events.first(event="controller_elected", controller_epoch=1)
     killed.signal(signal.SIGKILL)
     await killed.ended()
-    again = cluster.child(1, session_timeout_ms=60_000)
+    again = cluster.start(1, session_timeout_ms=60_000)
     registered = await again.events.first(event="broker_registered")
     await again.events.first(event="controller_elected", controller_epoch=2)
     assert registered["replaced"] is True

@@ -5,7 +5,7 @@ answer to a write now and then. Nothing in it waits for the real clock.
 """
 
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -157,36 +157,26 @@ class SimulatedClient:
         await self._travel()
 
     def watch_data(self, path: str) -> "SimulatedWatch":
-        return SimulatedWatch(self._server, self._look(self.get, path), lambda item: item[1].mzxid)
+        return SimulatedWatch(self, lambda: self._server.nodes.get(path), lambda item: item[1].mzxid)
 
     def watch_exists(self, path: str) -> "SimulatedWatch":
-        return SimulatedWatch(self._server, self._look(self.exists, path), lambda stat: stat.mzxid)
+        return SimulatedWatch(self, lambda: self._server.nodes.get(path, (b"", None))[1], lambda stat: stat.mzxid)
 
     def watch_children(self, path: str) -> "SimulatedWatch":
-        return SimulatedWatch(self._server, self._look(self.children, path), tuple)
-
-    def _look(self, read: Callable[[str], Awaitable[Any]], path: str) -> Callable[[], Awaitable[Any]]:
-        async def look() -> Any:
-            try:
-                return await read(path)
-            except coordination.NoNodeError:
-                return None
-
-        return look
+        return SimulatedWatch(self, lambda: self._server.children(path) if path in self._server.nodes else None, tuple)
 
 
 class SimulatedWatch:
-    """What is there now, then what is there after each change."""
+    """A watch stream: yields the result of `read`, and again whenever the `version` of that result has changed."""
 
-    def __init__(
-        self, server: SimulatedZooKeeper, look: Callable[[], Awaitable[Any]], mark: Callable[[Any], object]
-    ) -> None:
-        self._server = server
-        self._look = look
-        self._mark = mark
-        self._told: object = self
-        self._fired = trio.Event()
-        self._fired.set()
+    def __init__(self, client: SimulatedClient, read: Callable[[], Any], version: Callable[[Any], object]) -> None:
+        self._client = client
+        self._read = read
+        self._version = version
+        self._yielded: object = self
+
+    def _version_of(self, item: Any) -> object:
+        return None if item is None else self._version(item)
 
     async def __aenter__(self) -> Self:
         return self
@@ -199,10 +189,9 @@ class SimulatedWatch:
 
     async def __anext__(self) -> Any:
         while True:
-            await self._fired.wait()
-            self._fired = self._server.changed
-            item = await self._look()
-            mark = None if item is None else self._mark(item)
-            if mark != self._told:
-                self._told = mark
+            while self._version_of(self._read()) == self._yielded:
+                await self._client._server.changed.wait()
+            item = await self._client._ask(self._read)
+            if self._version_of(item) != self._yielded:
+                self._yielded = self._version_of(item)
                 return item

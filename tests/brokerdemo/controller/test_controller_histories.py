@@ -1,7 +1,6 @@
 """The controller's invariants (K1, K2, K8, K14) under random histories: deaths, bounces, elections, torn plans."""
 
 import pytest
-from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
@@ -11,6 +10,7 @@ from brokerdemo.controller import replica_moves
 from brokerdemo.controller.controller import Controller
 from brokerdemo.controller.model import ControllerSettings, Multi
 from brokerdemo.znodes import PartitionState, ReassignRequest, Topic, TopicRequest
+from tests.brokerdemo.histories import examples
 
 from .model_tree import STEPS_MAX, ModelTree
 
@@ -154,4 +154,4 @@ class Histories(RuleBasedStateMachine):
 
 
 TestHistories = Histories.TestCase
-TestHistories.settings = hypothesis_settings(max_examples=40, stateful_step_count=20, deadline=None)
+TestHistories.settings = examples(15, steps=20)

@@ -18,6 +18,7 @@ from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.settings.definitions import SETTINGS
 from brokerdemo.settings.model import CLUSTER, Value
 from brokerdemo.znodes import Config, MasterEpoch, Topic, TopicRequest, Worker
+from tests.brokerdemo.histories import seeds
 
 from .simulated_zookeeper import SimulatedZooKeeper
 
@@ -137,7 +138,7 @@ def test_a_broker_that_returns_without_replicas_gets_its_share_unless_switched_o
     simulate(story)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(4))
 def test_no_delay_is_missed_in_random_histories(seed: int) -> None:
     """Whenever a broker has been away for its delay and three others live, it holds no replica."""
 

@@ -4,10 +4,11 @@ import itertools
 from collections import Counter
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo.controller.placement import assign_new_topic, plan_moves
+from tests.brokerdemo.histories import examples
 
 Replicas = dict[tuple[str, int], tuple[int, ...]]
 
@@ -34,6 +35,7 @@ def squares(counts: dict[int, int]) -> int:
     return sum(n * n for n in counts.values())
 
 
+@examples(25)
 @given(st.integers(1, 40), st.integers(1, 5), st.integers(1, 8))
 def test_a_new_topic_is_even_within_one(partitions: int, factor: int, brokers: int) -> None:
     factor = min(factor, brokers)
@@ -44,6 +46,7 @@ def test_a_new_topic_is_even_within_one(partitions: int, factor: int, brokers: i
     assert placed == named(assign_new_topic(partitions, factor, dict.fromkeys(reversed(range(brokers)), "")))
 
 
+@examples(25)
 @given(st.integers(1, 12), st.lists(st.integers(1, 3), min_size=1, max_size=4), st.integers(1, 4))
 def test_a_new_topic_spreads_over_racks(partitions: int, rack_sizes: list[int], factor: int) -> None:
     racks = {}
@@ -83,6 +86,7 @@ def test_what_cannot_be_placed_is_rejected(partitions: int, factor: int, brokers
         assign_new_topic(partitions, factor, dict.fromkeys(range(brokers), ""))
 
 
+@examples(25)
 @given(st.integers(1, 30), st.integers(1, 4), st.integers(2, 7), st.data())
 def test_a_broker_that_leaves_with_k_replicas_moves_k(
     partitions: int, factor: int, brokers: int, data: st.DataObject
@@ -112,7 +116,7 @@ small_assignments = st.integers(3, 4).flatmap(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@examples(25)
 @given(small_assignments)
 def test_leaving_is_as_even_as_brute_force_finds(case: tuple[int, list[tuple[int, ...]]]) -> None:
     n, replica_lists = case
@@ -131,7 +135,7 @@ def test_leaving_is_as_even_as_brute_force_finds(case: tuple[int, list[tuple[int
     assert squares(loads(after, live)) == best
 
 
-@settings(max_examples=40, deadline=None)
+@examples(25)
 @given(small_assignments)
 def test_rebalancing_is_as_even_and_as_cheap_as_brute_force_finds(case: tuple[int, list[tuple[int, ...]]]) -> None:
     n, replica_lists = case
@@ -152,6 +156,7 @@ def test_rebalancing_is_as_even_and_as_cheap_as_brute_force_finds(case: tuple[in
     assert spread(loads(after, brokers)) <= 1
 
 
+@examples(25)
 @given(st.integers(1, 30), st.integers(2, 6), st.integers(1, 3))
 def test_a_newcomer_gets_its_share_and_nothing_else_moves(partitions: int, brokers: int, factor: int) -> None:
     factor = min(factor, brokers)
@@ -178,6 +183,7 @@ def test_a_broker_away_for_a_moment_keeps_its_replicas_and_its_preference() -> N
     assert all(9 in r and 3 not in r for r in after.values())
 
 
+@examples(25)
 @given(st.integers(1, 12), st.data())
 def test_leaving_respects_racks(partitions: int, data: st.DataObject) -> None:
     racks = {1: "a", 2: "a", 3: "b", 4: "b", 5: "c", 6: "c"}

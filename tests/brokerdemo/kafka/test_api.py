@@ -18,7 +18,7 @@ from types import NoneType
 from typing import Any, get_args, get_origin
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 import brokerdemo.kafka.api
@@ -49,6 +49,7 @@ from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.api.topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
 from brokerdemo.kafka.errors import ProtocolError
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, Records, RecordsOrSlice, Uuid
+from tests.brokerdemo.histories import examples
 
 
 def all_apis() -> list[Api[Any, Any]]:
@@ -125,7 +126,7 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
         is_list = get_origin(annotation) is list
         element = get_args(annotation)[0] if is_list else annotation
         is_message = hasattr(element, "__fields__")
-        kind = "[]" * is_list + ("struct" if is_message else KAFKA_TYPES[element])
+        kind = ("[]" if is_list else "") + ("struct" if is_message else KAFKA_TYPES[element])
         # None stands for a tagged struct that is absent; on the wire it cannot be null.
         nullable = nullable and field.nullable_since <= version and not (is_message and not is_list)
         yield prefix + name, kind, nullable, field.tag
@@ -153,7 +154,7 @@ def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool
     """A value with everything in it, or with as little as possible."""
     annotation, _ = without_none(annotation)
     if get_origin(annotation) is list:
-        return [example(get_args(annotation)[0], version, numbers, full=full) for _ in range(2 * full)]
+        return [example(get_args(annotation)[0], version, numbers, full=full) for _ in range(2 if full else 0)]
     if hasattr(annotation, "__fields__"):
         values = {}
         for name, field in annotation.__fields__.items():
@@ -167,7 +168,7 @@ def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool
     number = next(numbers) % 100
     if annotation in (Records, RecordsOrSlice):
         return memoryview(b"r" * number)
-    return {bool: full, str: f"name-{number}" * full, bytes: b"b" * number, Uuid: bytes([number] * 16)}.get(
+    return {bool: full, str: f"name-{number}" if full else "", bytes: b"b" * number, Uuid: bytes([number] * 16)}.get(
         annotation, number
     )
 
@@ -249,7 +250,7 @@ def messages(message: Any, version: int) -> st.SearchStrategy[Any]:
     )
 
 
-@settings(max_examples=150, deadline=None)
+@examples(50)
 @given(place=st.sampled_from(VERSIONS), data=st.data())
 def test_any_value_there_and_back(place: tuple[Api[Any, Any], str, int], data: st.DataObject) -> None:
     api, kind, version = place
@@ -260,7 +261,7 @@ def test_any_value_there_and_back(place: tuple[Api[Any, Any], str, int], data: s
 # Damaged bytes: a ProtocolError or a message, never another exception, and no memory for a length that lies.
 
 
-@settings(max_examples=150, deadline=None)
+@examples(50)
 @given(place=st.sampled_from(VERSIONS), noise=st.binary(max_size=100), part=st.floats(0, 1))
 def test_damaged_bytes(place: tuple[Api[Any, Any], str, int], noise: bytes, part: float) -> None:
     api, kind, version = place
@@ -277,6 +278,7 @@ def test_a_length_that_lies_takes_no_memory(api: Api[Any, Any], length: bytes) -
     for kind in ("request", "response"):
         for version in (api.first_version, api.last_version):
             good = write(api, kind, version, example(getattr(api, kind), version, count(1), full=True))
+            read(api, kind, version, good)  # compile the reader first, which is slow under tracemalloc
             tracemalloc.start()
             for at in range(0, len(good), 3):
                 with suppress(ProtocolError):

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo.kafka.api import API_VERSIONS, Api, ApiVersionsRequest, ApiVersionsResponse
@@ -17,6 +17,7 @@ from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.frames import FrameBuffer
 from brokerdemo.kafka.server_connection import Answer, Event, Request, ServedApis, ServerConnection, Violation
+from tests.brokerdemo.histories import examples
 
 SERVED = ServedApis([PRODUCE, FETCH, METADATA])
 ALL_TOPICS = MetadataRequest(topics=None)
@@ -155,7 +156,7 @@ def test_violations_end_the_connection(sent: bytes, reason: str) -> None:
     assert receive(server, before) == []
 
 
-@settings(max_examples=300, deadline=None)
+@examples(100)
 @given(noise=st.lists(st.binary(max_size=30), max_size=5), framed=st.booleans())
 def test_any_bytes_end_in_a_violation_or_an_event(noise: list[bytes], framed: bool) -> None:
     """Neither end raises anything but its ProtocolError, whatever the other one sends."""

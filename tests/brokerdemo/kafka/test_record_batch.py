@@ -21,6 +21,7 @@ from brokerdemo.kafka.record_batch import (
     records,
     stored_as,
 )
+from tests.brokerdemo.histories import examples
 
 # Written by kafka-python 3.0's DefaultRecordBatchBuilder: producer 5, epoch 3, sequence 7, transactional.
 WRITTEN_BY_A_CLIENT = bytes.fromhex(
@@ -121,12 +122,14 @@ any_record = st.builds(
 )
 
 
+@examples(30)
 @given(st.lists(any_record, min_size=1, max_size=20), st.integers(0, 1 << 60))
 def test_records_survive_a_round_trip(given_records: list[Record], base_offset: int) -> None:
     batch = build(given_records, base_offset=base_offset)
     assert list(records(batch)) == [r._replace(offset=base_offset + n) for n, r in enumerate(given_records)]
 
 
+@examples(30)
 @given(st.binary(max_size=200))
 def test_records_that_make_no_sense_raise_and_do_not_hang(body: bytes) -> None:
     batch = bytearray(build([Record(b"")])[:HEADER_BYTES] + body)

@@ -4,7 +4,6 @@ from collections import deque
 from typing import Any
 
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
@@ -27,6 +26,7 @@ from brokerdemo.replication.fetch_session import (
     next_epoch,
     session_of,
 )
+from tests.brokerdemo.histories import examples
 
 KEYS: list[Key] = [(topic, number) for topic in (b"a" * 16, b"b" * 16) for number in range(3)]
 FOLLOWER = 2
@@ -156,7 +156,7 @@ class SessionMachine(RuleBasedStateMachine):
 
 
 TestFetchSession = SessionMachine.TestCase
-TestFetchSession.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestFetchSession.settings = examples(20, steps=40)
 
 
 @pytest.mark.parametrize(

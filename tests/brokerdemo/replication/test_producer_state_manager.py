@@ -8,6 +8,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import BatchHeader, Record, TxnMarker, build, read_header
 from brokerdemo.replication.producer_state_manager import ProducerStateManager
 from brokerdemo.storage.producer_snapshots import decode_snapshot, encode_snapshot
+from tests.brokerdemo.histories import examples
 
 MAX = 2**31 - 1
 
@@ -138,6 +139,7 @@ headers = st.lists(
 )
 
 
+@examples(30)
 @given(headers)
 def test_a_snapshot_holds_everything(given_headers: list[BatchHeader]) -> None:
     states = ProducerStateManager()
@@ -146,6 +148,7 @@ def test_a_snapshot_holds_everything(given_headers: list[BatchHeader]) -> None:
     assert decode_snapshot(encode_snapshot(states)) == states
 
 
+@examples(30)
 @given(st.integers(0, 90), st.integers(1, 255))
 def test_a_damaged_snapshot_is_rejected(position: int, flipped: int) -> None:
     snapshot = bytearray(encode_snapshot(after(batch(0), batch(1))))

@@ -1,15 +1,13 @@
 """Random histories of a partition on five brokers; `simulation` and `lossy_simulation` name the invariants."""
 
-import os
-
 import pytest
 
+from tests.brokerdemo.histories import seeds
 from tests.brokerdemo.replication.lossy_simulation import LossySimulation
 from tests.brokerdemo.replication.simulation import Simulation
 
 SEEDS_PER_TEST = 60
-FIRST, _, LAST = os.environ.get("HISTORIES", "0:180").partition(":")
-FIRST_SEEDS = range(int(FIRST), int(LAST), SEEDS_PER_TEST)
+FIRST_SEEDS = seeds(SEEDS_PER_TEST)[::SEEDS_PER_TEST]
 
 
 def run(simulation: Simulation) -> Simulation:
@@ -29,7 +27,7 @@ def test_no_acknowledged_record_is_lost(first_seed: int) -> None:
 
 @pytest.mark.parametrize("first_seed", FIRST_SEEDS)
 def test_a_record_survives_lost_disks_and_power_cuts_if_one_in_sync_copy_does(first_seed: int) -> None:
-    seeds = range(first_seed, first_seed + SEEDS_PER_TEST)
-    histories = [run(LossySimulation(seed, min_insync_replicas=1 + seed % 2)) for seed in seeds]
+    batch = range(first_seed, first_seed + SEEDS_PER_TEST)
+    histories = [run(LossySimulation(seed, min_insync_replicas=1 + seed % 2)) for seed in batch]
     assert sum(len(one.acked) for one in histories) > SEEDS_PER_TEST, "the schedules acknowledge too little"
     assert sum(one.recoveries for one in histories) > SEEDS_PER_TEST / 2, "too few elections compare logs"

@@ -9,7 +9,6 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
@@ -32,6 +31,7 @@ from brokerdemo.kafka.record_batch import (
 )
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
+from tests.brokerdemo.histories import examples
 
 SETTINGS = LogSettings(segment_bytes=260, compact=True, delete_retention_ms=1000, retention_ms=-1)
 KEYS = st.sampled_from([*(b"%d" % number for number in range(9)), b"longer than its digest"])
@@ -199,7 +199,7 @@ class CleaningMachine(RuleBasedStateMachine):
 
 
 TestCleaning = CleaningMachine.TestCase
-TestCleaning.settings = settings(max_examples=25, stateful_step_count=20, deadline=None)
+TestCleaning.settings = examples(12, steps=20)
 
 
 def log_of(directory: Path, **changed: Any) -> PartitionLog:

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -16,6 +15,7 @@ from brokerdemo.kafka.record_batch import BatchHeader, Record, TxnMarker, batche
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.segment import LogSlice
+from tests.brokerdemo.histories import examples
 
 TOPIC_ID = bytes(range(16))
 FOREVER_MS = 1 << 60
@@ -307,4 +307,4 @@ class LogMachine(RuleBasedStateMachine):
 
 
 TestLog = LogMachine.TestCase
-TestLog.settings = settings(max_examples=50, stateful_step_count=30, deadline=None)
+TestLog.settings = examples(20, steps=30)

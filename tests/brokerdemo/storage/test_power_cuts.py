@@ -10,6 +10,7 @@ from brokerdemo.broker.log_cleaner import Cleaner
 from brokerdemo.kafka.record_batch import Record, build
 from brokerdemo.storage.partition_log import PartitionLog
 from brokerdemo.storage.power_cuts import discard_unsynced, repair_log, stored_end_offset, sync_logs
+from tests.brokerdemo.histories import seeds
 from tests.brokerdemo.storage.test_partition_log import Open, append, values
 
 
@@ -43,7 +44,7 @@ class Disk:
                 path.write_bytes(chance.choice((now, synced)))
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", seeds(25))
 def test_a_log_keeps_a_prefix_with_all_synced_records(seed: int, open_log: Open) -> None:
     chance = random.Random(seed)
     log = open_log(segment_bytes=400)

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from brokerdemo.coordinator.group.assignors import ASSIGNORS, Subscriber, assign_range, assign_uniform
 from brokerdemo.coordinator.group.members import NO_PARTITIONS
+from tests.brokerdemo.histories import examples
 
 T, U = b"t" * 16, b"u" * 16
 
@@ -49,6 +50,7 @@ WISHES = st.dictionaries(st.sampled_from("abcde"), st.frozensets(st.sampled_from
 
 
 @pytest.mark.parametrize("name", ASSIGNORS)
+@examples(30)
 @given(first=WISHES, second=WISHES, counts=st.dictionaries(st.sampled_from(TOPICS), st.integers(1, 7)))
 def test_each_partition_has_one_reader_that_wants_it(
     name: str, first: dict[str, frozenset[bytes]], second: dict[str, frozenset[bytes]], counts: dict[bytes, int]

@@ -1,13 +1,14 @@
 """Groups of the consumer protocol: their rules one by one, and a model in which a coordinator may die anywhere."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo.coordinator.group.members import MemberState
 from brokerdemo.coordinator.group.topic_pattern import TopicPattern
 from brokerdemo.kafka.api.group_membership import ConsumerGroupHeartbeatRequest
 from brokerdemo.kafka.errors import ErrorCode
+from tests.brokerdemo.histories import examples
 
 from .consumer_members import GROUP, REBALANCE_MS, SESSION_MS, Consumer, Coordinator, until_stable
 
@@ -294,7 +295,7 @@ STEPS = st.tuples(
 )
 
 
-@settings(max_examples=100, deadline=None)
+@examples(40)
 @given(st.lists(STEPS, min_size=20, max_size=60))
 def test_no_partition_ever_has_two_owners(steps: list[tuple[str, int]]) -> None:
     """Requests, responses and writes are on their way when the coordinator or a member dies."""

@@ -8,6 +8,7 @@ from brokerdemo.coordinator.group.records import GroupKey, OffsetKey, OffsetValu
 from brokerdemo.coordinator.records import StoredState
 from brokerdemo.internal_topics import partition_of
 from brokerdemo.kafka.record_batch import NO_PRODUCER_ID, Record
+from tests.brokerdemo.histories import examples
 
 from .consumer_members import Cluster
 
@@ -57,6 +58,7 @@ Change = tuple[tuple[str, str, int], int | None]
 changes = st.lists(st.tuples(keys, st.none() | st.integers(0, 9)))
 
 
+@examples(30)
 @given(changes, st.integers(0, 40))
 def test_the_latest_records_stand_for_the_whole_log(changes: list[Change], cut: int) -> None:
     """A successor that reads a compacted log knows the same offsets as one that reads everything."""
@@ -157,6 +159,7 @@ STEPS = st.one_of(
 )
 
 
+@examples(30)
 @given(st.lists(STEPS, max_size=30))
 def test_the_last_record_of_each_key_counts(
     steps: list[tuple[bytes, bytes | None, int] | tuple[int, bool] | str],

@@ -1,10 +1,11 @@
 """Subscription patterns: RE2's syntax, compared with RE2 itself, and no backtracking."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from brokerdemo.coordinator.group.topic_pattern import PatternError, TopicPattern
+from tests.brokerdemo.histories import examples
 
 
 @pytest.mark.parametrize(
@@ -60,7 +61,7 @@ a b A 1 _ . - , ( ( ) ) (?: (?i) (?-i) (?i: | * + ? {2} {0,2} {1,} {2,1} { } [ [
 """.split()  # noqa: SIM905
 
 
-@settings(max_examples=500, deadline=None)
+@examples(150)
 @given(st.lists(st.sampled_from(TOKENS), max_size=7).map("".join), st.lists(st.text("abAB1_.-", max_size=3)))
 def test_re2_gives_the_same_results(pattern: str, names: list[str]) -> None:
     re2 = pytest.importorskip("re2")

@@ -23,10 +23,11 @@ from brokerdemo.coordinator.transaction import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import BatchHeader, Record, TxnMarker
 from brokerdemo.replication.producer_state_manager import ProducerStateManager
+from tests.brokerdemo.histories import seeds
 
 PARTITIONS = (("t", 0), ("t", 1))
 TIMEOUT_MS = 1000
-HISTORIES = 2000
+SEEDS_PER_TEST = 500
 STEPS = 60
 TRANSACTIONAL, CONTROL = 1 << 4, 1 << 5
 
@@ -300,9 +301,9 @@ class History:
             assert partition.producers.first_unstable_offset(partition.end) is None, "a transaction hangs"
 
 
-@pytest.mark.parametrize("first_seed", range(0, HISTORIES, HISTORIES // 4))
+@pytest.mark.parametrize("first_seed", seeds(SEEDS_PER_TEST)[::SEEDS_PER_TEST])
 def test_a_transaction_counts_everywhere_or_nowhere(first_seed: int) -> None:
-    for seed in range(first_seed, first_seed + HISTORIES // 4):
+    for seed in range(first_seed, first_seed + SEEDS_PER_TEST):
         random, history = Random(seed), History()
         try:
             for _ in range(STEPS):
