@@ -1,4 +1,4 @@
-"""Znode values: what is written is read back, foreign fields survive, bad values are rejected with a precise reason."""
+"""Znode values: they survive a round trip, keep unknown fields, and are rejected with a precise reason if invalid."""
 
 import pytest
 from hypothesis import given
@@ -61,7 +61,7 @@ TABLE = [
 
 
 @pytest.mark.parametrize(("record", "value"), TABLE, ids=[type(r).__name__ for r, _ in TABLE])
-def test_both_directions(record: Master, value: bytes) -> None:
+def test_round_trip(record: Master, value: bytes) -> None:
     assert record.encode() == value
     assert type(record).decode(value) == record
 
@@ -118,7 +118,7 @@ def test_any_bytes_are_read_or_rejected(value: bytes, kind: type[Master]) -> Non
         pass
 
 
-def test_numbers_and_truths_written_by_hand_are_settings_too() -> None:
+def test_json_numbers_and_booleans_are_accepted_as_settings() -> None:
     assert Config.decode(b'{"config":{"a":1,"b":true,"c":"x","d":1.5}}').config == {
         "a": "1",
         "b": "true",
@@ -130,17 +130,17 @@ def test_numbers_and_truths_written_by_hand_are_settings_too() -> None:
 @pytest.mark.parametrize(
     ("name", "number"), [("0", 0), ("12", 12), ("01", None), ("", None), ("-1", None), ("²", None)]
 )
-def test_children_that_are_no_numbers_are_skipped(name: str, number: int | None) -> None:
+def test_non_numeric_children_are_skipped(name: str, number: int | None) -> None:
     assert znodes.parse_id(name) == number
 
 
-def test_paths_lead_back() -> None:
+def test_state_paths_are_parsed_back() -> None:
     assert znodes.partition_of_state_path(znodes.state_path("a.b", 7)) == ("a.b", 7)
     assert znodes.partition_of_state_path(znodes.topic_path("a.b")) is None
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "ä", "x" * 250])
-def test_topic_names_that_cannot_be(name: str) -> None:
+def test_invalid_topic_names_are_rejected(name: str) -> None:
     with pytest.raises(ValueError, match="cannot be a topic"):
         znodes.check_topic_name(name)
 

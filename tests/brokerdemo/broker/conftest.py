@@ -1,7 +1,7 @@
-"""Brokers against a coordination server that is a real process: ours, and with `-m peers` Apache ZooKeeper.
+"""Fixtures that run brokers against a real coordination server: ours, or Apache ZooKeeper with `-m peers`.
 
-Most brokers of these tests run in the test's own process, each with a session of its own; those that are stopped with a
-signal or have to die run as processes of their own (`child`).
+Most brokers run inside the test process, each with its own session. Those that are signalled or killed run as child
+processes (`Cluster.child`).
 """
 
 import json
@@ -36,7 +36,7 @@ Said = dict[str, Any]
 
 
 class Events:
-    """What brokers said, in the order it was heard."""
+    """Collects the events that brokers emit, in the order of their arrival."""
 
     def __init__(self) -> None:
         self.heard: list[Said] = []
@@ -51,7 +51,7 @@ class Events:
         return [said for said in self.heard[since:] if matches(said, pattern)]
 
     async def first(self, since: int = 0, **pattern: object) -> Said:
-        """The first event that matches, waiting for it."""
+        """Wait for the first event from index `since` on that matches `pattern`, and return it."""
         await self.until(lambda: bool(self.all(since, **pattern)), f"{pattern}")
         return self.all(since, **pattern)[0]
 
@@ -66,7 +66,7 @@ class Events:
 
 
 class Running:
-    """A broker in this process."""
+    """A broker that runs inside the test process."""
 
     def __init__(self, options: StartSettings) -> None:
         self.options = options
@@ -92,7 +92,7 @@ class Running:
 
 
 class Child:
-    """A broker as a process, with its channel."""
+    """A broker that runs as a child process, and the supervisor's end of its event channel."""
 
     def __init__(self, options: StartSettings, events: Events) -> None:
         self.options = options
@@ -132,7 +132,7 @@ class Child:
 
 
 class Cluster:
-    """Brokers of one test, in a chroot of their own."""
+    """The brokers of one test, under their own chroot."""
 
     def __init__(self, connect: str, nursery: trio.Nursery, zk: coordination.Client) -> None:
         self.connect = connect
@@ -143,7 +143,7 @@ class Cluster:
         self._nursery = nursery
 
     def start(self, broker_id: int, **options: Any) -> Running:
-        """A broker in this process."""
+        """Start a broker inside the test process."""
         running = Running(self.options(broker_id, **options))
         running.channel.listeners.append(self.events.hear)
         self.brokers[broker_id] = running
@@ -158,7 +158,7 @@ class Cluster:
             await self.brokers[broker_id].events.first(event="broker_registered")
 
     def child(self, broker_id: int, **options: Any) -> Child:
-        """A broker as a process."""
+        """Start a broker as a child process."""
         child = Child(self.options(broker_id, **options), self.events)
         self.children.append(child)
         self._nursery.start_soon(child.listen)
@@ -169,7 +169,7 @@ class Cluster:
         return StartSettings(broker_id=broker_id, connect=self.connect, **merged)
 
     async def topic(self, name: str, *replicas: tuple[int, ...]) -> None:
-        """Create a topic and wait until every partition is led."""
+        """Create a topic with the given replicas per partition, and wait until every partition has a leader."""
         assigned = {p: ReplicaAssignment(r) for p, r in enumerate(replicas)}
         since = len(self.events.heard)
         await self.zk.create(znodes.topic_path(name), Topic(uuid4().hex, assigned).encode())
@@ -180,7 +180,7 @@ class Cluster:
         return PartitionState.decode((await self.zk.get(znodes.state_path(topic, partition)))[0])
 
     async def becomes(self, topic: str, partition: int, right: Callable[[PartitionState], bool]) -> PartitionState:
-        """The partition's state once it is right."""
+        """Wait until the partition's state satisfies `right`, and return it."""
         with trio.fail_after(PATIENCE_S):
             async with self.zk.watch_data(znodes.state_path(topic, partition)) as changes:
                 async for item in changes:
@@ -203,21 +203,21 @@ SERVERS = ["ours", pytest.param("apache", marks=pytest.mark.peers)]
 
 @pytest.fixture(scope="session", params=SERVERS)
 def shared(request: pytest.FixtureRequest) -> Iterator[Any]:
-    """One server for all tests that do it no harm."""
+    """A coordination server shared by all tests that do not stop it."""
     with _start(request.param, None) as running:
         yield running
 
 
 @pytest.fixture(params=SERVERS)
 def own(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
-    """A server to kill and restart; it keeps its data."""
+    """A private coordination server with persistent data, which the test may kill and restart."""
     with _start(request.param, tmp_path / "data") as running:
         yield running
 
 
 @pytest.fixture(autouse=True)
 def temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where a broker without a data directory makes one. Pytest removes it."""
+    """Put the temporary data directories of brokers under `tmp_path`, so that pytest removes them."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
@@ -253,13 +253,13 @@ async def _cluster(connect: str) -> AsyncIterator[Cluster]:
 
 @pytest.fixture
 async def cluster(shared: Any) -> AsyncIterator[Cluster]:
-    """No brokers yet, on the shared server."""
+    """A cluster with no brokers yet, on the shared coordination server."""
     async for made in _cluster(shared.connect):
         yield made
 
 
 @pytest.fixture
 async def own_cluster(own: Any) -> AsyncIterator[Cluster]:
-    """No brokers yet, on a server of its own."""
+    """A cluster with no brokers yet, on a private coordination server."""
     async for made in _cluster(own.connect):
         yield made

@@ -1,8 +1,8 @@
-"""Brokers in one process, on trio's virtual clock: their handlers, coordinators and logs are real, all between is not.
+"""Simulated brokers on trio's virtual clock. Handlers, coordinators and logs are real; the network and znodes are not.
 
-Every message takes a random time. A broker can be stopped at any moment, also between a check and what follows from it:
-requests, responses and changes of the znodes reach it when it goes on, and in any order. Each partition has one leader
-that stays, and a second replica that is only an offset, so that each append waits for its acknowledgement.
+Every message has a random delay. A broker can be paused at any moment, even between a check and the action based on it.
+Requests, responses and znode changes then reach it in any order when it resumes. Each partition has a fixed leader and
+a simulated follower that only reports offsets, so that each append has to wait for its acknowledgement.
 """
 
 import random
@@ -42,14 +42,14 @@ INTERNAL_PARTITIONS = 2
 
 
 class Connection:
-    """What handlers know of a client's connection."""
+    """A stand-in for the client connection that handlers receive."""
 
     def mark_as_broker(self) -> None:
         pass
 
 
 class Reply:
-    """Takes the response to one request; None where the broker ends the connection instead."""
+    """A stand-in for `PendingResponse`. `response` stays None if the broker disconnects instead of responding."""
 
     client_host, is_last, frame, end_wait = "127.0.0.1", True, None, None
 
@@ -69,7 +69,7 @@ class Reply:
 
 @dataclass
 class Made:
-    """A topic as it is now. `leaders` has the broker of each partition."""
+    """One incarnation of a topic. `leaders` maps each partition to its leader."""
 
     name: str
     topic_id: bytes
@@ -83,14 +83,14 @@ class Made:
 
 
 class Brokers:
-    """`topics` is what the coordination service has. `log` has what happened, in words."""
+    """The simulated cluster. `topics` stands for the znodes, and `log` is a readable trace of the history."""
 
     def __init__(self, seed: int, directory: Path, nursery: trio.Nursery) -> None:
         self.random = random.Random(seed)
         self.nursery = nursery
         self.topics: dict[str, Made] = {}
-        self.epochs: dict[str, int] = {}  # the last leader epoch that a topic of this name had
-        self.calm = False  # no message takes long any more
+        self.epochs: dict[str, int] = {}  # the last leader epoch used under each topic name
+        self.calm = False  # disables slow messages
         self.log: list[str] = []
         self.nodes = {number: Node(self, number, directory) for number in BROKERS}
         for name in (OFFSETS_TOPIC, TRANSACTIONS_TOPIC):
@@ -100,7 +100,10 @@ class Brokers:
         self.log.append(f"{trio.current_time():8.3f} {what}")
 
     async def travel(self, slow_share: float = 0.02) -> None:
-        """The time that a message takes. A slow one takes longer than the session of a group's member lasts."""
+        """Sleep for one message's latency.
+
+        With probability `slow_share`, it is long enough to expire a group session.
+        """
         slow = not self.calm and self.random.random() < slow_share
         await trio.sleep(self.random.uniform(0.2, 2) if slow else self.random.uniform(0, 0.002))
 
@@ -122,7 +125,7 @@ class Brokers:
             node.changes.send_nowait(change)
 
     def leader(self, topic: str, number: int) -> Replica | None:
-        """The replica that leads a partition; None until its broker has heard of the topic."""
+        """Return the leader's replica of a partition, or None until that broker has learned of the topic."""
         made = self.topics.get(topic)
         if made is None or number not in made.leaders:
             return None
@@ -135,7 +138,7 @@ class Brokers:
     async def call(
         self, node: "Node", api: Api[Any, Any], body: Any, version: int | None = None, sender: Connection | None = None
     ) -> Any:
-        """The response of a broker."""
+        """Send a request to a broker over the simulated network, and return its response."""
         await self.travel()
         await node.awake.wait()
         reply = Reply(sender or Connection())
@@ -148,7 +151,7 @@ class Brokers:
         return reply.response
 
     async def depose_coordinators(self) -> None:
-        """Take a partition of an internal topic from its leader, and give it back: the log is read again."""
+        """Repeatedly depose and re-elect the leader of an internal partition, so that its coordinator reloads."""
         while True:
             await trio.sleep(self.random.uniform(0, 6))
             made = self.topics[self.random.choice((OFFSETS_TOPIC, TRANSACTIONS_TOPIC))]
@@ -161,7 +164,7 @@ class Brokers:
             )
 
     async def stop_brokers(self) -> None:
-        """Stop one broker after the other for a while, whatever it is doing."""
+        """Repeatedly pause a random broker for a random time."""
         while True:
             await trio.sleep(self.random.uniform(0, 1))
             node = self.random.choice(list(self.nodes.values()))
@@ -172,7 +175,7 @@ class Brokers:
             node.awake.set()
 
     def heal(self) -> None:
-        """All brokers go on, and no message takes long any more."""
+        """Resume all brokers, and stop delaying messages."""
         self.calm = True
         for node in self.nodes.values():
             node.awake.set()
@@ -183,7 +186,7 @@ async def _await(later: Any) -> None:
 
 
 class Node:
-    """One broker."""
+    """One simulated broker. It also stands in for its own coordination session and inter-broker client."""
 
     def __init__(self, world: Brokers, number: int, directory: Path) -> None:
         self.number = number
@@ -223,7 +226,7 @@ class Node:
         nursery.start_soon(self._read_changes, changes)
         nursery.start_soon(self._replicate)
 
-    # --- what it reads of the znodes
+    # --- znode changes
 
     async def _read_changes(self, changes: trio.MemoryReceiveChannel[Callable[["Node"], None]]) -> None:
         async for change in changes:
@@ -249,7 +252,7 @@ class Node:
             self.replicas.remove(topic, number)
         self.metadata.remove_topic(name)
 
-    # --- the coordination service, as its session shows it
+    # --- the coordination session
 
     async def sync(self, path: str) -> None:
         await self.world.travel()
@@ -269,12 +272,12 @@ class Node:
         if leader not in BROKERS:
             return None
         response = await self.world.call(self.world.nodes[leader], api, request)
-        await self.world.travel(0.1)  # this is the wait between a check and what follows from it
+        await self.world.travel(0.1)  # a delay between a check and the action based on it
         await self.awake.wait()
         return response
 
     async def _replicate(self) -> None:
-        """The other replica of each partition has everything, a moment later."""
+        """Act as the follower of every partition: fetch up to the log end shortly after each append."""
         while True:
             await trio.sleep(self.world.random.uniform(0, 0.02))
             await self.awake.wait()
@@ -306,8 +309,8 @@ def _virtual_time_ns() -> int:
 
 @asynccontextmanager
 async def simulated(seed: int, directory: Path) -> AsyncIterator[Brokers]:
-    """Brokers whose time of day is the virtual clock, too. A seed gives the same history again."""
-    _run._r.seed(seed)  # otherwise trio wakes tasks in an order of its own
+    """Yield a simulated cluster whose wall clock is virtual too. The same seed reproduces the same history."""
+    _run._r.seed(seed)  # make trio's scheduling order deterministic
     with (
         mock.patch.object(timers, "time_ns", _virtual_time_ns),
         mock.patch.object(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", new=True),

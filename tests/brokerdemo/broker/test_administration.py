@@ -1,4 +1,4 @@
-"""Administration while a broker is down, the limit of partitions, and topics beyond the watches of single states."""
+"""Admin requests: with a broker down, at the partition limits, and for topics that need a recursive watch."""
 
 from typing import Any
 
@@ -31,7 +31,7 @@ from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
 
 
 class Client:
-    """A client of broker 1."""
+    """A Kafka client connected to broker 1."""
 
     def __init__(self, cluster: Cluster, nursery: trio.Nursery) -> None:
         self.broker = cluster.brokers[1].broker
@@ -148,7 +148,7 @@ async def test_a_replica_may_move_to_the_directory_that_it_is_in(cluster: Cluste
 async def test_a_topic_with_one_recursive_watch(
     cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It outgrows the watches of single states, fails over, is read by a new broker, and is deleted and created."""
+    """A topic outgrows per-partition watches, fails over, is read by a new broker, and is deleted and recreated."""
     monkeypatch.setattr(metadata_watch, "OWN_WATCHES_MAX", 3)
     assert await client.create(("t", 2, 3)) == [ErrorCode.NONE]
     for count in (5, 9):

@@ -1,4 +1,4 @@
-"""When the bytes of a response leave: the kernel holds back what is announced to continue."""
+"""No response may end with a MSG_MORE send, because the kernel would hold its last bytes back."""
 
 import os
 import socket
@@ -21,7 +21,7 @@ from tests.brokerdemo.kafka.test_api import example
 
 
 class Sent:
-    """A socket that takes everything, and notes whether the kernel would wait for more."""
+    """A fake socket that accepts all data and records whether the kernel would wait for more."""
 
     def __init__(self) -> None:
         self.size = 0
@@ -38,7 +38,7 @@ class Sent:
 
 
 def fill(message: Any, stored: LogSlice) -> Iterator[None]:
-    """Put records from a log wherever the message has any."""
+    """Put a log slice into the message's record fields."""
     for name, field in message.__fields__.items():
         value = getattr(message, name)
         if field.type == RecordsOrSlice | None and value is not None:
@@ -51,7 +51,7 @@ def fill(message: Any, stored: LogSlice) -> Iterator[None]:
 
 @pytest.mark.skipif(not hasattr(socket, "MSG_MORE"), reason="only Linux has MSG_MORE")
 @pytest.mark.parametrize("size", [100, 100_000])
-async def test_every_response_leaves_whole(tmp_path: Path, nursery: trio.Nursery, size: int) -> None:
+async def test_no_response_ends_with_msg_more(tmp_path: Path, nursery: trio.Nursery, size: int) -> None:
     (tmp_path / "log").write_bytes(b"r" * size)
     stored = LogSlice(LogFile(os.open(tmp_path / "log", os.O_RDONLY)), 0, size)
     held = []

@@ -1,4 +1,4 @@
-"""The controller among brokers: elected once, fenced when deposed, answering deaths, requests and restarts."""
+"""The controller in a cluster of real brokers: its election, fencing, and handling of failures and requests."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from brokerdemo.znodes import Config, MasterEpoch, ReassignRequest, ReplicaAssig
 
 
 async def test_one_controller_and_its_successor(cluster: Any) -> None:
-    """K1: each controller epoch has one controller. One that stops has handed over what it led."""
+    """Each controller epoch has one controller, and a controller that stops hands over its leaderships first."""
     await cluster.up(1, 2, 3)
     first = await cluster.events.first(event="controller_elected")
     await cluster.topic("t", (1, 2, 3), (2, 3, 1), (3, 1, 2))
@@ -34,14 +34,14 @@ async def test_one_controller_and_its_successor(cluster: Any) -> None:
 
 
 async def test_a_stale_controllers_multi_is_rejected(cluster: Any) -> None:
-    """/master_epoch moves under it: its next write is rejected whole, it resigns, and stands again."""
+    """After /master_epoch changes, the controller's next multi is rejected. It resigns and runs again."""
     await cluster.up(1, 2)
     await cluster.topic("t", (1, 2))
     before = await cluster.events.first(event="controller_elected")
     _, stat = await cluster.zk.get(znodes.MASTER_EPOCH)
     since = len(cluster.events.heard)
     await cluster.zk.set(znodes.MASTER_EPOCH, MasterEpoch(7).encode(), stat.version)
-    # Something to write, so that the fence is met.
+    # Give the controller something to write, so that it hits the fence.
     await cluster.zk.create(znodes.topic_path("u"), Topic("u", {0: ReplicaAssignment((2, 1))}).encode())
     resigned = await cluster.events.first(since, event="controller_resigned")
     assert resigned["broker"] == before["broker"]
@@ -61,7 +61,7 @@ async def test_a_controller_whose_master_is_gone_resigns(cluster: Any) -> None:
     assert (await cluster.events.first(since, event="controller_elected"))["controller_epoch"] == 2
 
 
-async def test_no_live_isr_member_is_offline_and_comes_back(cluster: Any) -> None:
+async def test_a_partition_is_offline_until_an_isr_member_returns(cluster: Any) -> None:
     await cluster.up(1, 2, 3)
     await cluster.zk.set(znodes.CONFIG_CLUSTER, Config({"leader.imbalance.check.interval.seconds": "0"}).encode())
     await cluster.topic("t", (1, 2))
@@ -78,7 +78,7 @@ async def test_no_live_isr_member_is_offline_and_comes_back(cluster: Any) -> Non
     state = await cluster.becomes("t", 0, lambda s: s.leader == 1)
     assert set(state.isr) == {1, 2}
 
-    # As written, for a broker may see only the last of several states that came quickly.
+    # Use the controller's writes: a broker may see only the last of several states in quick succession.
     def leaders() -> list[int]:
         written = [c for e in cluster.events.all(event="assignment_written") for c in e["changes"]]
         return [leader for _, _, leader, leader_epoch in written if leader_epoch > before.leader_epoch]
@@ -88,7 +88,7 @@ async def test_no_live_isr_member_is_offline_and_comes_back(cluster: Any) -> Non
     assert leaders() == [-1, -1, 2, 1], "1 is not in the last ISR and must not lead first"
 
 
-async def test_a_topic_is_placed_deleted_and_made_again(cluster: Any) -> None:
+async def test_a_topic_is_placed_deleted_and_recreated(cluster: Any) -> None:
     await cluster.up(1, 2, 3)
     await cluster.zk.create(znodes.topic_path("t"), Topic("one", {}, TopicRequest(3, 2)).encode())
     for partition in range(3):
@@ -103,8 +103,8 @@ async def test_a_topic_is_placed_deleted_and_made_again(cluster: Any) -> None:
     assert (again["broker"], again["leader_epoch"]) == (2, 1)
 
 
-async def test_a_topic_deleted_and_made_again_at_once_is_another(cluster: Any) -> None:
-    """No look falls between: its znode has the same name and version, and only its zxid tells."""
+async def test_an_atomically_recreated_topic_is_a_new_topic(cluster: Any) -> None:
+    """The new znode has the same name and version as the old one, so only its zxid reveals the change."""
     await cluster.up(1, 2)
     await cluster.topic("t", (1, 2))
     for path in (znodes.state_path("t", 0), znodes.partition_path("t", 0), znodes.partitions_path("t")):
@@ -128,7 +128,7 @@ async def test_a_requested_move(cluster: Any) -> None:
     assert led["leader_epoch"] > 0
 
 
-async def test_an_unreadable_topic_stops_nobody(cluster: Any) -> None:
+async def test_an_unreadable_topic_does_not_affect_others(cluster: Any) -> None:
     await cluster.up(1, 2)
     await cluster.topic("good", (1, 2))
     since = len(cluster.events.heard)
@@ -141,7 +141,7 @@ async def test_an_unreadable_topic_stops_nobody(cluster: Any) -> None:
 
 
 async def test_a_restart_of_the_coordination_server_moves_nothing(own_cluster: Any, own: Any) -> None:
-    """kill -9 and restart: sessions, registrations and leaders are what they were."""
+    """Sessions, registrations and leaders are unchanged after the coordination server is killed and restarted."""
     cluster = own_cluster
     await cluster.up(1, 2, 3)
     await cluster.topic("t", (1, 2, 3), (2, 3, 1))
@@ -153,7 +153,7 @@ async def test_a_restart_of_the_coordination_server_moves_nothing(own_cluster: A
     own.restart()
     await cluster.zk.wait_for(coordination.ConnectionState.CONNECTED)
     assert {b: (await cluster.zk.exists(znodes.worker_path(b))).czxid for b in (1, 2, 3)} == workers
-    # The cluster is at work behind the restart: a new topic is led.
+    # The cluster still works after the restart: a new topic gets a leader.
     await cluster.topic("after", (3, 1))
     assert [await cluster.state("t", p) for p in (0, 1)] == states
     moved = {"controller_elected", "controller_resigned", "broker_lost", "broker_registered"}
@@ -161,8 +161,8 @@ async def test_a_restart_of_the_coordination_server_moves_nothing(own_cluster: A
     assert cluster.events.all(since, event="leader_started", topic="t") == []
 
 
-async def test_a_deletion_that_cannot_be_holds_nobody_up(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A foreign znode below a partition: the deletion is rejected for as long as it is there, elections go on."""
+async def test_a_blocked_deletion_does_not_block_elections(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A foreign znode under a partition makes the topic's deletion fail until it is removed. Elections continue."""
     monkeypatch.setattr(controller_loop, "PAUSE_MAX_S", 0.2)
     monkeypatch.setattr(main, "HAND_OVER_S", 0.2)  # a topic that is being deleted is never handed over
     await cluster.up(1, 2, 3)

@@ -1,4 +1,4 @@
-"""When a broker can prove that it has lost nothing, and which cluster may have its data."""
+"""When a broker can prove that it has lost no data, and which cluster may use its data directory."""
 
 import shutil
 from collections.abc import Callable
@@ -23,7 +23,7 @@ FIRST_EPOCH = 7
 
 
 async def start(zk: coordination.Client, path: Path, broker_id: int = 1) -> tuple[DataDirectory, bool]:
-    """Do what a starting broker does. Return its directory, and whether it has lost nothing since its first start."""
+    """Join as a starting broker does. Return the directory, and whether it is intact since the first start."""
     await trio.Path(path).mkdir(exist_ok=True)
     migrations.migrate(path)
     directory = DataDirectory(path, broker_id, uuid4().hex)
@@ -63,7 +63,9 @@ ACCIDENTS: dict[str, tuple[Callable[[Path], object], bool, bool]] = {
 
 @pytest.mark.parametrize("is_clean", [False, True], ids=["killed", "stopped"])
 @pytest.mark.parametrize("accident", ACCIDENTS)
-async def test_proof(accident: str, is_clean: bool, cluster: Cluster, tmp_path: Path) -> None:
+async def test_whether_a_directory_is_proven_intact(
+    accident: str, is_clean: bool, cluster: Cluster, tmp_path: Path
+) -> None:
     happen, *expected = ACCIDENTS[accident]
     path = tmp_path / "data"
     directory, _ = await start(cluster.zk, path)

@@ -1,4 +1,4 @@
-"""The channel's order and patience, over one socketpair."""
+"""The event channel over a socketpair: ordering, a slow reader, and stop requests."""
 
 import json
 import socket
@@ -10,7 +10,7 @@ import trio.testing
 
 from brokerdemo.broker.event_channel import Channel
 
-# Several times what the socket takes at once.
+# Several times what fits into the socket's buffer.
 EVENTS = 5_000
 
 
@@ -18,7 +18,7 @@ def lines(data: bytes) -> list[dict[str, Any]]:
     return [json.loads(line) for line in data.splitlines()]
 
 
-async def test_nothing_is_lost_or_turned_round_when_the_supervisor_reads_slowly() -> None:
+async def test_no_event_is_lost_or_reordered_when_the_supervisor_reads_slowly() -> None:
     ours, theirs = socket.socketpair()
     with theirs:
         channel = Channel(3, ours.detach())
@@ -39,7 +39,7 @@ async def test_nothing_is_lost_or_turned_round_when_the_supervisor_reads_slowly(
     assert stamps == sorted(stamps)
 
 
-async def test_what_must_be_said_first_is_said_first() -> None:
+async def test_an_event_from_before_emit_comes_first() -> None:
     ours, theirs = socket.socketpair()
     with theirs:
         channel = Channel(3, ours.detach())

@@ -1,6 +1,7 @@
-"""Each record is processed exactly once, while brokers stop at the worst moments and the topic is made again.
+"""Each record is processed exactly once, while brokers pause at random moments and topics are recreated.
 
-Members of a group read `in`, write to `out` and commit their offsets, all in transactions. Others commit plainly.
+Group members read `in`, write to `out` and commit their offsets, all in transactions. Other clients commit offsets
+without transactions.
 """
 
 import itertools
@@ -66,7 +67,7 @@ GROUP = "g"
 
 
 class RejectedError(Exception):
-    """A broker answered with an error."""
+    """A broker responded with an error code."""
 
 
 def checked(code: int) -> None:
@@ -75,7 +76,7 @@ def checked(code: int) -> None:
 
 
 def committed(brokers: Brokers, topic: str, number: int) -> Iterator[Record]:
-    """What a consumer of committed records gets."""
+    """Yield the records of a partition that a read_committed consumer would get."""
     replica = brokers.leader(topic, number)
     if replica is None:
         return
@@ -96,7 +97,7 @@ def committed(brokers: Brokers, topic: str, number: int) -> Iterator[Record]:
 
 @dataclass
 class Client:
-    """What clients have in common. `sender` is the connection that keeps the order of its requests."""
+    """The base of the simulated clients. `sender` is the connection on which their requests stay in order."""
 
     brokers: Brokers
     name: str
@@ -120,7 +121,7 @@ class Client:
 
 
 class Processor(Client):
-    """A member of the group. It joins again, with a new epoch of its producer, whenever something is rejected."""
+    """A transactional group member. After any error it rejoins the group and gets a new producer epoch."""
 
     member_id = ""
     generation = -1
@@ -153,7 +154,7 @@ class Processor(Client):
             await trio.sleep(RETRY_S)
 
     async def _join(self) -> list[int]:
-        """The partitions that the member gets."""
+        """Join and sync the group, and return this member's partitions."""
         while True:
             body = JoinGroupRequest(
                 group_id=GROUP,
@@ -235,7 +236,7 @@ class Processor(Client):
     async def _write(self, where: tuple[str, int], values: list[bytes]) -> None:
         made = self.brokers.topics.get(where[0])
         if made is None or where[1] not in made.leaders:
-            return  # the producer waits for a leader, and its user ends the transaction without that record
+            return  # the partition has no leader, so the transaction ends without this record
         batch = build(
             [Record(value) for value in values],
             producer_id=self.producer[0],
@@ -254,7 +255,7 @@ class Processor(Client):
 
 
 class Committer(Client):
-    """Commits rising offsets without being a member. What it was acknowledged stays, as long as the topic does."""
+    """Commits increasing offsets outside any group, and checks that acknowledged ones last as long as the topic."""
 
     async def run(self) -> None:
         acknowledged: tuple[Made, int] | None = None
@@ -281,7 +282,7 @@ class Committer(Client):
 
 
 async def write_input(brokers: Brokers) -> None:
-    """Records for the topic as it is, and now and then another topic of its name."""
+    """Produce records to `in`, and recreate that topic from time to time."""
     while True:
         for _ in range(brokers.random.randrange(5, 40)):
             await trio.sleep(brokers.random.uniform(0, 0.2))
@@ -299,7 +300,7 @@ async def write_input(brokers: Brokers) -> None:
 
 
 async def make_again(brokers: Brokers, name: str) -> None:
-    """Another topic gets the name, with other partitions."""
+    """Delete a topic and recreate it with a random number of partitions."""
     brokers.delete(name)
     with trio.CancelScope(shield=True):
         await trio.sleep(brokers.random.choice((0, 0.01, 1)))
@@ -307,7 +308,7 @@ async def make_again(brokers: Brokers, name: str) -> None:
 
 
 async def make_aside_again(brokers: Brokers) -> None:
-    """Transactions also write to `aside`, and may never end in the partitions that they began in."""
+    """Keep recreating `aside`, so that transactions lose partitions that they have already written to."""
     while True:
         await trio.sleep(brokers.random.uniform(0, 3))
         await make_again(brokers, "aside")
@@ -324,7 +325,7 @@ def unprocessed(brokers: Brokers) -> set[bytes]:
 
 
 def open_transactions(brokers: Brokers) -> list[str]:
-    """The partitions in which readers of committed records wait."""
+    """Return the partitions in which an open transaction blocks read_committed consumers."""
     logs = [replica for node in brokers.nodes.values() for replica in node.replicas.replicas.values()]
     return [
         f"{r.topic}-{r.number}" for r in logs if r.log.last_stable_offset(r.log.log_end_offset) < r.log.log_end_offset

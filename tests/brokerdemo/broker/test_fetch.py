@@ -1,4 +1,4 @@
-"""What a leader answers to a follower of many partitions, of which few have news."""
+"""A leader's incremental fetch responses to a follower of many partitions, few of which have new data."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -31,7 +31,7 @@ News = dict[int, tuple[int, bool]]
 
 
 class Follower:
-    """Broker 2 on one connection."""
+    """Broker 2, fetching as a follower over one connection."""
 
     def __init__(self, apis: KafkaApis) -> None:
         self._apis = apis
@@ -50,7 +50,7 @@ class Follower:
         return reply
 
     def asks(self, offsets: dict[int, int], max_wait_ms: int = 0, leader_epoch: int = 3) -> Any:
-        """Send a request that names these partitions."""
+        """Send an incremental fetch that lists these partitions and offsets."""
         request = self._request(max_wait_ms=max_wait_ms)
         named = {
             (TOPIC_ID, number): FetchPartition(
@@ -70,13 +70,13 @@ class Follower:
         return {key[1]: (data.high_watermark, bool(data.records)) for key, _, data in self._session.answered(answer)}
 
     def news(self, offsets: dict[int, int]) -> News:
-        """What the leader has to say at once."""
+        """Fetch without waiting, and return what the response says about each partition."""
         return self.learns(self.asks(offsets))
 
 
 @pytest.fixture
 def apis(tmp_path: Path, nursery: trio.Nursery) -> Any:
-    """Broker 1 leads two partitions."""
+    """The request handlers' state for broker 1, which leads two partitions."""
     metadata = MetadataCache()
     metadata.put_topic("t", TOPIC_ID, {number: ReplicaAssignment((1, 2)) for number in (0, 1)})
     manager = ReplicaManager(
@@ -104,7 +104,7 @@ def append(apis: Any, number: int) -> None:
     apis.replica_manager.appended(replica, written)
 
 
-async def test_a_follower_is_told_once_of_a_partition_without_news(apis: Any) -> None:
+async def test_an_unchanged_partition_is_in_only_one_response(apis: Any) -> None:
     follower = Follower(apis)
     assert follower.news({0: 0, 1: 0}) == {0: (0, False), 1: (0, False)}
     assert follower.news({}) == {}
@@ -139,8 +139,8 @@ async def test_a_waiting_follower_learns_at_once_that_its_leader_epoch_has_ended
     assert [(p.partition_index, p.error_code) for p in topic.partitions] == [(1, ErrorCode.FENCED_LEADER_EPOCH)]
 
 
-async def test_a_follower_joins_the_isr_though_it_asks_nothing_new(apis: Any) -> None:
-    """It asked before the leader knew that it is alive."""
+async def test_a_follower_joins_the_isr_without_listing_the_partition_again(apis: Any) -> None:
+    """The follower's only fetch of the partition came before the leader knew that its broker is alive."""
     written: list[PartitionState] = []
     apis.replica_manager.isr_writer.write = lambda _, change: written.append(change.state)
     apis.replica_manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), state(isr=(1,)), 1)
@@ -170,8 +170,8 @@ async def test_partitions_are_not_repeated_while_an_earlier_isr_write_is_in_flig
     assert [change.isr for change in written] == [(1, 2, 3)]
 
 
-async def test_a_follower_that_left_and_came_back_counts_though_it_asks_nothing_new(apis: Any) -> None:
-    """The leader forgets how far a replica is that it has no more."""
+async def test_a_reassigned_follower_counts_without_listing_the_partition_again(apis: Any) -> None:
+    """The leader forgets a follower's offset when it leaves the assignment, and must relearn it from the session."""
     follower = Follower(apis)
     follower.news({0: 0, 1: 0})
     reply = follower.asks({}, max_wait_ms=60_000)

@@ -1,4 +1,4 @@
-"""A broker that begins and ceases to lead a partition of __consumer_offsets, and the groups that are stored there."""
+"""The group coordinator as its broker gains and loses the leadership of a partition of __consumer_offsets."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -40,7 +40,7 @@ SEGMENT_BYTES = 4096
 
 
 class Broker:
-    """Broker 1, whose topic __consumer_offsets has one partition and one replica."""
+    """Broker 1, whose __consumer_offsets topic has one partition and one replica."""
 
     def __init__(self, data_dir: Path, nursery: trio.Nursery) -> None:
         live = LiveSettings({}, 1)
@@ -55,13 +55,13 @@ class Broker:
         self.metadata.put_topic(OFFSETS_TOPIC, TOPIC_ID, {0: ReplicaAssignment((1,))})
 
     def reads(self, leader: int, epoch: int) -> None:
-        """The state of the partition says so."""
+        """Give the broker a partition state with this leader and leader epoch."""
         state = PartitionState(leader, epoch, (1,), 1, {1: 100})
         self.metadata.put_state(OFFSETS_TOPIC, 0, state)
         self.replicas.become_leader_or_follower(OFFSETS_TOPIC, TOPIC_ID, 0, ReplicaAssignment((1,)), state, epoch)
 
     async def shard(self) -> GroupMetadataManager | ErrorCode:
-        """What a request for a group gets, once it gets something."""
+        """Wait for the result of a group request's shard lookup, and return it."""
         found: list[GroupMetadataManager | ErrorCode] = []
         self.groups.when_ready("g", found.append, found.append)
         while not found:
@@ -96,8 +96,8 @@ async def test_a_new_coordinator_knows_what_the_last_one_stored(broker: Broker) 
     assert second.offsets["g"]["orders", 0].offset == 5
 
 
-async def test_a_client_without_an_offset_knows_whether_that_is_an_error(broker: Broker) -> None:
-    """aiokafka reads the errors of partitions only, and would go on where it is."""
+async def test_offset_fetch_errors_are_repeated_for_each_partition(broker: Broker) -> None:
+    """aiokafka reads only partition errors, and would otherwise treat the offset as missing."""
     responses: list[OffsetFetchResponse] = []
     topics = [OffsetFetchRequestTopic(name="orders", partition_indexes=[0])]
     request = Request(OFFSET_FETCH, 3, 1, "aiokafka", OffsetFetchRequest(group_id="g", topics=topics))
@@ -129,12 +129,12 @@ async def test_the_log_stays_short_and_keeps_every_groups_offset(broker: Broker)
 
 
 async def test_a_coordinator_that_has_resigned_deletes_no_segment(broker: Broker) -> None:
-    """Its log holds tombstones only, so there is no record whose commit would prove that it still leads."""
+    """The log holds only tombstones, so no append would reveal that the broker has lost the leadership."""
     broker.reads(1, 0)
     shard = await broker.shard()
     assert isinstance(shard, GroupMetadataManager)
     log = broker.replicas.replicas[OFFSETS_TOPIC, 0].log
-    while log.size_bytes < 3 * SEGMENT_BYTES:  # the compaction is due, and its task has not run yet
+    while log.size_bytes < 3 * SEGMENT_BYTES:  # compaction is due, but its task has not run yet
         broker.commit(shard, 1)
     broker.groups.remove(shard, shard.keys_of_group("g"), lambda _error: None)
     broker.reads(-1, 1)
@@ -142,10 +142,10 @@ async def test_a_coordinator_that_has_resigned_deletes_no_segment(broker: Broker
     assert log.log_start_offset == 0
 
 
-async def test_offsets_go_that_their_topic_left_behind(
+async def test_offsets_of_a_topic_deleted_earlier_are_removed(
     broker: Broker, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The topic was deleted while nobody coordinated the group."""
+    """The topic was deleted while the group had no coordinator."""
     broker.reads(1, 0)
     shard = await broker.shard()
     assert isinstance(shard, GroupMetadataManager)
@@ -164,7 +164,7 @@ async def test_offsets_go_that_their_topic_left_behind(
     assert (shard.offsets, asked) == ({}, [{"orders"}] * 2)
 
 
-async def test_offsets_go_with_their_topic(broker: Broker) -> None:
+async def test_offsets_are_deleted_with_their_topic(broker: Broker) -> None:
     broker.reads(1, 0)
     shard = await broker.shard()
     assert isinstance(shard, GroupMetadataManager)
@@ -174,7 +174,7 @@ async def test_offsets_go_with_their_topic(broker: Broker) -> None:
     assert shard.offsets == {}
 
 
-async def test_a_group_of_the_consumer_protocol_goes_on_at_its_next_coordinator(broker: Broker) -> None:
+async def test_a_consumer_protocol_group_survives_a_coordinator_change(broker: Broker) -> None:
     broker.metadata.complete = True
     broker.metadata.put_topic("orders", ORDERS_ID, {0: ReplicaAssignment((1,))})
     broker.reads(1, 0)

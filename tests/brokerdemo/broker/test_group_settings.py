@@ -1,4 +1,4 @@
-"""The timeouts of a group: its own settings, the cluster's, and what applies after a failover."""
+"""A group's timeouts: per-group settings, cluster settings, and the timeout after a failover."""
 
 import pytest
 

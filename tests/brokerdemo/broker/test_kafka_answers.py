@@ -1,6 +1,6 @@
-"""Requests of tools and older clients. A single broker of Apache Kafka 3.9.2 gave the same answers to all of them.
+"""Responses to tools and older clients. A single Apache Kafka 3.9.2 broker gave the same responses to all of them.
 
-Only what old consumers fetch has a part of a message at its end there.
+The only difference is that Kafka's fetch responses to old consumers end with a partial message.
 """
 
 from collections.abc import Callable
@@ -64,7 +64,7 @@ Ask = tuple[Api[Any, Any], int, Any, Callable[[Any], object]]
 
 
 def create(version: int, name: str, settings: dict[str, str | None] | None = None, **asked: Any) -> Ask:
-    """The answer: error, partitions, replicas, and the settings that the topic has of its own."""
+    """Build a CreateTopics check that returns the error, partition count, replication factor and topic settings."""
     replicas = [CreatableReplicaAssignment(partition_index=n, broker_ids=r) for n, r in asked.pop("replicas", ())]
     topic = CreatableTopic(
         name=name,
@@ -88,7 +88,7 @@ def delete_topic(version: int, name: str) -> Ask:
 
 
 def produce(version: int, records: bytes, topic: str = "t", transactional_id: str | None = None) -> Ask:
-    """The answer: error, first offset, and the numbers of rejected records."""
+    """Build a Produce check that returns the error, the base offset and the indexes of rejected records."""
     data = TopicProduceData(name=topic, partition_data=[PartitionProduceData(index=0, records=memoryview(records))])
     request = ProduceRequest(acks=-1, timeout_ms=9000, topic_data=[data], transactional_id=transactional_id)
 
@@ -100,20 +100,20 @@ def produce(version: int, records: bytes, topic: str = "t", transactional_id: st
 
 
 def fetch(version: int, offset: int) -> Ask:
-    """The answer: the records."""
+    """Build a Fetch check that returns the records."""
     partition = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
     request = FetchRequest(max_wait_ms=0, min_bytes=0, topics=[FetchTopic(topic="t", partitions=[partition])])
     return FETCH, version, request, lambda response: bytes(response.responses[0].partitions[0].records)
 
 
 def stored(magic: int, offset: int, *, timestamps: bool = True) -> bytes:
-    """`RECORDS` as old consumers get them."""
+    """Return `RECORDS` as the legacy message set that old consumers get."""
     records = RECORDS if timestamps else [record._replace(timestamp_ms=-1) for record in RECORDS]
     return from_batches(build(records, base_offset=offset), magic, offset)
 
 
 def offset(version: int, timestamp: int, epoch: int = -1) -> Ask:
-    """The answer: error, timestamp, offset, and the offsets of version 0."""
+    """Build a ListOffsets check that returns the error, timestamp, offset, and version 0's list of offsets."""
     partition = ListOffsetsPartition(
         partition_index=0, timestamp=timestamp, current_leader_epoch=epoch, max_num_offsets=9
     )
@@ -144,7 +144,7 @@ def delete_records(topic: str, before: int) -> Ask:
 
 
 def describe(version: int, kind: int, name: str, *settings: str) -> Ask:
-    """The answer: error, and value and source of each setting."""
+    """Build a DescribeConfigs check that returns the error, and each setting's value and source."""
     resource = DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=list(settings))
 
     def pick(response: Any) -> object:
@@ -155,13 +155,13 @@ def describe(version: int, kind: int, name: str, *settings: str) -> Ask:
 
 
 def describe_all(topic: str) -> Ask:
-    """The answer: the number of settings. Tools that copy the topic send all of them to the other cluster."""
+    """Build a check that returns the number of a topic's settings, all of which mirroring tools copy."""
     api, version, request, _ = describe(4, TOPIC, topic)
     return api, version, request, lambda response: len(response.results[0].configs)
 
 
 def alter(kind: int, name: str, **settings: str | None) -> Ask:
-    """Underscores stand for dots."""
+    """Build a check that alters settings. Underscores in their names stand for dots."""
     configs = [AlterableConfig(name=key.replace("_", "."), value=value) for key, value in settings.items()]
     resource = AlterConfigsResource(resource_type=kind, resource_name=name, configs=configs)
     request = AlterConfigsRequest(resources=[resource], validate_only=False)
@@ -169,7 +169,7 @@ def alter(kind: int, name: str, **settings: str | None) -> Ask:
 
 
 def operations(version: int, asked: bool) -> Ask:
-    """The answer: what a client may do with the cluster and with the topic."""
+    """Build a Metadata check that returns the authorized operations on the cluster and on the topic."""
     request = MetadataRequest(
         topics=[MetadataRequestTopic(name="t")],
         include_cluster_authorized_operations=asked,
@@ -195,7 +195,7 @@ TOPIC, BROKER, NOBODY = ConfigResource.TOPIC, ConfigResource.BROKER, -(1 << 31)
 COMPACT: dict[str, str | None] = {"cleanup.policy": "compact"}
 REJECTED: tuple[Any, ...] = -1, -1, {}
 ANSWERS: list[tuple[Ask, object]] = [
-    # Topics. Versions before 5 do not tell what was created.
+    # Topics. Versions before 5 do not report what was created.
     (create(0, "v0"), (0, *REJECTED)),
     (create(1, "v1"), (0, *REJECTED)),
     (create(1, "v1"), (ErrorCode.TOPIC_ALREADY_EXISTS, *REJECTED)),
@@ -226,7 +226,7 @@ ANSWERS: list[tuple[Ask, object]] = [
     ),
     (fetch(3, 3), stored(1, 3) + stored(1, 6, timestamps=False)),
     (fetch(1, 6), stored(0, 6)),
-    # Offsets. A place below -2 needs the version that brought it.
+    # Offsets. A special timestamp below -2 needs the version that introduced it.
     (offset(0, -1), (0, -1, -1, [9, 0])),
     (offset(0, -2), (0, -1, -1, [0])),
     (offset(1, -3), (ErrorCode.UNSUPPORTED_VERSION, -1, -1, [])),
@@ -242,7 +242,7 @@ ANSWERS: list[tuple[Ask, object]] = [
     (delete_records("keyed", 0), (ErrorCode.POLICY_VIOLATION, -1)),
     (delete_records("t", 99), (ErrorCode.OFFSET_OUT_OF_RANGE, -1)),
     (delete_records("t", 2), (0, 2)),
-    # Settings. Version 0 does not tell where a value comes from.
+    # Settings. Version 0 does not report a value's source.
     (describe(4, TOPIC, "t", "retention.ms", "segment.ms"), (0, [("-1", 1), ("604800000", 5)])),
     (describe(0, TOPIC, "t", "retention.ms"), (0, [("-1", -1)])),
     (describe_all("t"), 36),
@@ -256,7 +256,7 @@ ANSWERS: list[tuple[Ask, object]] = [
     (alter(BROKER, "", log_cleanup_policy="compact"), 0),
     (describe(4, BROKER, ""), (0, [("compact", 3)])),
     (describe(4, TOPIC, "t", "cleanup.policy"), (0, [("compact", 3)])),
-    # What a client may do.
+    # Authorized operations.
     (operations(8, True), (8096, 3576)),
     (operations(12, True), (NOBODY, 3576)),
     (operations(12, False), (NOBODY, NOBODY)),
@@ -265,7 +265,7 @@ ANSWERS: list[tuple[Ask, object]] = [
 ]  # fmt: skip
 
 
-async def test_answers(cluster: Cluster, nursery: trio.Nursery) -> None:
+async def test_responses_match_apache_kafka(cluster: Cluster, nursery: trio.Nursery) -> None:
     await cluster.up(1)
     registered = await cluster.events.first(event="broker_registered")
     connection = Connection(await trio.open_tcp_stream("127.0.0.1", registered["port"]), "test")

@@ -1,4 +1,4 @@
-"""The task that compacts logs: it finds the dirtiest one, and remembers how far it came."""
+"""The log cleaner task: it picks the dirtiest log, and remembers how far it has compacted."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -21,7 +21,7 @@ SETTINGS = LogSettings(segment_bytes=200, compact=True, min_cleanable_dirty_rati
 
 @pytest.fixture(autouse=True)
 def sync_without_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The clock of these tests jumps while a thread works."""
+    """Sync files inline, because the mock clock would jump ahead while a thread works."""
 
     async def run_sync(function: Callable[..., None], *args: object) -> None:
         function(*args)

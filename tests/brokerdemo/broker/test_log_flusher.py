@@ -1,4 +1,4 @@
-"""Nothing is acknowledged or confirmed to a leader before the sync that `flush.messages` demands."""
+"""Nothing is acknowledged, or confirmed to a leader, before the sync that `flush.messages` requires."""
 
 import errno
 from pathlib import Path
@@ -21,7 +21,7 @@ TOPIC_ID = b"x" * 16
 
 
 class Broker:
-    """Broker 1 with one replica, on a disk that finishes a sync when the test says so."""
+    """Broker 1 with one replica, on a disk whose syncs complete only when the test allows it."""
 
     def __init__(self, data_dir: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
         self.live = LiveSettings({}, 1)
@@ -106,7 +106,7 @@ async def test_a_failed_sync_stops_the_broker_and_is_not_repeated(broker: Broker
         await broker.finish_sync()
 
 
-async def test_a_follower_names_an_offset_only_after_its_sync(broker: Broker) -> None:
+async def test_a_follower_fetches_past_an_offset_only_after_its_sync(broker: Broker) -> None:
     await broker.hold(2, {"flush.messages": 1})
     fetcher, key = broker.manager.fetcher(2), broker.replica.key
     broker.replica.log.append_as_follower(memoryview(build([Record(b"v")], leader_epoch=0)))

@@ -1,4 +1,4 @@
-"""Registering, taking one's own id back, being fenced, coming back."""
+"""Broker registration: reclaiming an id after a restart, being fenced, and registering again."""
 
 import json
 import os
@@ -40,8 +40,8 @@ async def test_a_broker_registers_with_the_port_it_bound_and_leaves_without_a_tr
     assert [e["event"] for e in running.events.heard][-1] == "controller_resigned"
 
 
-async def test_a_restarted_broker_takes_its_id_and_its_mastership_back_at_once(cluster: Any) -> None:
-    """Its old session lives on (10 s), as after a kill -9 without a certificate: KAFKA-14845's trap."""
+async def test_a_restarted_broker_replaces_its_registration_and_controller_znode_at_once(cluster: Any) -> None:
+    """The old session is still alive, as after kill -9 without a death certificate (see KAFKA-14845)."""
     for path in znodes.PERSISTENT_PARENTS:
         await cluster.zk.create(path)
     await cluster.zk.create(znodes.MASTER_EPOCH, MasterEpoch(4).encode())
@@ -57,7 +57,7 @@ async def test_a_restarted_broker_takes_its_id_and_its_mastership_back_at_once(c
 
 
 async def test_a_registration_that_was_replaced_at_once_is_read_again(cluster: Any) -> None:
-    """One txn deletes and creates it, so the list of brokers looks as before."""
+    """One multi deletes and recreates the znode, so the list of brokers does not change."""
     path = znodes.worker_path(9)
     await cluster.zk.ensure_path(znodes.WORKERS)
     await cluster.zk.create(path, STRANGER.encode(), ephemeral=True)
@@ -101,7 +101,7 @@ async def test_a_broker_waits_for_another_owner_of_its_id_to_leave(
     assert (await running.events.first(event="broker_registered"))["replaced"] is False
 
 
-async def test_a_newer_start_of_the_same_broker_ends_the_older(cluster: Any) -> None:
+async def test_a_newer_incarnation_makes_the_older_one_exit(cluster: Any) -> None:
     older = cluster.start(1)
     await older.events.first(event="broker_registered")
     newer = cluster.start(1)
@@ -111,10 +111,10 @@ async def test_a_newer_start_of_the_same_broker_ends_the_older(cluster: Any) -> 
     assert older.events.all(event="broker_fenced")
 
 
-async def test_a_registration_deleted_by_hand_is_made_again(cluster: Any) -> None:
+async def test_a_registration_deleted_by_hand_is_recreated(cluster: Any) -> None:
     running = cluster.start(1)
     first = await running.events.first(event="broker_registered")
-    await running.events.first(event="controller_elected")  # all it has to say for now
+    await running.events.first(event="controller_elected")  # the last event of its startup
     since = len(running.events.heard)
     await cluster.zk.delete(znodes.worker_path(1))
     again = await running.events.first(since, event="broker_registered")
@@ -122,8 +122,8 @@ async def test_a_registration_deleted_by_hand_is_made_again(cluster: Any) -> Non
     assert running.events.heard[since]["event"] == "broker_fenced"
 
 
-async def test_an_expired_session_is_told_and_a_new_one_made(cluster: Any) -> None:
-    """The certificate that the broker hands over is good: with it, anybody ends the session."""
+async def test_an_expired_session_is_reported_and_replaced(cluster: Any) -> None:
+    """The broker's death certificate is valid: another client can close the session with it."""
     child = cluster.child(1)
     first = await child.events.first(event="broker_registered")
     await child.events.first(event="controller_elected")
@@ -139,7 +139,7 @@ async def test_an_expired_session_is_told_and_a_new_one_made(cluster: Any) -> No
 
 
 async def test_a_paused_controller_is_fenced_before_anything_else(cluster: Any) -> None:
-    """SIGSTOP beyond the session timeout, then SIGCONT: the zombie of failover.md B.5."""
+    """The controller is stopped with SIGSTOP for longer than its session timeout, and resumes as a zombie."""
     zombie = cluster.child(1)
     await zombie.events.first(event="controller_elected", controller_epoch=1)
     await cluster.up(2, 3)
@@ -162,12 +162,12 @@ async def test_a_paused_controller_is_fenced_before_anything_else(cluster: Any) 
     assert leader["leader_epoch"] == state.leader_epoch
 
 
-async def test_a_short_pause_fences_and_a_proof_lifts_it(cluster: Any) -> None:
-    """Longer than 2/3 of the session timeout by the broker's own clock, and yet the session lives."""
+async def test_a_short_pause_fences_the_broker_until_its_registration_is_confirmed(cluster: Any) -> None:
+    """The pause exceeds 2/3 of the session timeout by the broker's clock, but the session survives."""
     child = cluster.child(1, session_timeout_ms=20_000)
     first = await child.events.first(event="broker_registered")
-    await child.events.first(event="controller_elected")  # all it has to say for now
-    # Its own clock cannot be turned; a session timeout that shrinks makes a pause of any length too long.
+    await child.events.first(event="controller_elected")  # the last event of its startup
+    # The child's clock cannot be mocked, so shrink the session timeout until a short pause is too long.
     value = znodes.Config({"session.timeout.ms": "1000"}).encode()
     await cluster.zk.set(znodes.CONFIG_CLUSTER, value)
     await child.events.first(event="config_applied", znode=znodes.CONFIG_CLUSTER)
@@ -183,8 +183,9 @@ async def test_a_short_pause_fences_and_a_proof_lifts_it(cluster: Any) -> None:
 
 
 async def test_a_broker_killed_and_started_again_does_not_wait_for_its_old_session(cluster: Any) -> None:
-    """kill -9 and no certificate: the old session lives on for a minute, longer than any wait of this test; the new
-    process is a member and master at once.
+    """After kill -9 without a death certificate, the old session outlives this test's timeouts.
+
+    The new process must nevertheless register and become the controller.
     """
     killed = cluster.child(1, session_timeout_ms=60_000)
     first = await killed.events.first(event="broker_registered")
@@ -206,7 +207,7 @@ async def test_a_dead_supervisor_ends_the_broker_at_once(cluster: Any) -> None:
 
 
 @pytest.mark.parametrize("how", ["signal", "channel"])
-async def test_a_graceful_stop_says_goodbye(cluster: Any, how: str) -> None:
+async def test_a_graceful_stop_resigns_and_unregisters(cluster: Any, how: str) -> None:
     child = cluster.child(1)
     await child.events.first(event="controller_elected")
     if how == "signal":
@@ -244,12 +245,12 @@ def test_the_owner_is_kept_with_the_data(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"broker_id": -1}, {"port": 70000}, {"session_timeout_ms": 1}, {"connect": ""}])
-def test_options_that_cannot_be_are_rejected(wrong: dict[str, Any]) -> None:
+def test_invalid_start_settings_are_rejected(wrong: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="broker"):
         StartSettings(**{"broker_id": 1, **wrong})
 
 
-def test_the_command_takes_durations_and_ends_with_code_2(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_parses_durations_and_exits_with_code_2_on_bad_ones(capsys: pytest.CaptureFixture[str]) -> None:
     given = ["--id", "3", "--connect", "zoo:2181", "--session-timeout", "2s", "--log-level", "debug"]
     assert parse(given) == (StartSettings(broker_id=3, connect="zoo:2181", session_timeout_ms=2000), "debug")
     for wrong, reason in (("1ms", "use 100 to 86400000 ms"), ("soon", "'soon' is not a duration")):
@@ -258,11 +259,11 @@ def test_the_command_takes_durations_and_ends_with_code_2(capsys: pytest.Capture
         assert reason in capsys.readouterr().err
 
 
-# --- the fence, by a clock of its own
+# --- the fence, with a fake clock
 
 
 class Session:
-    """As much of a client as a fence looks at."""
+    """A stand-in for the coordination client, with only what a `Fence` reads."""
 
     def __init__(self) -> None:
         self.session_timeout_ms = 900
@@ -274,7 +275,7 @@ class Session:
 
 
 FENCES = [
-    # now, last heard, last look, state, the reason begins with
+    # now, last heard, last check, connection state, start of the expected reason
     (0.5, 0.5, 0.4, "connected", None),
     (0.7, 0.65, 0.0, "connected", "stood still for 700 ms"),
     (0.7, 0.05, 0.6, "connected", "coordination service not heard for 650 ms"),
@@ -283,7 +284,9 @@ FENCES = [
 
 
 @pytest.mark.parametrize(("now", "heard", "looked", "state", "reason"), FENCES)
-def test_what_fences(now: float, heard: float, looked: float, state: str, reason: str | None) -> None:
+def test_conditions_that_fence_a_broker(
+    now: float, heard: float, looked: float, state: str, reason: str | None
+) -> None:
     clock, said, session = [0.0], list[str](), Session()
     fence = Fence(said.append, now_s=lambda: clock[0])
     fence.attach(session)  # type: ignore[arg-type]
@@ -297,7 +300,7 @@ def test_what_fences(now: float, heard: float, looked: float, state: str, reason
     assert reason is None or said[0].startswith(reason)
 
 
-async def test_a_fence_lets_through_only_when_lifted() -> None:
+async def test_until_lifted_blocks_while_fenced() -> None:
     fence = Fence(lambda _: None, now_s=lambda: 0.0)
     fence.attach(Session())  # type: ignore[arg-type]
     await fence.until_lifted()

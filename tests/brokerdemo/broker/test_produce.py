@@ -1,4 +1,4 @@
-"""The order in which batches reach the log: behind a request that waits for an election, and behind a rejected one."""
+"""The order in which batches reach the log after a request that waits for an election, or after a rejected one."""
 
 from collections.abc import Awaitable
 from pathlib import Path
@@ -37,7 +37,7 @@ from brokerdemo.znodes import PartitionState, ReplicaAssignment, Worker
 
 
 def apis_of(manager: ReplicaManager, nursery: trio.Nursery) -> Any:
-    """What the handler uses."""
+    """Return a stand-in for `KafkaApis` with the parts that the Produce handler uses."""
     brokers = BrokerRequests(1, manager.metadata, nursery)
     topics = CurrentTopics(manager.metadata)
     transactions = TransactionCoordinatorService(manager, Timers(), nursery, brokers, topics)
@@ -98,7 +98,7 @@ def batch(sequence: int, producer_id: int = 7) -> bytes:
     return build([Record(b"value")], producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
 
 
-def test_what_comes_behind_a_rejected_batch() -> None:
+def test_a_batch_after_a_rejected_one_gets_the_same_error() -> None:
     now_ms = 0
     rejected, stored = RejectedBatches(lambda: now_ms), ProducerStateManager()
 
@@ -109,13 +109,13 @@ def test_what_comes_behind_a_rejected_batch() -> None:
             return error.code
         return ErrorCode.NONE
 
-    rejected.note("t", 0, batch(4), ErrorCode.MESSAGE_TOO_LARGE, stored)  # the producer goes on without it
+    rejected.note("t", 0, batch(4), ErrorCode.MESSAGE_TOO_LARGE, stored)  # the producer drops this batch
     assert answer(0, 5) is ErrorCode.NONE
     rejected.note("t", 0, batch(5), ErrorCode.NOT_LEADER_OR_FOLLOWER, stored)
     rejected.note("t", 0, batch(6), ErrorCode.NOT_ENOUGH_REPLICAS, stored)
     assert answer(0, 7) is ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert [answer(1, 7), answer(0, 7, producer_id=8), answer(0, 5)] == [ErrorCode.NONE] * 3
-    stored.update(read_header(batch(5)))  # it was sent again, perhaps to another leader
+    stored.update(read_header(batch(5)))  # it was retried, perhaps at another leader
     assert [answer(0, 7), answer(0, 6)] == [ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.NONE]
     now_ms += KEPT_MS // 2
     rejected.note("t", 0, batch(6), ErrorCode.NOT_ENOUGH_REPLICAS, stored)
@@ -125,8 +125,8 @@ def test_what_comes_behind_a_rejected_batch() -> None:
     assert answer(0, 7) is ErrorCode.NONE
 
 
-def test_the_leader_may_have_answered_a_batch_that_the_log_has() -> None:
-    """A paused leader wakes, rejects what it had appended, and leads again a moment later."""
+def test_a_rejected_batch_may_have_been_acknowledged_as_a_duplicate() -> None:
+    """A paused leader resumes, rejects a batch that it had already appended, and soon leads again."""
     rejected, stored = RejectedBatches(lambda: 0), ProducerStateManager()
     stored.update(read_header(batch(5)))
     rejected.note("t", 0, batch(5), ErrorCode.NOT_LEADER_OR_FOLLOWER, stored)
@@ -136,10 +136,10 @@ def test_the_leader_may_have_answered_a_batch_that_the_log_has() -> None:
 
 
 @pytest.mark.parametrize("first", [0, 1])
-async def test_a_producer_sends_again_what_was_rejected_before_and_behind(
+async def test_a_producer_retries_a_rejected_batch_and_its_successors(
     tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock, first: int
 ) -> None:
-    """The broker may serve again between the second batch and the third one."""
+    """The broker's fence is lifted between the second batch and the third."""
     metadata = MetadataCache()
     metadata.put_topic("t", b"x" * 16, {0: ReplicaAssignment((1,))})
     state = PartitionState(1, 0, (1,), 1, {1: 10})

@@ -1,4 +1,4 @@
-"""A follower's side of replication against a leader that is played by the test."""
+"""A follower's replica fetcher, against a leader that the test plays."""
 
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
@@ -26,7 +26,7 @@ Leader = Callable[[FetchRequest], Awaitable[FetchResponse | None]]
 
 @pytest.fixture
 def follow(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Awaitable[ReplicaManager]]:
-    """Makes broker 1 follow partitions of broker 2, which answers as the given function does, on `connections`."""
+    """A function that makes broker 1 follow partitions of a fake broker 2, whose responses the test supplies."""
 
     async def follow(leader: Leader, partitions: int, connections: list[trio.SocketStream]) -> ReplicaManager:
         async def serve(stream: trio.SocketStream) -> None:
@@ -65,16 +65,16 @@ def rejection(request: FetchRequest) -> FetchResponse:
     return FetchResponse(responses=topics)
 
 
-async def test_a_leader_that_rejects_is_asked_at_a_growing_distance(follow) -> None:
+async def test_the_fetcher_backs_off_after_errors(follow) -> None:
     asked_s: list[float] = []
     enough = trio.Event()
 
     async def leader(request: FetchRequest) -> FetchResponse:
-        if request.topics:  # the first fetch only asks for a sign of life
+        if request.topics:  # the first, empty fetch only opens the session
             asked_s.append(trio.current_time())
         if len(asked_s) == 5:
             enough.set()
-        # Slower than the first pauses: the follower must wait for the answer before it asks again.
+        # Slower than the first backoffs: the follower must wait for the response before it retries.
         await trio.sleep(0.02)
         return rejection(request)
 
@@ -123,8 +123,8 @@ async def test_a_follower_counts_what_came_before_a_damaged_batch(follow) -> Non
     assert (partition.log_end_offset, partition.high_watermark) == (1, 1)
 
 
-async def test_a_follower_names_only_what_changed(follow) -> None:
-    """Of three partitions one has a record, one is rejected, and one has nothing new."""
+async def test_a_follower_lists_only_changed_partitions(follow) -> None:
+    """Of three partitions, one has a new record, one gets an error, and one is unchanged."""
     named: list[tuple[dict[int, int], list[int]]] = []
     enough = trio.Event()
 

@@ -1,4 +1,4 @@
-"""What a broker makes of the states that it reads: roles, logs on disk, and nothing twice."""
+"""How the replica manager applies partition states: roles, logs on disk, and repeated or stale states."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ TOPIC_ID, OTHER_ID = b"x" * 16, b"y" * 16
 
 
 class Broker:
-    """Broker 1 with broker epoch 100, and what it said."""
+    """Broker 1 with broker epoch 100, and the events that it has emitted."""
 
     def __init__(self, data_dir: Path, nursery: trio.Nursery) -> None:
         self.said: list[tuple[object, object]] = []
@@ -48,14 +48,14 @@ async def test_roles_follow_the_epochs_and_never_go_back(broker: Broker) -> None
     assert broker.replicas.leads == [("t", 0)]
 
 
-async def test_nothing_is_led_on_a_state_from_before_it_was_away(broker: Broker) -> None:
+async def test_a_state_from_before_a_restart_makes_no_leader(broker: Broker) -> None:
     broker.reads(1, 4, isr_epoch=50)
     assert (broker.said, broker.replicas.leads) == ([], [])
     broker.reads(1, 5)
     assert broker.said == [("leader_started", 5)]
 
 
-async def test_a_new_registration_ends_what_was_led_under_the_earlier_one(broker: Broker) -> None:
+async def test_a_new_registration_ends_earlier_leaderships(broker: Broker) -> None:
     broker.reads(1, 4)
     broker.replicas.registered(200)
     assert broker.replicas.leads == []
@@ -63,7 +63,7 @@ async def test_a_new_registration_ends_what_was_led_under_the_earlier_one(broker
     assert broker.said == [("leader_started", 4), ("leader_started", 5)]
 
 
-async def test_a_topic_made_again_has_no_records_of_the_first(broker: Broker) -> None:
+async def test_a_recreated_topic_has_none_of_the_old_records(broker: Broker) -> None:
     broker.reads(1, 9)
     log = broker.replicas.replicas["t", 0].log
     log.append_as_leader(memoryview(build([Record(b"old")])), 9)
@@ -73,7 +73,7 @@ async def test_a_topic_made_again_has_no_records_of_the_first(broker: Broker) ->
 
 
 async def test_a_directory_of_another_topic_is_never_discarded(broker: Broker, tmp_path: Path) -> None:
-    """Where a file system ignores case, `T-0` is `t-0`."""
+    """On a case-insensitive file system, `T-0` and `t-0` are the same directory."""
     broker.reads(1, 0)
     log = broker.replicas.replicas["t", 0].log
     log.append_as_leader(memoryview(build([Record(b"kept")])), 0)
@@ -108,7 +108,7 @@ async def test_a_high_watermark_on_disk_belongs_to_one_topic(
     assert broker.replicas.replicas["t", 0].partition.high_watermark == committed
 
 
-async def test_records_that_are_written_old_stay_for_one_interval(
+async def test_records_with_old_timestamps_stay_for_one_retention_interval(
     broker: Broker, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
     broker.reads(1, 0)

@@ -1,4 +1,4 @@
-"""TLS on a broker's socket, at a peer that reads and writes in pieces of any size."""
+"""TLS on a broker's socket, with a peer that reads and writes in pieces of any size."""
 
 import os
 import select
@@ -29,7 +29,7 @@ def wait_writable(broker: SecureSocket) -> None:
     assert select.select([], [broker], [], PATIENCE_S)[1]
 
 
-def test_input_behind_the_handshake_and_a_peer_that_reads_slowly(authority: trustme.CA, tmp_path: Path) -> None:
+def test_data_sent_with_the_handshake_and_a_slow_reader(authority: trustme.CA, tmp_path: Path) -> None:
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
     authority.issue_cert(HOST).configure_cert(server)
     authority.configure_trust(client)

@@ -1,4 +1,4 @@
-"""Live settings: applied by every broker they concern, rejected with a reason, taken back."""
+"""Dynamic settings: applied by every affected broker, rejected with a reason, and reverted."""
 
 import logging
 from collections.abc import Iterator
@@ -46,7 +46,7 @@ async def test_a_setting_is_applied_by_every_broker(cluster: Any) -> None:
     await cluster.events.until(lambda: logging.getLogger().level == logging.INFO)
 
 
-async def test_a_bad_setting_keeps_its_last_good_value_and_stops_no_other(cluster: Any) -> None:
+async def test_an_invalid_setting_keeps_its_last_value_and_others_are_applied(cluster: Any) -> None:
     await cluster.up(1)
     live = cluster.brokers[1].broker._live
     for version, (written, key, log_level) in enumerate(
@@ -94,7 +94,7 @@ async def test_a_broker_setting_wins_over_the_clusters(cluster: Any) -> None:
     assert len(cluster.events.all(event="broker_registered")) == 2, "the session lived on"
 
 
-async def test_a_rack_set_live_stands_in_the_registration(cluster: Any) -> None:
+async def test_a_changed_rack_is_written_to_the_registration(cluster: Any) -> None:
     await cluster.up(1)
     czxid = (await cluster.zk.exists(znodes.worker_path(1))).czxid
     await cluster.zk.create(znodes.broker_config_path(1), Config({"broker.rack": "r7"}).encode())
@@ -103,7 +103,7 @@ async def test_a_rack_set_live_stands_in_the_registration(cluster: Any) -> None:
     assert (Worker.decode(value).rack, stat.czxid) == ("r7", czxid)
 
 
-async def test_the_acting_controller_places_replicas_by_the_racks_of_now(cluster: Any) -> None:
+async def test_the_controller_places_replicas_by_the_current_racks(cluster: Any) -> None:
     await cluster.up(1, 2, 3, 4)
     await cluster.topic("before", (1, 2))
     for broker_id, rack in ((1, "a"), (2, "a"), (3, "b"), (4, "b")):
@@ -116,8 +116,8 @@ async def test_the_acting_controller_places_replicas_by_the_racks_of_now(cluster
         assert len(replicas & {1, 2}) == 1, f"{replicas} are in one rack"
 
 
-async def test_a_delay_set_live_moves_what_is_waiting(cluster: Any) -> None:
-    """`reassign.delay.ms` 0 while a broker is away: its replicas move at once."""
+async def test_a_changed_delay_applies_to_brokers_that_are_already_down(cluster: Any) -> None:
+    """Setting `reassign.delay.ms` to 0 while a broker is down moves its replicas immediately."""
     await cluster.up(1, 2, 3, 4)
     await cluster.topic("t", (1, 2, 3))
     await cluster.brokers[1].stopped()
@@ -129,7 +129,7 @@ async def test_a_delay_set_live_moves_what_is_waiting(cluster: Any) -> None:
     assert [(e["moves"], e["lower_bound"]) for e in planned] == [(1, 1)]
 
 
-# --- pure
+# --- without a cluster
 
 GOOD = [
     (CLUSTER, "log.level", "DEBUG", "debug"),
@@ -170,7 +170,7 @@ def test_defaults_are_valid_and_every_setting_is_described() -> None:
         assert not setting.does or setting.does.endswith(".")
 
 
-# What Apache Kafka 3.9.2 says of a topic without settings of its own. Tools that copy topics send all of it.
+# The settings that Apache Kafka 3.9.2 reports for a topic with no overrides. Mirroring tools send all of them.
 KAFKA_DEFAULTS = """
 cleanup.policy=delete compression.gzip.level=-1 compression.lz4.level=9 compression.type=producer
 compression.zstd.level=3 delete.retention.ms=86400000 file.delete.delay.ms=60000 flush.messages=9223372036854775807
@@ -186,7 +186,7 @@ segment.ms=604800000 unclean.leader.election.enable=false
 """
 
 
-def test_the_cores_have_the_defaults_of_the_table() -> None:
+def test_the_cores_default_to_the_defined_values() -> None:
     assert log_settings(Settings(), "t") == LogSettings()
     assert controller_settings(Settings()) == ControllerSettings()
     assert StartSettings(broker_id=1).session_timeout_ms == SESSION_TIMEOUT_MS.default
@@ -201,7 +201,7 @@ def test_the_settings_of_kafkas_topics_are_accepted_and_described() -> None:
     assert described == sent | {"min.insync.replicas": "2", "reassign.delay.ms": "10000"}
 
 
-def test_the_nearest_scope_wins() -> None:
+def test_the_most_specific_scope_wins() -> None:
     table = ConfigDef()
     for_all = table.define("log.retention.ms", 7, integer(0, 99), (CLUSTER, BROKER), "For all topics.")
     retention = table.define("retention.ms", 7, integer(0, 99), (TOPIC,), "Of one.", broker_setting=for_all.name)

@@ -1,4 +1,4 @@
-"""What a client learns of topics from a broker that has just heard of them, or has just started."""
+"""Topic metadata from a broker that has just started, or has not yet seen a new topic."""
 
 from types import SimpleNamespace
 from typing import cast
@@ -39,7 +39,7 @@ async def test_a_topic_exists_before_this_broker_has_heard_of_it(nursery: trio.N
 
 
 async def test_a_broker_that_starts_answers_once_it_knows_every_leader(cluster: Cluster, nursery: trio.Nursery) -> None:
-    """A consumer that is told of no topics, or of some, gives up its partitions."""
+    """A consumer that gets incomplete topic metadata would give up its partitions."""
     await cluster.up(1)
     await cluster.topic("t", *[(1,)] * 50)
     started = cluster.start(2)
@@ -55,7 +55,7 @@ async def test_a_broker_that_starts_answers_once_it_knows_every_leader(cluster: 
     ("name", "error"),
     [("unknown", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION), ("no name", ErrorCode.INVALID_TOPIC_EXCEPTION)],
 )
-async def test_a_name_that_no_topic_can_have_is_told_from_an_unknown_topic(
+async def test_an_invalid_topic_name_differs_from_an_unknown_topic(
     name: str, error: ErrorCode, cluster: Cluster, nursery: trio.Nursery
 ) -> None:
     await cluster.up(1)
@@ -64,7 +64,7 @@ async def test_a_name_that_no_topic_can_have_is_told_from_an_unknown_topic(
     assert [topic.error_code for topic in response.topics] == [error]
 
 
-def test_a_topic_that_metrics_cannot_tell_from_another_is_rejected() -> None:
+def test_a_topic_name_that_collides_in_metrics_is_rejected() -> None:
     metadata, replicas = SimpleNamespace(topics={"col.x": None}), SimpleNamespace(data_dir="")
     apis = cast("KafkaApis", SimpleNamespace(metadata=metadata, replica_manager=replicas))
     with pytest.raises(KafkaError) as rejected:

@@ -1,4 +1,4 @@
-"""Requests between brokers, on the connections of the project's own client."""
+"""Requests between brokers, which use the connections of the project's own client."""
 
 import pytest
 import trio
@@ -55,7 +55,7 @@ async def test_requests_at_the_same_time_share_a_connection(nursery: trio.Nurser
     assert len(accepted) == 1
 
 
-async def test_a_broker_hangs_until_it_answers_a_request_that_was_given_up(
+async def test_a_connection_counts_as_hanging_until_a_cancelled_request_gets_its_response(
     nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
     ours, theirs = memory_stream_pair()
@@ -69,7 +69,7 @@ async def test_a_broker_hangs_until_it_answers_a_request_that_was_given_up(
     assert not connection.hangs
 
 
-async def test_a_connection_ends_with_a_request_that_is_cut_off(nursery: trio.Nursery) -> None:
+async def test_cancelling_a_partly_sent_request_ends_the_connection(nursery: trio.Nursery) -> None:
     ours, _ = memory_stream_pair()
     ours.send_stream.send_all_hook = trio.sleep_forever
     connection = Connection(ours, "client")

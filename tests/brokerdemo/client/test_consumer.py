@@ -1,4 +1,4 @@
-"""The consumer against scripted brokers: what it asks, whom, and which records it delivers. No clock, no sockets."""
+"""The sans-IO consumer against scripted brokers: which requests it sends, and which records it delivers."""
 
 from typing import Any
 
@@ -59,7 +59,7 @@ class Script:
         return action
 
     def located(self) -> Fetch:
-        """The first fetch, once all questions for offsets are answered."""
+        """Respond to the consumer's ListOffsets requests, and return its first fetch."""
         while isinstance(action := self.take(), AskOffsets):
             (asked,) = action.request.topics[0].partitions
             answer = ListOffsetsPartitionResponse(partition_index=0, offset=OFFSETS[asked.timestamp])
@@ -92,7 +92,7 @@ def offset_of(asked: Fetch) -> int:
         (Begin(Place.TIMESTAMP, 9999), 50),
     ],
 )
-def test_places_to_begin(begin: Begin, offset: int) -> None:
+def test_starting_positions(begin: Begin, offset: int) -> None:
     assert offset_of(Script(begin).located()) == offset
 
 
@@ -103,7 +103,7 @@ def test_a_batch_that_begins_earlier_gives_its_later_records_only() -> None:
     assert offset_of(script.take()) == 12
 
 
-def test_to_the_end_as_it_was_at_the_beginning() -> None:
+def test_to_end_stops_at_the_initial_end_offset() -> None:
     script = Script(Begin(Place.END, 2), to_end=True)
     assert script.answer(script.located(), batch(48, b"a", b"b", b"too late")) == [(48, b"a"), (49, b"b")]
     assert script.consumer.complete
@@ -129,7 +129,7 @@ def test_a_lost_connection_leads_to_the_new_leader() -> None:
     assert script.take().broker == 3
 
 
-def test_a_leader_that_hangs_is_left_when_another_one_is_known() -> None:
+def test_a_hanging_leader_is_abandoned_for_a_new_one() -> None:
     script = Script()
     hanging = script.located()
     script.now_ns = script.consumer.next_ns
@@ -148,7 +148,7 @@ def test_a_log_that_was_deleted_meanwhile_is_read_from_its_start() -> None:
     assert offset_of(script.located()) == 10
 
 
-def test_a_topic_that_is_made_again_is_read_from_its_first_record() -> None:
+def test_a_recreated_topic_is_read_from_its_first_record() -> None:
     old, new = b"o" * 16, b"n" * 16
     script = Script(Begin(Place.END), topic_id=old)
     script.answer(script.located(), batch(50, b"a"))
@@ -167,7 +167,7 @@ def test_a_topic_that_is_made_again_is_read_from_its_first_record() -> None:
     assert script.take().broker == 2, "a broker that lags behind says nothing new"
 
 
-def test_a_topic_that_is_made_again_may_have_other_partitions() -> None:
+def test_a_recreated_topic_may_have_different_partitions() -> None:
     consumer = Consumer(TOPIC, {0: START, 1: START, 2: START}, whole=True, topic_id=b"o" * 16)
     consumer.metadata(leaders(topic_id=b"n" * 16), 0)
     assert not consumer.began_again, "it has no partitions yet"

@@ -1,4 +1,4 @@
-"""A group member whose coordinator stops answering, and the partitions that clients choose for keys and members."""
+"""A group member whose coordinator stops responding, and the partitioning of keys and of members' ranges."""
 
 from typing import Any, cast
 
@@ -37,7 +37,7 @@ ANSWERS = {
 
 
 class Broker:
-    """All connections of the member, to a broker that answers everything but heartbeats."""
+    """A fake for all of the member's connections: a broker that responds to everything except heartbeats."""
 
     def __init__(self) -> None:
         self.joined = 0
@@ -80,12 +80,12 @@ async def test_a_member_joins_again_when_its_coordinator_hangs(autojump_clock: M
 
 
 @given(st.binary(max_size=40))
-def test_the_hash_is_that_of_other_clients(key: bytes) -> None:
+def test_murmur2_matches_other_clients(key: bytes) -> None:
     assert murmur2(key) & 0x7FFFFFFF == theirs(key) & 0x7FFFFFFF
 
 
-def test_partitions_of_java() -> None:
-    """Computed with `Utils.toPositive(Utils.murmur2(key)) % 12`."""
+def test_keys_get_the_same_partitions_as_in_java() -> None:
+    """The expected values were computed with `Utils.toPositive(Utils.murmur2(key)) % 12`."""
     assert [partition_of(key, 12) for key in (b"", b"21", b"foobar", b"a-little-bit-long-string")] == [
         (hashed & 0x7FFFFFFF) % 12 for hashed in (275646681, -973932308, -790332482, -985981536)
     ]

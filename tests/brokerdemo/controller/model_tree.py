@@ -1,7 +1,7 @@
-"""A tree of znodes, and a controller played against it until it has nothing more to do.
+"""An in-memory znode tree for controller tests, and a loop that steps a controller until it is idle.
 
-In: what brokers, operators and elections do. Out: the views a controller is given, and the tree its multis make.
-Knows nothing of what a right plan is.
+Tests change the tree as brokers and operators would. It produces the controller's views and applies its multis, but
+does not judge whether a plan is correct.
 """
 
 import random
@@ -29,7 +29,7 @@ STEPS_MAX = 50
 
 
 class ModelTree(SimulatedZooKeeper):
-    """`workers` are the live brokers."""
+    """An in-memory tree of a cluster's znodes. `workers` holds the live brokers."""
 
     def __init__(self) -> None:
         super().__init__(random.Random(0), now_s=lambda: 0.0)
@@ -39,7 +39,7 @@ class ModelTree(SimulatedZooKeeper):
             self.put(path, b"")
         self.put(znodes.MASTER_EPOCH, MasterEpoch(0).encode())
 
-    # --- what others do
+    # --- actions of brokers and operators
 
     def start(self, broker_id: int, rack: str = "") -> None:
         self.czxid += 1
@@ -52,20 +52,20 @@ class ModelTree(SimulatedZooKeeper):
         self.put(znodes.topic_path(name), topic.encode())
 
     def change_partition(self, name: str, partition: int, assignment: ReplicaAssignment) -> None:
-        """A broker begins or cancels a move for a client."""
+        """Change a partition's assignment, as a broker does to start or cancel a reassignment."""
         topic = self.topic(name)
         changed = replace(topic, partitions={**topic.partitions, partition: assignment})
         self.put(znodes.topic_path(name), changed.encode())
 
     def elect(self, broker_id: int) -> tuple[Controller, int]:
-        """A new controller and the version of /master_epoch it must check."""
+        """Elect a new controller. Return it and the version of /master_epoch that it must check."""
         value, stat = self.nodes[znodes.MASTER_EPOCH]
         epoch = MasterEpoch.decode(value).epoch + 1
         self.put(znodes.MASTER_EPOCH, MasterEpoch(epoch).encode())
         return Controller(broker_id, epoch), stat.version + 1
 
     def catch_up(self) -> bool:
-        """Each leader takes the live replicas into its ISR, as it does once they have its records. True if any did."""
+        """Add all live replicas to the ISRs, as leaders do once they have caught up. Return True if an ISR changed."""
         joined = False
         for name in self.children(znodes.TOPICS):
             partitions = self.topic(name).partitions
@@ -79,10 +79,10 @@ class ModelTree(SimulatedZooKeeper):
                     joined = True
         return joined
 
-    # --- what the controller's shell does
+    # --- actions of the controller loop
 
     def write(self, multi: Multi) -> None:
-        """All or nothing; raises `MultiError`."""
+        """Apply one of the controller's multis atomically. Raise `MultiError` if it is rejected."""
         self.apply(0, [translate(operation) for operation in multi.operations])
 
     def view(self, master_epoch_version: int, settings: ControllerSettings | None = None) -> ControllerView:
@@ -128,7 +128,7 @@ class ModelTree(SimulatedZooKeeper):
 def run_until_idle(
     tree: ModelTree, controller: Controller, version: int, now_ms: int = 0, settings: ControllerSettings | None = None
 ) -> list[Plan]:
-    """Step and write until nothing is left to do, while leaders take replicas in; the plans that were not empty."""
+    """Step the controller, write its plans and grow the ISRs until nothing changes. Return the non-empty plans."""
     plans = []
     for _ in range(STEPS_MAX):
         plan = controller.step(tree.view(version, settings), now_ms)
@@ -142,7 +142,7 @@ def run_until_idle(
 
 
 def facts(plans: list[Plan], event: str) -> list[dict[str, object]]:
-    """Fields of all facts of that name, in order."""
+    """Return the fields of every event named `event` in the plans, in order."""
     found = []
     for plan in plans:
         found += [dict(f.fields) for f in plan.facts if f.event == event]

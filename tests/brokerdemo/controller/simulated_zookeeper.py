@@ -1,7 +1,7 @@
-"""A ZooKeeper in memory, with the client's interface, for loops that run under trio's mock clock.
+"""An in-memory ZooKeeper with the coordination client's interface, for code that runs under trio's mock clock.
 
-It has sessions, ephemerals, versions, watches and multis. Requests take a random time and, if asked for, lose the
-answer to a write now and then. Nothing in it waits for the real clock.
+It has sessions, ephemerals, versions, watches and multis. Requests have a random latency, and the reply to a write can
+optionally be lost. Nothing waits for the real clock.
 """
 
 import random
@@ -19,12 +19,12 @@ Operation = coordination.Create | coordination.Set | coordination.Delete | coord
 
 @dataclass
 class SimulatedZooKeeper:
-    """The server's side: one tree for all clients."""
+    """The simulated server: one znode tree shared by all clients."""
 
     rng: random.Random
     latency_s: float = 0.002
     lost_answers: float = 0.0
-    """The share of writes whose answer is lost."""
+    """The probability that the reply to a write is lost."""
     nodes: dict[str, tuple[bytes, Stat]] = field(default_factory=dict)
     zxid: int = 0
     sessions: int = 0
@@ -32,7 +32,7 @@ class SimulatedZooKeeper:
     now_s: Callable[[], float] = trio.current_time
 
     def apply(self, session_id: int, operations: Sequence[Operation]) -> list[Any]:
-        """Do all of it or nothing; raises MultiError."""
+        """Apply the operations atomically and return their results. Raise `MultiError` if one fails."""
         before, results = dict(self.nodes), list[Any]()
         self.zxid += 1
         for index, operation in enumerate(operations):
@@ -45,11 +45,11 @@ class SimulatedZooKeeper:
         return results
 
     def put(self, path: str, value: bytes) -> None:
-        """Set a value as somebody else would, and create the znode if need be."""
+        """Set a znode's value as another client would, creating the znode if necessary."""
         self.apply(0, [coordination.Set(path, value) if path in self.nodes else coordination.Create(path, value)])
 
     def notify(self) -> None:
-        """Fire every watch; a stream that finds nothing new stays silent."""
+        """Wake all watch streams. Those whose znode is unchanged yield nothing."""
         self.changed.set()
         self.changed = trio.Event()
 
@@ -86,7 +86,7 @@ class SimulatedZooKeeper:
         return sorted(p[len(below) :] for p in self.nodes if p.startswith(below) and "/" not in p[len(below) :])
 
     def close(self, session_id: int) -> None:
-        """End a session: its ephemerals go."""
+        """End a session and delete its ephemeral znodes."""
         self.zxid += 1
         self.nodes = {path: node for path, node in self.nodes.items() if node[1].ephemeral_owner != session_id}
         self.notify()
@@ -97,7 +97,7 @@ class SimulatedZooKeeper:
 
 
 class SimulatedClient:
-    """As much of `coordination.Client` as a controller uses."""
+    """The subset of `coordination.Client` that a controller uses."""
 
     def __init__(self, server: SimulatedZooKeeper, session_id: int) -> None:
         self._server = server

@@ -1,4 +1,4 @@
-"""The controller by examples: what it writes and tells after each change of a cluster, against the model tree."""
+"""Examples of the controller's plans: what it writes and reports after each change to a model cluster."""
 
 import pytest
 
@@ -42,7 +42,7 @@ def test_a_new_topic_gets_states_led_by_the_first_replica() -> None:
     }
 
 
-def test_a_topic_that_asks_is_placed_by_the_controller() -> None:
+def test_the_controller_places_a_requested_topic() -> None:
     tree, controller, version = cluster(2, Topic("id", {}, TopicRequest(6, 3), extra={"by": "hand"}))
     assert tree.topic("t").partitions == {}, "it waits for a third broker"
     tree.start(3)
@@ -53,7 +53,7 @@ def test_a_topic_that_asks_is_placed_by_the_controller() -> None:
     assert all(state.leader_epoch == 0 and len(state.isr) == 3 for state in tree.states("t").values())
 
 
-def test_a_death_is_answered_in_one_multi() -> None:
+def test_a_broker_death_is_handled_in_one_multi() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)
     (plan,) = run_until_idle(tree, controller, version)
@@ -71,7 +71,7 @@ def test_the_same_view_gives_the_same_plan() -> None:
     assert plans() == plans()
 
 
-def test_leadership_returns_after_the_isr_not_with_it() -> None:
+def test_leadership_returns_only_after_the_replica_is_in_the_isr() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)
     run_until_idle(tree, controller, version)
@@ -84,9 +84,9 @@ def test_leadership_returns_after_the_isr_not_with_it() -> None:
     assert facts([plan], "assignment_written")[0]["changes"] == [["t", 0, 1, 2]]
 
 
-def test_a_bounced_broker_is_told_and_does_not_lead() -> None:
+def test_a_bounced_broker_is_reported_and_does_not_lead() -> None:
     tree, controller, version = cluster(3, HOME)
-    tree.start(1)  # a new czxid, and nobody saw it go
+    tree.start(1)  # a new czxid, with no view in which the broker was absent
     plans = run_until_idle(tree, controller, version)
     assert facts(plans, "broker_lost") == [{"broker": 1, "controller_epoch": 1, "by": "bounced"}]
     assert facts(plans, "assignment_written")[0]["changes"][0] == ["t", 0, 2, 1]  # type: ignore[index]
@@ -199,7 +199,7 @@ def test_preferred_leaders_are_elected_on_request() -> None:
         b'{"version":2,"partitions":[]}',
     ],
 )
-def test_a_request_that_cannot_be_is_told_and_removed(value: bytes) -> None:
+def test_an_invalid_request_is_reported_and_deleted(value: bytes) -> None:
     tree, controller, version = cluster(4, HOME)
     tree.put(znodes.REASSIGN_PARTITIONS, value)
     plans = run_until_idle(tree, controller, version)
@@ -248,7 +248,7 @@ def test_a_move_ends_although_another_replica_is_away() -> None:
     assert all(1 not in a.replicas and not a.moving for a in tree.topic("t").partitions.values())
 
 
-def test_a_new_controller_goes_on_counting() -> None:
+def test_a_new_controller_continues_the_reassignment_delay() -> None:
     tree, controller, version = cluster(4, HOME)
     tree.stop(1)
     plans = run_until_idle(tree, controller, version, 1_000)
@@ -262,7 +262,7 @@ def test_a_new_controller_goes_on_counting() -> None:
     assert successor.next_deadline() == 11_000
 
 
-def test_deletion_takes_everything_of_the_topic() -> None:
+def test_deletion_removes_all_znodes_of_the_topic() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.put(znodes.topic_config_path("t"), Config({}).encode())
     tree.put(znodes.delete_topic_path("t"), b"")
@@ -275,7 +275,7 @@ def test_deletion_takes_everything_of_the_topic() -> None:
 @pytest.mark.parametrize(
     "again", [HOME, Topic("another", {}, TopicRequest(2, 3))], ids=["placed by its client", "placed by the controller"]
 )
-def test_a_topic_made_again_begins_above_the_leader_epochs_of_the_first(again: Topic) -> None:
+def test_a_recreated_topic_starts_above_the_old_leader_epochs(again: Topic) -> None:
     tree, controller, version = cluster(3, HOME)
     tree.stop(1)
     run_until_idle(tree, controller, version)
@@ -291,7 +291,7 @@ def test_a_topic_made_again_begins_above_the_leader_epochs_of_the_first(again: T
     assert tree.topic("t").first_leader_epoch == last + 1
 
 
-def test_big_plans_are_cut_and_every_piece_is_fenced() -> None:
+def test_large_plans_are_split_and_every_multi_is_fenced() -> None:
     tree, controller, version = cluster(5, Topic("id", {}, TopicRequest(1000, 3)))
     tree.stop(2)
     (plan,) = run_until_idle(tree, controller, version)

@@ -1,4 +1,4 @@
-"""The controller's invariants (K1, K2, K8, K14) under random histories: deaths, bounces, elections, torn plans."""
+"""The controller's invariants under random histories of deaths, restarts, elections and partly written plans."""
 
 import pytest
 from hypothesis import strategies as st
@@ -19,7 +19,7 @@ REPLICAS = st.lists(BROKERS, min_size=1, max_size=3, unique=True)
 
 
 class Histories(RuleBasedStateMachine):
-    """Deaths, bounces, elections, torn plans and operators, in any order; rules of failover.md C.3 after each."""
+    """Applies failures, elections and operator requests in any order, and checks the invariants after each."""
 
     @initialize(factor=st.integers(1, 3), delay_ms=st.sampled_from([0, 50]), preferred=st.booleans())
     def begin(self, factor: int, delay_ms: int, preferred: bool) -> None:
@@ -35,15 +35,15 @@ class Histories(RuleBasedStateMachine):
         self.rest()
 
     def played(self, multi: Multi) -> None:
-        """Write one multi and judge what it did to the states."""
+        """Write one multi, and check that every state transition in it is legal."""
         before = self.tree.states("t")
         self.tree.write(multi)
         after = self.tree.states("t")
         for partition, state in after.items():
             if partition in before and state != before[partition]:
                 old = before[partition]
-                assert state.leader_epoch == old.leader_epoch + 1, "K8"
-                assert state.controller_epoch >= old.controller_epoch, "K1"
+                assert state.leader_epoch == old.leader_epoch + 1, "each transition increments the leader epoch"
+                assert state.controller_epoch >= old.controller_epoch, "the controller epoch never decreases"
                 if state.leader == -1:
                     assert state.isr == old.isr, "the last ISR is kept"
                 else:
@@ -53,7 +53,7 @@ class Histories(RuleBasedStateMachine):
         for _ in range(STEPS_MAX):
             plan = self.controller.step(self.tree.view(self.version, self.settings), self.now_ms)
             planned = [f.fields for f in plan.facts if f.event == "assignment_planned"]
-            assert all(f["moves"] == f["lower_bound"] for f in planned), "K14"
+            assert all(f["moves"] == f["lower_bound"] for f in planned), "no more moves than necessary"
             if not plan.multis and not self.tree.catch_up():
                 break
             for multi in plan.multis:
@@ -116,7 +116,7 @@ class Histories(RuleBasedStateMachine):
         replicas=st.lists(BROKERS, min_size=1, max_size=3, unique=True), partition=st.integers(0, 3), back=st.booleans()
     )
     def a_client_moves_and_may_cancel(self, replicas: list[int], partition: int, back: bool) -> None:
-        """The move is cancelled before the controller, or after its next plan; which may be another controller's."""
+        """Start a reassignment as a broker does for a client, and optionally cancel it before the controller acts."""
         before = self.tree.topic("t").partitions[partition]
         self.tree.change_partition("t", partition, replica_moves.begin(before, tuple(replicas)))
         moving = self.tree.topic("t").partitions[partition]
@@ -130,7 +130,7 @@ class Histories(RuleBasedStateMachine):
     @precondition(lambda self: self.deposed)
     @rule(broker_id=BROKERS)
     def a_deposed_controller_tries(self, broker_id: int) -> None:
-        """K1: whatever it believes, nothing it plans is written."""
+        """Check that no multi planned by a deposed controller is written."""
         controller, version = self.deposed[-1]
         view = self.tree.view(version, self.settings)
         view.brokers.pop(broker_id, None)  # type: ignore[attr-defined]
@@ -143,13 +143,13 @@ class Histories(RuleBasedStateMachine):
 
     @invariant()
     def the_isr_is_within_the_replicas(self) -> None:
-        """K2."""
+        """Check that the leader is in the ISR, the ISR is within the replicas, and leader epochs never decrease."""
         for partition, state in self.tree.states("t").items():
             replicas = self.tree.topic("t").partitions[partition].replicas
             assert set(state.isr) <= set(replicas)
             assert state.leader == -1 or state.leader in state.isr
             if partition in self.last:
-                assert state.leader_epoch >= self.last[partition].leader_epoch, "K8"
+                assert state.leader_epoch >= self.last[partition].leader_epoch, "epochs never decrease"
             self.last[partition] = state
 
 

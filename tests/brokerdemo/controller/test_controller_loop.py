@@ -1,4 +1,4 @@
-"""The controller's loop under a simulated clock: replicas move on time, whichever brokers die."""
+"""The controller loop under a simulated clock: replicas move on time, whichever brokers die."""
 
 import random
 from collections.abc import Callable
@@ -28,7 +28,7 @@ SESSION_TIMEOUT_S = 1.5
 
 
 class Cluster:
-    """Candidates for controller, each with a registration; no data plane and no processes."""
+    """Registered brokers that run only their controller loops, against a simulated ZooKeeper."""
 
     def __init__(self, server: SimulatedZooKeeper, nursery: trio.Nursery) -> None:
         self.server = server
@@ -140,7 +140,7 @@ def test_a_broker_that_returns_without_replicas_gets_its_share_unless_switched_o
 
 @pytest.mark.parametrize("seed", seeds(4))
 def test_no_delay_is_missed_in_random_histories(seed: int) -> None:
-    """Whenever a broker has been away for its delay and three others live, it holds no replica."""
+    """A broker that has been down for the reassignment delay holds no replica, provided that three others are live."""
 
     async def story(cluster: Cluster) -> None:
         rng = random.Random(seed)
@@ -169,9 +169,11 @@ LOW = b'{"version":1,"epoch":0}'
     "values", [[b"I am the controller"], [LOW], [b'{"version":0}'], [None], [None, LOW], [LOW, None]]
 )
 @pytest.mark.parametrize("restart", [False, True])
-def test_the_epoch_rises_whatever_somebody_has_written_there(values: list[bytes | None], restart: bool) -> None:
-    """None: somebody has deleted the znode, so that its versions begin again. Brokers that were restarted remember
-    nothing."""
+def test_the_controller_epoch_rises_even_if_its_znode_is_overwritten(values: list[bytes | None], restart: bool) -> None:
+    """A value of None deletes /master_epoch, which resets its version.
+
+    With `restart`, brokers forget the last epoch.
+    """
 
     async def story(cluster: Cluster) -> None:
         async def replace_controller() -> None:

@@ -1,4 +1,4 @@
-"""Elections as a table: who leads and who is in the ISR after what happened (kafka.md's rules 3, 4 and 5)."""
+"""Leader elections as a table: the new leader and ISR after each kind of failure or reassignment."""
 
 import pytest
 

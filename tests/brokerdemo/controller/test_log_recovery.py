@@ -1,4 +1,4 @@
-"""The election after a possible loss of data, as a table. `replication/lossy_simulation.py` tries to break the rule."""
+"""Leader elections after possible data loss, as a table. `replication/lossy_simulation.py` tests them at random."""
 
 from dataclasses import replace
 
@@ -10,7 +10,7 @@ from brokerdemo.znodes import FormerMember, LogEnd, PartitionState, ReplicaAssig
 
 REPLICAS = ReplicaAssignment((1, 2, 3))
 BEFORE, NOW = 10, 20  # the broker epoch of each broker before and after its restart
-INTACT, LOSSY = BEFORE, NOW  # what it can prove
+INTACT, LOSSY = BEFORE, NOW  # the values of `intact_since`
 
 ALL_IN_SYNC = PartitionState(-1, 6, (1, 2, 3), 1, dict.fromkeys((1, 2, 3), BEFORE))
 # Broker 3 left the ISR after leader epoch 3, and broker 2 after epoch 4.
@@ -21,7 +21,7 @@ EMPTY = (-1, 0)
 
 
 def settle(state: PartitionState, brokers: dict[int, tuple[int, tuple[int, int]]], **options: bool) -> object:
-    """Let the controller and the live brokers write until they are done. Return the leader, or the awaited brokers."""
+    """Run elections and log end reports until nothing changes. Return the leader, or the awaited brokers."""
     live = dict.fromkeys(brokers, NOW)
     intact_since = {broker: since for broker, (since, _) in brokers.items()}
     while state.leader == -1:

@@ -1,4 +1,4 @@
-"""Placement: moves equal the lower bound, evenness, racks, determinism; against brute force on small clusters."""
+"""Replica placement: minimal moves, balance, racks and determinism, compared with brute force on small clusters."""
 
 import itertools
 from collections import Counter
@@ -65,7 +65,7 @@ def test_a_new_topic_spreads_over_racks(partitions: int, rack_sizes: list[int], 
         assert sum(n * n for n in used.values()) == sum(n * n for n in best.values())
 
 
-def test_odd_replicas_go_where_there_is_less() -> None:
+def test_extra_replicas_go_to_the_least_loaded_brokers() -> None:
     racks = dict.fromkeys(range(1, 5), "")
     first = named(assign_new_topic(1, 2, racks))
     second = assign_new_topic(1, 2, racks, first)[0]
@@ -91,7 +91,7 @@ def test_what_cannot_be_placed_is_rejected(partitions: int, factor: int, brokers
 def test_a_broker_that_leaves_with_k_replicas_moves_k(
     partitions: int, factor: int, brokers: int, data: st.DataObject
 ) -> None:
-    """K14: moves == lower bound, and the result is even within one replica and one leader."""
+    """The moves equal their lower bound, and brokers differ by at most one replica and one leadership."""
     factor = min(factor, brokers - 1)
     before = named(assign_new_topic(partitions, factor, dict.fromkeys(range(brokers), "")))
     gone = data.draw(st.integers(0, brokers - 1))
@@ -170,7 +170,7 @@ def test_a_newcomer_gets_its_share_and_nothing_else_moves(partitions: int, broke
     assert spread(led(after, everybody)) <= 1
 
 
-def test_too_few_brokers_keep_what_is_gone() -> None:
+def test_replicas_stay_on_a_gone_broker_if_no_other_can_take_them() -> None:
     plan = plan_moves({("t", 0): (1, 2, 3)}, {1: "", 2: ""}, gone=frozenset({3}))
     assert (plan.assignments, plan.moves, plan.lower_bound) == ({}, 0, 0)
 

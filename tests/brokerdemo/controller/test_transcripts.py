@@ -1,8 +1,8 @@
-"""Failovers as text: what the controller reports and writes after each change of a cluster.
+"""Failovers as transcripts: what the controller reports and writes after each change to a cluster.
 
-A line in `transcripts/` that begins with `>` has one or more commands, and what follows it is the whole answer. After a
-change of the controller, `TRANSCRIPTS=write pytest tests/brokerdemo/controller/test_transcripts.py` writes them again;
-read the difference.
+In `transcripts/`, a line that begins with `>` holds commands, and the lines after it are the complete output. After
+changing the controller, regenerate them with `TRANSCRIPTS=write pytest tests/brokerdemo/controller/test_transcripts.py`
+and review the diff.
 """
 
 import json

@@ -1,6 +1,6 @@
-"""Every schema in every version: Kafka's own fields, the bytes of two other codecs, any value, and any damage.
+"""Tests every schema in every version: against Kafka's definitions and two other codecs, and with random and bad data.
 
-The other codecs are those of kafka-python, which carries Kafka's own schema files, and of kio.
+The other codecs are kafka-python, which ships Kafka's own schema files, and kio.
 """
 
 import importlib
@@ -135,7 +135,7 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
 
 
 @pytest.mark.parametrize(("api", "kind"), MESSAGES)
-def test_fields_are_kafkas(api: Api[Any, Any], kind: str) -> None:
+def test_fields_match_kafkas_schemas(api: Api[Any, Any], kind: str) -> None:
     message = getattr(api, kind)
     text = (resources.files("kafka.protocol.schemas.resources") / f"{message.__name__}.json").read_text()
     schema = json.loads(re.sub(r"(?m)^\s*//.*$", "", text))
@@ -151,7 +151,7 @@ def test_fields_are_kafkas(api: Api[Any, Any], kind: str) -> None:
 
 
 def example(annotation: Any, version: int, numbers: Iterator[int], *, full: bool) -> Any:
-    """A value with everything in it, or with as little as possible."""
+    """Return an example value of a type: with every field filled in if `full`, otherwise as empty as possible."""
     annotation, _ = without_none(annotation)
     if get_origin(annotation) is list:
         return [example(get_args(annotation)[0], version, numbers, full=full) for _ in range(2 if full else 0)]
@@ -183,7 +183,7 @@ def kafka_python_classes() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("api", "kind"), MESSAGES)
-def test_bytes_are_kafka_pythons(api: Api[Any, Any], kind: str) -> None:
+def test_encoding_matches_kafka_python(api: Api[Any, Any], kind: str) -> None:
     from kafka.protocol.api_message import ApiMessage  # its plain methods: some messages override them for its client
 
     theirs = kafka_python_classes()[getattr(api, kind).__name__]
@@ -197,8 +197,8 @@ def test_bytes_are_kafka_pythons(api: Api[Any, Any], kind: str) -> None:
 
 @pytest.mark.parametrize("full", [True, False])
 @pytest.mark.parametrize("api", [api for api in APIS if api.key in (0, 1, 3, *ONLY_IN_KIO)], ids=repr)
-def test_bytes_are_kios(api: Api[Any, Any], full: bool) -> None:
-    """Only the newest version of the busiest APIs: importing a module for each version takes kio seconds."""
+def test_encoding_matches_kio(api: Api[Any, Any], full: bool) -> None:
+    """Only the busiest APIs are compared, mostly in their newest version, because kio takes seconds to import more."""
     from kio.serial import entity_reader, entity_writer
 
     package = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", api.name).lower()
@@ -215,7 +215,7 @@ def test_bytes_are_kios(api: Api[Any, Any], full: bool) -> None:
             assert again.getvalue() == encoded
 
 
-# Any value there and back.
+# Round trips of arbitrary values.
 
 TEXT = st.text(st.characters(codec="utf-8"), max_size=6) | st.sampled_from(["x" * 126, "ä" * 64, "x" * 20_000])
 VALUES: dict[Any, st.SearchStrategy[Any]] = {
@@ -243,7 +243,7 @@ def values(annotation: Any, version: int, nullable_since: int = 0) -> st.SearchS
 
 @cache
 def messages(message: Any, version: int) -> st.SearchStrategy[Any]:
-    """Any message that differs from its defaults only in fields that the version has."""
+    """Return a strategy for messages that set only the fields that exist in `version`."""
     present = {name: each for name, each in message.__fields__.items() if each.since <= version <= each.until}
     return st.builds(
         message, **{name: values(each.type, version, each.nullable_since) for name, each in present.items()}
@@ -252,13 +252,13 @@ def messages(message: Any, version: int) -> st.SearchStrategy[Any]:
 
 @examples(50)
 @given(place=st.sampled_from(VERSIONS), data=st.data())
-def test_any_value_there_and_back(place: tuple[Api[Any, Any], str, int], data: st.DataObject) -> None:
+def test_any_value_survives_a_round_trip(place: tuple[Api[Any, Any], str, int], data: st.DataObject) -> None:
     api, kind, version = place
     message = data.draw(messages(getattr(api, kind), version), kind)
     assert read(api, kind, version, write(api, kind, version, message)) == message
 
 
-# Damaged bytes: a ProtocolError or a message, never another exception, and no memory for a length that lies.
+# Damaged bytes give a message or a ProtocolError, never another exception. A false length allocates no memory.
 
 
 @examples(50)
@@ -274,7 +274,7 @@ def test_damaged_bytes(place: tuple[Api[Any, Any], str, int], noise: bytes, part
 
 @pytest.mark.parametrize("length", [b"\xff\xff\xff\xff\x0f", b"\x7f\xff\xff\xff", b"\xff\xff\xff\xfe"])
 @pytest.mark.parametrize("api", [api for api in APIS if api.key in (0, 1, 3)], ids=repr)
-def test_a_length_that_lies_takes_no_memory(api: Api[Any, Any], length: bytes) -> None:
+def test_a_false_length_allocates_no_memory(api: Api[Any, Any], length: bytes) -> None:
     for kind in ("request", "response"):
         for version in (api.first_version, api.last_version):
             good = write(api, kind, version, example(getattr(api, kind), version, count(1), full=True))
@@ -288,7 +288,7 @@ def test_a_length_that_lies_takes_no_memory(api: Api[Any, Any], length: bytes) -
             assert peak < 1_000_000
 
 
-# Early versions of some APIs name one thing, and later ones name several: handlers see one shape.
+# Early versions of some APIs carry one item and later ones a list. Handlers see the same shape for both.
 
 TOPICS = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
 
@@ -334,20 +334,22 @@ TOPICS = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
     ],
     ids=repr,
 )
-def test_requests(api: Api[Any, Any], field: str, value: object, early: Any, late: Any) -> None:
+def test_requests_look_the_same_in_every_version(
+    api: Api[Any, Any], field: str, value: object, early: Any, late: Any
+) -> None:
     for version, request in ((api.first_version, early), (api.last_version, late)):
         assert getattr(read(api, "request", version, write(api, "request", version, request)), field) == value
 
 
-def test_null_is_no_empty_list() -> None:
-    """Metadata: null asks for all topics, an empty list for none."""
+def test_null_differs_from_an_empty_list() -> None:
+    """In a Metadata request, null asks for all topics and an empty list for none."""
     for topics in (None, []):
         encoded = write(METADATA, "request", 1, MetadataRequest(topics=topics))
         assert read(METADATA, "request", 1, encoded).topics == topics
 
 
 def test_responses() -> None:
-    """A response made with `of` says the same in every version."""
+    """A response built with `of` has the same content in every version."""
     coordinator = Coordinator(key="g", node_id=2, host="localhost", port=9092)
     encoded = write(FIND_COORDINATOR, "response", 0, FindCoordinatorResponse.of([coordinator]))
     assert read(FIND_COORDINATOR, "response", 0, encoded).node_id == 2
@@ -357,8 +359,8 @@ def test_responses() -> None:
     assert read(OFFSET_FETCH, "response", 0, write(OFFSET_FETCH, "response", 0, response)).topics == topics
 
 
-def test_topics_and_partitions_of_a_member_are_known_whatever_follows_them() -> None:
-    """kafka-go leaves out the fields of the version that it names."""
+def test_a_subscription_and_an_assignment_parse_without_their_later_fields() -> None:
+    """kafka-go omits the fields of the version that it claims."""
     one_topic = b"\0\0\0\1" + b"\0\6orders"
     assert subscribed_topics(b"\0\1" + one_topic + b"\xff\xff\xff\xff") == ["orders"]
     assert assigned_partitions(b"\0\1" + one_topic + b"\0\0\0\1" + b"\0\0\0\7") == [("orders", 7)]

@@ -1,4 +1,4 @@
-"""Both ends of a connection: what one writes the other reads, and what ends it."""
+"""The client and server sides of a connection: each reads what the other writes, and rejects protocol violations."""
 
 import importlib
 import struct
@@ -72,8 +72,8 @@ def test_produce_without_acknowledgement_awaits_no_response() -> None:
         (API_VERSIONS, 3, "ApiVersionsRequest", None),
     ],
 )
-def test_headers_are_kafka_pythons(api: Api[Any, Any], version: int, request_name: str, response: Any) -> None:
-    """kafka-python's whole frames, with headers, and its reading of ours."""
+def test_headers_match_kafka_python(api: Api[Any, Any], version: int, request_name: str, response: Any) -> None:
+    """We can read kafka-python's frames, including their headers, and it can read ours."""
     theirs = importlib.import_module("kafka.protocol.metadata")
     request = getattr(theirs, request_name)(version=version)
     request.with_header(correlation_id=5, client_id="theirs")
@@ -159,7 +159,7 @@ def test_violations_end_the_connection(sent: bytes, reason: str) -> None:
 @examples(100)
 @given(noise=st.lists(st.binary(max_size=30), max_size=5), framed=st.booleans())
 def test_any_bytes_end_in_a_violation_or_an_event(noise: list[bytes], framed: bool) -> None:
-    """Neither end raises anything but its ProtocolError, whatever the other one sends."""
+    """Whatever bytes it receives, neither side raises anything but `ProtocolError`."""
     server, client = ServerConnection(SERVED), ClientConnection("test")
     for _ in noise:
         client.request(METADATA, ALL_TOPICS)
@@ -194,7 +194,7 @@ def test_a_large_frame_arrives_in_one_piece() -> None:
     assert [event.body for event in events if isinstance(event, Request)] == [request, request]
 
 
-def test_memory_is_used_again_when_nobody_looks_at_it() -> None:
+def test_the_buffer_is_reused_when_no_frame_refers_to_it() -> None:
     frames = FrameBuffer()
     kept, memory = [], []
     for number in range(8):
@@ -210,7 +210,7 @@ def test_memory_is_used_again_when_nobody_looks_at_it() -> None:
     assert [set(frame) for frame in kept] == [{3}, {4}]
 
 
-def test_a_client_rejects_an_answer_that_it_did_not_ask_for() -> None:
+def test_a_client_rejects_an_unrequested_response() -> None:
     client = ClientConnection("test")
     with pytest.raises(ProtocolError, match="without a request"):
         client.receive(struct.pack(">ii", 4, 1))

@@ -15,7 +15,7 @@ def test_an_unknown_code_is_an_unknown_error() -> None:
     assert ErrorCode(9999) is ErrorCode.UNKNOWN_SERVER_ERROR
 
 
-def test_an_exception_speaks_for_its_code() -> None:
+def test_an_exception_takes_its_message_and_retriability_from_its_code() -> None:
     error = KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS)
     assert error.retriable
     assert "min.insync.replicas" in str(error)

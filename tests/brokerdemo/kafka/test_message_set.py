@@ -1,4 +1,4 @@
-"""Message sets, against the codec that aiokafka has for old brokers."""
+"""Legacy message sets, compared with aiokafka's codec for old brokers."""
 
 import zlib
 from contextlib import suppress
@@ -38,7 +38,7 @@ def sent(magic: int, codec: Compression = Compression.NONE) -> memoryview:
 
 
 def with_wrong_checksum(message_set: memoryview) -> memoryview:
-    """The LZ4 frame as the clients of Kafka 0.9 write it (KAFKA-3160)."""
+    """Return the message set with the wrong LZ4 header checksum that Kafka 0.9 clients write (KAFKA-3160)."""
     changed = bytearray(message_set)
     at = changed.index(bytes.fromhex("04224d18"))
     changed[at + 4 : at + 7] = b"\x60\x40\x00"

@@ -1,4 +1,4 @@
-"""Record batches: the bytes that Kafka's clients write, their checksum, and every way to compress them."""
+"""Record batches: compatibility with the bytes that Kafka clients write, checksums, and every compression codec."""
 
 import gzip
 import struct
@@ -84,7 +84,7 @@ def test_bytes_that_are_no_batch_are_rejected(at: int, written: bytes) -> None:
 
 
 def xerial(plain: bytes) -> bytes:
-    """As snappy-java's SnappyOutputStream writes it: a header, then blocks with their lengths."""
+    """Compress as snappy-java's SnappyOutputStream does: a header, then length-prefixed blocks."""
     blocks = [bytes(cramjam.snappy.compress_raw(plain[at : at + 50])) for at in range(0, len(plain), 50)]
     return b"\x82SNAPPY\x00" + struct.pack(">ii", 1, 1) + b"".join(struct.pack(">i", len(b)) + b for b in blocks)
 
@@ -131,7 +131,7 @@ def test_records_survive_a_round_trip(given_records: list[Record], base_offset: 
 
 @examples(30)
 @given(st.binary(max_size=200))
-def test_records_that_make_no_sense_raise_and_do_not_hang(body: bytes) -> None:
+def test_malformed_records_raise_and_do_not_hang(body: bytes) -> None:
     batch = bytearray(build([Record(b"")])[:HEADER_BYTES] + body)
     struct.pack_into(">i", batch, 8, len(batch) - 12)
     struct.pack_into(">i", batch, 57, 1000)

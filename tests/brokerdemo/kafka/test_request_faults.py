@@ -1,4 +1,4 @@
-"""Points: their text, their line in a test, and the faults that Kafka cannot produce."""
+"""Request fault points: their text form, their Python form, and the faults that Kafka cannot produce."""
 
 from itertools import count
 

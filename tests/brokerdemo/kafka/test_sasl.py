@@ -1,4 +1,4 @@
-"""SASL exchanges: the example of RFC 7677, and what a client must not get away with."""
+"""SASL exchanges: the example of RFC 7677, and the messages that must be rejected."""
 
 import base64
 
@@ -15,7 +15,7 @@ def exchange(mechanism: str, nonce: str = SERVER_NONCE) -> Exchange:
 
 
 def first() -> Exchange:
-    """Behind the first message of the example, with its salt."""
+    """Return an exchange that has processed the first message of the RFC's example, with the RFC's salt."""
     found = exchange("SCRAM-SHA-256")
     answer = found.step(f"n,,n=user,r={CLIENT_NONCE}".encode())
     assert answer == f"r={CLIENT_NONCE}{SERVER_NONCE},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096".encode()
@@ -46,7 +46,7 @@ def test_the_example_of_the_standard() -> None:
         "\xff",
     ],
 )
-def test_final_messages_that_prove_nothing(final: str) -> None:
+def test_invalid_final_scram_messages_are_rejected(final: str) -> None:
     one = first()
     with pytest.raises(AuthenticationError):
         one.step(final.encode("latin-1"))
@@ -56,7 +56,7 @@ def test_final_messages_that_prove_nothing(final: str) -> None:
 @pytest.mark.parametrize(
     "token", [b"", b"\0\0", b"\0user\0", b"\0user\0pen", b"\0nobody\0", b"user\0pencil", b"\0\xff\0x"]
 )
-def test_plain_tokens_that_prove_nothing(token: bytes) -> None:
+def test_invalid_plain_tokens_are_rejected(token: bytes) -> None:
     one = exchange("PLAIN")
     with pytest.raises(AuthenticationError):
         one.step(token)

@@ -1,8 +1,8 @@
-"""The simulated partition with lost disks and power cuts, of any number of brokers at any moment.
+"""The simulated partition, extended with disk losses and power cuts on any number of brokers at any moment.
 
-It checks the promise of `controller/log_recovery.py`: a committed record survives as long as one replica that had it
-as a member of the ISR still has it. `promised` counts these records for each replica. When a fault takes the last such
-copy, the record is no longer expected; everything before it still is.
+It checks the guarantee of `controller/log_recovery.py`: a committed record survives as long as it exists on one replica
+that had it as an ISR member. `promised` counts these records for each replica. When a fault destroys the last such
+copy, that record is no longer expected, but all earlier ones are.
 """
 
 from dataclasses import dataclass
@@ -36,7 +36,10 @@ class LossySimulation(Simulation):
                 self.start(node)
 
     def lose(self, node: Node, end: int) -> None:
-        """A lost disk keeps nothing, and a power cut keeps a prefix. The broker cannot tell how much."""
+        """Truncate a broker's log to `end`, as a lost disk or a power cut does.
+
+        The broker cannot tell how much it lost.
+        """
         self.log.append(f"{node.broker_id} keeps {end} of {node.log.end} records")
         node.log.truncate(end)
         node.intact_since = None

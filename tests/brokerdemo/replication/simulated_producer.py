@@ -1,7 +1,7 @@
-"""An idempotent producer of the simulated partition, with five batches of one record in flight, and the logs it fills.
+"""An idempotent producer for the simulated partition, with up to five one-record batches in flight, and the log model.
 
-It does what Kafka's clients do. After an error or a broken connection it sends nothing new, waits for the answers to
-what is under way, and sends again from the first batch that was not acknowledged, in order.
+It behaves like Kafka's clients. After an error or a lost connection it sends nothing new, waits for the outstanding
+responses, and then retries in order from the first unacknowledged batch.
 """
 
 from collections import deque
@@ -29,7 +29,7 @@ def header_of(sequence: int) -> BatchHeader:
 
 
 class Log:
-    """Records as (epoch, value), where each epoch began, and the producers. A value from 0 up is a sequence number."""
+    """A model log: (epoch, value) records, leader epochs and producer state. Values from 0 up are sequence numbers."""
 
     def __init__(self) -> None:
         self.records: list[tuple[int, int]] = []
@@ -63,7 +63,7 @@ class Log:
 
 @dataclass(eq=False)
 class Reply:
-    """The place of a batch's answer in the order of its connection."""
+    """A slot for the response to one batch, in its connection's response order."""
 
     sequence: int
     error: ErrorCode | None = None
@@ -71,7 +71,7 @@ class Reply:
 
 @dataclass(eq=False)
 class Connection:
-    """Batches that the broker has not read yet, and the replies to the others. It ends with the broker's process."""
+    """A producer's connection: unread batches and pending responses. It ends when the broker's process does."""
 
     node: "Node"
     process: Any
@@ -92,7 +92,7 @@ class SimulatedProducer:
     # --- the producer
 
     def send(self) -> None:
-        """Send the next batch to the broker that some other one names as the leader."""
+        """Send the next batch to the broker that some broker's metadata names as the leader."""
         connection = self._connection
         if connection is None or (self._again is not None and not connection.replies):
             if self._again is not None:
@@ -127,7 +127,7 @@ class SimulatedProducer:
             self._connection = None
 
     def disconnect(self) -> None:
-        """The connection breaks, or a request has timed out at the producer."""
+        """Abandon the connection, as after a network failure or a request timeout."""
         if self._connection is not None:
             unanswered = [reply.sequence for reply in self._connection.replies]
             if unanswered:
@@ -135,7 +135,7 @@ class SimulatedProducer:
             self._close()
 
     def read(self) -> None:
-        """Read the next answer."""
+        """Process the next response on the connection."""
         connection = self._connection
         if connection is None:
             return
@@ -154,7 +154,7 @@ class SimulatedProducer:
     # --- the broker
 
     def serve(self) -> None:
-        """A broker reads the next batch of a connection."""
+        """Let a broker read and handle the next batch of a connection."""
         simulation = self._simulation
         connections = [c for c in (*self._abandoned, self._connection) if c is not None and c.unread]
         if not connections:
@@ -167,7 +167,7 @@ class SimulatedProducer:
             self._append(node, connection.unread.popleft())
 
     def _append(self, node: "Node", reply: Reply) -> None:
-        """What `ReplicaManager.append` and the handler of Produce do."""
+        """Handle a batch as the Produce handler and the replica manager do."""
         partition, batch = node.partition, batch_of(reply.sequence)
         assert partition is not None
 
@@ -195,7 +195,7 @@ class SimulatedProducer:
     # --- between the faults
 
     def go_on(self) -> None:
-        """Everything that is under way arrives."""
+        """Deliver all batches and responses in flight."""
         for _ in range(IN_FLIGHT_MAX):
             self.send()
         for _ in range(3 * IN_FLIGHT_MAX):
@@ -204,6 +204,6 @@ class SimulatedProducer:
             self.read()
 
     def check(self, stored: list[int]) -> None:
-        """The records that the healed partition holds."""
+        """Check the records that the partition holds after healing against those that were sent."""
         assert stored == list(range(len(stored))), f"not once and in order: {stored}"
         assert self._acked <= set(stored), "acknowledged, and not there"

@@ -1,15 +1,14 @@
-"""A simulated partition on five brokers: random schedules, crashes, pauses, bounces, moves, lost and late messages.
+"""A simulated partition on five brokers, with random crashes, pauses, reassignments, and lost or delayed messages.
 
-The brokers are real `Partition` machines over a log that is a list; the controller is the real election rule over a
-model of the znodes. `Simulation(seed).run()` raises AssertionError at the first broken invariant:
+The brokers are real `Partition` state machines over in-memory logs, and the controller is the real election rule over a
+model of the znodes. `Simulation(seed).run()` raises AssertionError as soon as one of these invariants is broken:
 
-- a record that was acknowledged with acks=all is committed at its offset;
-- what one replica ever called committed is what every replica calls committed, forever;
-- a leader epoch has one leader, and a follower never truncates below its own high watermark;
-- an ISR never names a broker that is no replica;
-- an idempotent producer with five batches in flight never gets a sequence error (`simulated_producer.py`);
-- after everything is healed, the replicas are identical, the ISR is full, and each of the producer's records is there
-  once, in order.
+- A record that was acknowledged with acks=all is committed at its offset.
+- A record that any replica ever considered committed stays committed on all of them.
+- A leader epoch has one leader, and a follower never truncates below its own high watermark.
+- An ISR never includes a broker that is not a replica.
+- An idempotent producer with five batches in flight never gets a sequence error (`simulated_producer.py`).
+- After healing, the replicas are identical, the ISR is full, and the producer's records are there once and in order.
 """
 
 import random
@@ -31,7 +30,7 @@ BATCH_RECORDS = 3  # a follower gets at most this many at once, so that it can l
 
 @dataclass
 class Node:
-    """A broker: what is on its disk, and the process if there is one."""
+    """A simulated broker: its disk contents and, while it runs, its process state."""
 
     broker_id: int
     log: Log = field(default_factory=Log)
@@ -44,8 +43,8 @@ class Node:
     registered: int = -1  # the broker epoch that the process believes to have
     paused: bool = False
     fetch_id: int = 0
-    process: object = None  # another one after each start
-    waiting: bool = False  # a fetch is under way
+    process: object = None  # a new object after each start
+    waiting: bool = False  # a fetch is in flight
 
     @property
     def acts(self) -> bool:
@@ -54,7 +53,7 @@ class Node:
 
 @dataclass
 class Simulation:
-    """One seed, one history. `log` has every step in words."""
+    """One random history, determined by its seed. `log` is a readable trace of every step."""
 
     seed: int
     steps: int = 350
@@ -124,14 +123,14 @@ class Simulation:
         self.register(node)
 
     def crash(self, node: Node) -> None:
-        """kill -9: what was written stays, the checkpoint of the high watermark is an old one."""
+        """Kill a broker: its log survives, but its high watermark checkpoint may be stale."""
         assert node.partition is not None
         node.checkpoint = self.random.randint(node.checkpoint, max(node.checkpoint, node.partition.high_watermark))
         node.partition = None
         node.paused = False
 
     def look(self, node: Node) -> None:
-        """The node reads the state znode and the live brokers, as a watch makes it do."""
+        """Let a broker read the partition's state znode and the live brokers, as after a watch event."""
         partition = node.partition
         assert partition is not None
         if self.live.get(node.broker_id) != node.registered:
@@ -155,7 +154,7 @@ class Simulation:
         self.after(node)
 
     def remove(self, node: Node) -> None:
-        """It is no replica any more, and deletes its log."""
+        """Remove the replica from a broker that is no longer assigned the partition, and delete its log."""
         assert node.partition is not None
         self.log.append(f"{node.broker_id} deletes its log")
         node.partition.stand_down()
@@ -168,7 +167,10 @@ class Simulation:
         node.partition = Partition(node.broker_id, self.settings, live=dict(self.live))
 
     def after(self, node: Node) -> None:
-        """What the shell does after every event: answers, checks, an ISR write."""
+        """Do what the replica manager does after every event: acknowledge and start ISR writes.
+
+        Also check invariants.
+        """
         partition = node.partition
         assert partition is not None
         self.check_committed(node)
@@ -258,7 +260,7 @@ class Simulation:
             self.take_answer(node, *content)  # type: ignore[arg-type]
 
     def write_isr(self, change: IsrChange, partition: Partition, assignment_version: int) -> None:
-        """The coordination service decides; the leader hears of it later, or only that its connection broke."""
+        """Apply an ISR write by compare-and-set. The leader later gets the result, or only a connection loss."""
         written = change.version == self.version and assignment_version == self.assignment_version
         if written:
             self.state, self.version = change.state, self.version + 1
@@ -364,14 +366,14 @@ class Simulation:
             self.produce(node)
 
     def a_late_fetch(self) -> None:
-        """The process that it was sent to reads it, if it is still there."""
+        """Deliver a fetch from an abandoned connection, if the process that it was sent to still runs."""
         if self.late:
             leader, partition, asked = self.late.pop(self.random.randrange(len(self.late)))
             if leader.acts and leader.partition is partition:
                 self.answer_fetch(leader, *asked)  # type: ignore[arg-type]
 
     def a_good_moment(self) -> None:
-        """Everybody looks, asks and answers, so that records are acknowledged between the faults."""
+        """Run a round without faults, so that some records are acknowledged between the faults."""
         self.control()
         for _ in range(self.random.randrange(4)):
             for node in self.nodes.values():
@@ -397,7 +399,7 @@ class Simulation:
             if fault < 0.25:
                 self.live.pop(node.broker_id, None)
             else:
-                self.start(node)  # back before anybody saw it
+                self.start(node)  # restarted before anyone noticed
         elif fault < 0.6:
             self.log.append(f"{node.broker_id} is paused")
             node.paused = True
@@ -414,7 +416,7 @@ class Simulation:
                 self.messages.append(("isr answer", partition.broker_id, (partition, -1)))  # type: ignore[attr-defined]
 
     def heal(self) -> None:
-        """Everything works again: it has to come to rest, complete and identical."""
+        """Repair all faults, and check that the replicas converge to identical logs and a full ISR."""
         self.healing = True
         for node in self.nodes.values():
             node.paused = False

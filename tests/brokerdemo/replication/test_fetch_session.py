@@ -1,4 +1,4 @@
-"""Both sides of a fetch session against each other, with requests and responses under way."""
+"""The leader's and the follower's side of a fetch session, with requests and responses in flight."""
 
 from collections import deque
 from typing import Any
@@ -48,7 +48,7 @@ def request(epoch: int = NEW_SESSION, session_id: int = 0) -> FetchRequest:
 
 
 class SessionMachine(RuleBasedStateMachine):
-    """A log is the number of its records, and a response has at most one more for each partition."""
+    """Runs a fetch session in random order. A log is modeled by its length, and a response adds at most one record."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -66,7 +66,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.due = set(self.followed)
 
     def answer(self, asked: FetchRequest) -> FetchResponse:
-        """The leader's part."""
+        """Return the leader's response to a fetch request."""
         try:
             session = session_of(self.sessions, asked)
         except KafkaError as error:
@@ -136,11 +136,11 @@ class SessionMachine(RuleBasedStateMachine):
 
     @rule()
     def leader_reads_late_beginning(self) -> None:
-        """A connection that the follower had given up."""
+        """Let the leader read the first request of a connection that the follower has abandoned."""
         self.answer(request())
 
     def teardown(self) -> None:
-        """Without further events the follower gets everything, and then there is nothing left to say."""
+        """Check that the follower eventually gets every record, and that responses are empty from then on."""
         for _ in range(3 * sum(self.leader.values()) + 3 * len(self.requests) + 9):
             if not self.requests and not self.responses:
                 self.ask()
@@ -170,7 +170,7 @@ TestFetchSession.settings = examples(20, steps=40)
     ],
 )
 def test_a_request_has_to_follow_the_last_one(epoch: int, session_id: int, error: ErrorCode) -> None:
-    """`session_id` is relative to the one of the session."""
+    """`session_id` is given as a difference from the session's real id."""
     sessions: dict[int, FetchSession] = {}
     begun = session_of(sessions, request())
     try:
@@ -181,7 +181,7 @@ def test_a_request_has_to_follow_the_last_one(epoch: int, session_id: int, error
     assert found is error
 
 
-def test_an_answer_to_an_earlier_question_does_not_count() -> None:
+def test_data_for_a_superseded_position_is_ignored() -> None:
     handler = FetchSessionHandler(1)
     for offset in (0, 5):
         handler.ask(request(), {KEYS[0]: question(KEYS[0], offset)})
@@ -197,12 +197,12 @@ def test_a_follower_without_a_session_names_everything_each_time() -> None:
     assert session_of(sessions, request(NO_SESSION)).id == 0
 
 
-def test_epochs_begin_again_behind_the_last_one() -> None:
+def test_session_epochs_wrap_around() -> None:
     assert (next_epoch(NEW_SESSION), next_epoch(1), next_epoch(EPOCH_MAX)) == (1, 2, 1)
 
 
 def test_a_partition_that_was_asked_for_again_comes_last() -> None:
-    """A response has room for some megabytes only."""
+    """Responses are limited in size, so partitions must take turns."""
     sessions: dict[int, FetchSession] = {}
     handler = FetchSessionHandler(session_of(sessions, request()).id)
     for asked in (KEYS[:3], KEYS[:1]):

@@ -1,4 +1,4 @@
-"""The rules of replication one by one: a `Partition` is told what happened and asked what follows."""
+"""The rules of replication, one at a time: each test feeds events to a `Partition` and checks its decisions."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def state(leader: int = 1, epoch: int = 5, isr: tuple[int, ...] = REPLICAS) -> P
 
 
 def leader(isr: tuple[int, ...] = REPLICAS, log_end_offset: int = 10, high_watermark: int = 10) -> Partition:
-    """Broker 1 leads epoch 5, and its followers have fetched everything."""
+    """Return broker 1's replica as the leader of epoch 5, with followers that have fetched everything."""
     partition = Partition(1, ReplicationSettings(2, 1000), high_watermark, log_end_offset, live=EPOCHS)
     assert partition.apply_state(state(isr=isr), 7, ASSIGNED, 11, 0)
     for follower in isr[1:]:
@@ -65,7 +65,7 @@ def test_nothing_is_committed_with_too_few_replicas_in_sync() -> None:
     assert partition.high_watermark == 11
 
 
-def test_acks_all_says_so_when_the_isr_shrank_after_the_append() -> None:
+def test_acks_all_fails_when_the_isr_shrank_after_the_append() -> None:
     partition = leader((1, 2))
     partition.appended(11)
     partition.wait_for(11, "request")
@@ -91,7 +91,7 @@ def test_a_deposed_leader_acknowledges_what_its_successor_has_committed() -> Non
     assert partition.acknowledgements[1:] == [(11, ErrorCode.NONE)]
 
 
-def test_a_leader_without_a_successor_fails_its_waits() -> None:
+def test_a_leader_without_a_successor_fails_its_pending_appends() -> None:
     partition = leader()
     partition.appended(11)
     partition.wait_for(11, "request")
@@ -147,7 +147,7 @@ def test_a_follower_that_may_not_join(offset: int, broker_epoch: int, why: str) 
     assert partition.isr_change(0) is None, why
 
 
-def test_a_follower_joins_when_it_has_what_the_epoch_began_with() -> None:
+def test_a_follower_joins_once_it_reaches_the_epoch_start_offset() -> None:
     """KAFKA-7128: the high watermark of a new leader may lag behind what was acknowledged."""
     partition = leader((1, 2), log_end_offset=10, high_watermark=4)
     assert partition.high_watermark == 10
@@ -157,7 +157,7 @@ def test_a_follower_joins_when_it_has_what_the_epoch_began_with() -> None:
     assert partition.isr_change(0) is None
 
 
-def test_an_earlier_start_of_a_follower_does_not_count() -> None:
+def test_an_earlier_incarnation_of_a_follower_does_not_count() -> None:
     partition = leader((1, 3))
     partition.appended(11)
     partition.follower_fetched(3, EPOCHS[3] - 1, 11, 0)
@@ -187,9 +187,9 @@ def test_a_slow_follower_leaves_and_a_steady_one_stays() -> None:
 def test_a_follower_of_an_idle_partition_is_caught_up_with_each_of_its_requests(
     heard_ms: int, appended_ms: int | None, now_ms: int, isr: tuple[int, ...]
 ) -> None:
-    """Broker 2 never names this partition: neither while there is nothing new, nor to fetch the record that is.
+    """Broker 2's fetches never list this partition, neither while it is idle nor after a record is appended.
 
-    The lag may be a second, and broker 3 is well.
+    The allowed lag is one second, and broker 3 keeps up.
     """
     partition = leader()
     heard = {2: heard_ms, 3: now_ms}
@@ -204,7 +204,7 @@ def test_a_follower_of_an_idle_partition_is_caught_up_with_each_of_its_requests(
     assert (change.state.isr if change is not None else REPLICAS) == isr
 
 
-def test_a_leader_that_stood_still_blames_nobody() -> None:
+def test_a_paused_leader_does_not_shrink_its_isr() -> None:
     partition = leader()
     partition.appended(11)
     partition.tick(10)
@@ -212,7 +212,7 @@ def test_a_leader_that_stood_still_blames_nobody() -> None:
     assert partition.isr_change(60_000) is None
 
 
-def test_an_isr_write_without_an_answer_is_repeated_after_a_look() -> None:
+def test_an_isr_write_without_a_reply_is_retried_after_a_read() -> None:
     partition = leader((1, 2))
     fetched(partition, 3, 10)
     change = partition.isr_change(0)
@@ -238,7 +238,7 @@ def test_a_state_from_before_a_restart_makes_no_leader() -> None:
     assert partition.role is Role.NONE
 
 
-def test_a_follower_knows_at_most_what_it_has() -> None:
+def test_a_followers_high_watermark_is_capped_at_its_log_end() -> None:
     partition = Partition(1, ReplicationSettings(2, 1000), 4, 10)
     partition.apply_state(state(2), 7, ASSIGNED, 11, 0)
     partition.copied(12, 20)
@@ -254,7 +254,7 @@ def test_a_follower_knows_at_most_what_it_has() -> None:
         (3, 8, EpochEnd(2, 5), EpochEnd(2, 5)),
     ],
 )
-def test_a_leader_tells_where_the_logs_part(
+def test_a_leader_reports_the_diverging_epoch(
     last_epoch: int, offset: int, own: EpochEnd, answer: EpochEnd | None
 ) -> None:
     assert diverging(last_epoch, offset, own) == answer
@@ -273,8 +273,8 @@ def test_a_follower_truncates_by_epoch(leader_end: EpochEnd, own: EpochEnd, offs
     assert truncation_offset(leader_end, own, 10) == offset
 
 
-def test_what_moves_does_not_join_unseen() -> None:
-    """One that is to go stays out. One that comes back may have deleted its log, whatever it had before."""
+def test_a_replica_being_reassigned_does_not_join_on_stale_progress() -> None:
+    """A replica being removed stays out of the ISR. One that is added back may have deleted its log meanwhile."""
     for assignment in (ReplicaAssignment(REPLICAS, removing=(3,)), ReplicaAssignment(REPLICAS, adding=(3,))):
         partition = leader((1, 2))
         fetched(partition, 3, 10)
@@ -286,7 +286,7 @@ def test_what_moves_does_not_join_unseen() -> None:
     assert change.state.isr == REPLICAS
 
 
-def test_a_write_without_an_answer_is_followed_by_one_for_the_present_assignment() -> None:
+def test_an_isr_write_without_a_reply_is_retried_for_the_current_assignment() -> None:
     partition = leader((1, 2))
     fetched(partition, 3, 10)
     assert partition.isr_change(0) is not None

@@ -1,4 +1,4 @@
-"""Idempotent producers: repeats, gaps, epochs, expiry, and snapshots."""
+"""Idempotent producers: duplicates, sequence gaps, epochs, expiry and snapshots."""
 
 import pytest
 from hypothesis import given
@@ -73,8 +73,10 @@ WRAPPED.update(batch(MAX - 1, 3))
         (WRAPPED, batch(MAX - 1, 3), 0),
     ],
 )
-def test_what_a_leader_answers(states: ProducerStateManager, sent: BatchHeader, answer: int | ErrorCode | None) -> None:
-    """None: the batch is new. An offset: the batch is there already."""
+def test_a_batch_is_accepted_deduplicated_or_rejected(
+    states: ProducerStateManager, sent: BatchHeader, answer: int | ErrorCode | None
+) -> None:
+    """The expected result is None for a new batch, and the offset of the first copy for a duplicate."""
     if isinstance(answer, ErrorCode):
         with pytest.raises(KafkaError) as caught:
             states.check(sent)
@@ -117,7 +119,7 @@ def test_a_late_marker_ends_nothing(epoch: int, coordinator_epoch: int, error: E
         assert caught.value.code == error
 
 
-def test_old_producers_are_forgotten_and_may_go_on() -> None:
+def test_idle_producers_expire_and_may_continue() -> None:
     states = after(batch(0, now_ms=10), batch(0, producer=6, now_ms=20), batch(0, producer=7, transactional=True))
     states.expire(before_ms=15)
     assert set(states.producers) == {6, 7}  # the transaction of 7 is open

@@ -1,4 +1,4 @@
-"""Random histories of a partition on five brokers; `simulation` and `lossy_simulation` name the invariants."""
+"""Random histories of a partition on five brokers. `simulation` and `lossy_simulation` list the invariants."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""One log in a directory of its own."""
+"""A fixture that opens one partition log in a temporary directory."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +13,7 @@ Open = Callable[..., PartitionLog]
 
 @pytest.fixture
 def open_log(tmp_path: Path) -> Open:
-    """Opens the log t-0, as often as called, with the topic settings given."""
+    """A function that opens or reopens the log t-0 with the given topic settings."""
 
     def open_it(**settings: int) -> PartitionLog:
         return PartitionLog.open(tmp_path, "t", 0, bytes(16), LogSettings(**settings))

@@ -1,4 +1,4 @@
-"""Compaction against a model: whatever is written, and whenever the process is killed, the newest records are there."""
+"""Compaction against a model: the newest record of each key survives any writes and a kill at any point."""
 
 import os
 import tempfile
@@ -41,7 +41,7 @@ ENDS = st.sampled_from([True, False, False, None])
 
 
 class Killed(BaseException):
-    """The process ends here."""
+    """Raised to simulate a kill of the process at this point."""
 
 
 def killed_after(calls: int, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -64,7 +64,7 @@ class Written:
 
 
 class CleaningMachine(RuleBasedStateMachine):
-    """`written` has every record by its offset, whatever became of it."""
+    """Writes, compacts and kills a log in random order. `written` holds every record ever appended, by offset."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -169,7 +169,7 @@ class CleaningMachine(RuleBasedStateMachine):
             follower = PartitionLog.open(other, "t", 0, bytes(16), SETTINGS)
             assert follower.log_end_offset == self.log.log_end_offset
 
-    # --- what has to be true
+    # --- invariants
 
     @invariant()
     def the_newest_records_are_there(self) -> None:
@@ -207,7 +207,7 @@ def log_of(directory: Path, **changed: Any) -> PartitionLog:
 
 
 def compacted(log: PartitionLog, now_ms: int) -> list[tuple[int, bytes | None, bytes | None]]:
-    """(offset, key, value) of what is left."""
+    """Compact the log, and return the (offset, key, value) of each remaining record."""
     for _ in Cleaner(log, log.log_end_offset, now_ms).run():
         pass
     found = []
@@ -223,7 +223,7 @@ def put(log: PartitionLog, key: bytes, value: bytes | None, timestamp_ms: int = 
     log.append_as_leader(memoryview(build([Record(value, key, timestamp_ms)])), 0)
 
 
-def test_a_tombstone_goes_after_its_time_and_segments_are_merged(tmp_path: Path) -> None:
+def test_a_tombstone_expires_and_segments_are_merged(tmp_path: Path) -> None:
     log = log_of(tmp_path, segment_bytes=200)
     for number in range(20):
         put(log, b"k", b"%d" % number)
@@ -288,7 +288,7 @@ def test_compressed_batches_stay_compressed(compression: Compression) -> None:
     assert compression is Compression.NONE or len(batch) < len(plain) / 4
 
 
-def test_what_does_not_shrink_is_compressed_all_the_same() -> None:
+def test_incompressible_records_are_still_compressed() -> None:
     noise = os.urandom(200_000)
     for compression in Compression:
         assert decompress(compression, memoryview(compress(compression, noise))) == noise

@@ -1,4 +1,4 @@
-"""A log against a simple model, which is a list of batches. Any order of appends, truncations, kills and starts."""
+"""A log compared with a simple model, a list of batches, under random appends, truncations, kills and restarts."""
 
 import os
 import tempfile
@@ -24,7 +24,7 @@ TRANSACTIONAL = st.sampled_from([1001, 1002])
 
 @dataclass(frozen=True)
 class Batch:
-    """As the log has to hold it."""
+    """The model of one batch that the log must hold."""
 
     offset: int
     count: int
@@ -43,7 +43,7 @@ class Batch:
 
 @dataclass
 class Transaction:
-    """`marker` is the offset at which it ended, or -1."""
+    """The model of one transaction. `marker` is the offset of its marker, or -1 while it is open."""
 
     producer_id: int
     first: int
@@ -52,7 +52,7 @@ class Transaction:
 
 
 class LogMachine(RuleBasedStateMachine):
-    """`batches` is the model. The segments are small, so that everything happens at their borders, too."""
+    """Compares a log with the model `batches`. Segments are small, so that operations often cross their boundaries."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -69,7 +69,7 @@ class LogMachine(RuleBasedStateMachine):
         self.open()
 
     def open(self) -> None:
-        """A new process. The slices went with the old one."""
+        """Open the log as a new process would, dropping the slices of the previous one."""
         self.slices.clear()
         self.log = PartitionLog.open(self.scratch.name, "t", 0, TOPIC_ID, self.settings)
 
@@ -106,13 +106,13 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(number=st.integers(200, 250))
     def append_many(self, number: int) -> None:
-        """More than the log keeps unsaved."""
+        """Append enough batches to trigger a save of the indexes and a producer snapshot."""
         for _ in range(number):
             self.append(1, 0, 1)
 
     @rule(sizes=st.lists(st.sampled_from([0, 100, 4000, 6000]), max_size=8), torn=st.integers(0, 80))
     def copy(self, sizes: list[int], torn: int) -> None:
-        """A follower's append: several batches, and a part of the next one."""
+        """Append as a follower: several batches, followed by a partial one."""
         fetched = b"".join(self.take(self.sent(1, size), 1).stored for size in sizes)
         self.log.append_as_follower(memoryview(fetched + self.sent(1, 100)[:torn]))
 
@@ -146,7 +146,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(back=st.integers(1, 5))
     def repeat(self, back: int) -> None:
-        """A producer sends one of its last five batches again."""
+        """Retry one of the producer's last five batches."""
         mine = self.of_the_producer()
         if back <= len(mine):
             again = mine[-back]
@@ -165,7 +165,7 @@ class LogMachine(RuleBasedStateMachine):
     # --- removals
 
     def cut(self, keep: int) -> None:
-        """The model's part of a truncation. The producer's next number follows from what is left."""
+        """Truncate the model, and derive the producer's next sequence number from the remaining batches."""
         del self.batches[keep:]
         self.end = self.batches[-1].end if self.batches else self.start
         self.transactions = [transaction for transaction in self.transactions if transaction.first < self.end]
@@ -217,7 +217,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def tear(self, data: Any) -> None:
-        """A kill, and the last file ends at any byte."""
+        """Simulate a kill that leaves the last segment truncated at an arbitrary byte."""
         last = max(Path(self.log.directory).glob("*.log"), default=None)
         if last is not None:
             os.truncate(last, data.draw(st.integers(0, last.stat().st_size)))
@@ -228,7 +228,7 @@ class LogMachine(RuleBasedStateMachine):
             if end < self.end:
                 self.cut(sum(batch.end <= end for batch in self.batches))
 
-    # --- what has to be true
+    # --- invariants
 
     @invariant()
     def same_ends(self) -> None:
@@ -243,7 +243,10 @@ class LogMachine(RuleBasedStateMachine):
 
     @invariant()
     def same_transactions(self) -> None:
-        """Of those that began before the log's present start, the log may have forgotten a part."""
+        """Check the log's transactions against the model.
+
+        Those that began before the log start may be partly forgotten.
+        """
         known = [transaction for transaction in self.transactions if transaction.first >= self.start]
         if known == self.transactions:
             stable = min((transaction.first for transaction in known if transaction.marker < 0), default=self.end)

@@ -1,6 +1,6 @@
-"""What a leader takes from a producer, and what it rejects. Apache Kafka 3.9.2 takes and rejects the same batches.
+"""Which batches a leader accepts from a producer. Apache Kafka 3.9.2 accepts and rejects the same ones.
 
-Its error for records that it cannot decompress is UNKNOWN_SERVER_ERROR.
+Kafka's error for records that it cannot decompress is UNKNOWN_SERVER_ERROR.
 """
 
 import struct
@@ -21,7 +21,7 @@ RECORDS = [Record(b"one", b"a", 1000), Record(b"two", b"b", 2000), Record(b"x" *
 
 
 def made(body: Callable[[bytes], bytes] = bytes, given: list[Record] = RECORDS, **header: int) -> memoryview:
-    """A batch as a client would send it, but for the body and the fields of the header that are given."""
+    """Return a valid producer batch, with its body transformed by `body` and the given header fields overridden."""
     batch = build(given)
     changed = body(batch[HEADER_BYTES:])
     fields = read_header(batch)._replace(**{"batch_length": HEADER_BYTES - 12 + len(changed), **header})
@@ -75,7 +75,7 @@ REJECTED = {
 
 
 @pytest.mark.parametrize("name", TAKEN)
-def test_taken(name: str) -> None:
+def test_accepted(name: str) -> None:
     header = check_produced(TAKEN[name], LogSettings())
     assert header == read_header(TAKEN[name])
 
@@ -118,7 +118,7 @@ def test_records_get_the_compression_of_their_topic(sent: Compression, wanted: C
 
 
 def test_a_topic_may_limit_timestamps() -> None:
-    """Those of `made` are 1000, 2000 and 3000 ms. Of a record without a timestamp nothing is known."""
+    """The records have the timestamps 1000, 2000 and 3000 ms. A record without a timestamp is always accepted."""
     batch = made()
     assert as_configured(read_header(batch), batch, LogSettings(timestamp_before_max_ms=3000), 4000) is batch
     for now_ms, limits, wrong in [

@@ -1,4 +1,4 @@
-"""What a log rejects, how it ages, and what it survives: kills, full disks, lost caches, readers of what is gone."""
+"""A log's validation and retention, and how it survives kills, full disks, lost indexes and readers of deleted data."""
 
 import os
 import resource
@@ -99,7 +99,7 @@ def test_offsets_out_of_range(open_log: Open, offset: int) -> None:
     assert log.read(3, 100, up_to_offset=3) is None
 
 
-def test_a_batch_above_the_limit_is_read_if_there_must_be_one(open_log: Open) -> None:
+def test_at_least_one_reads_a_batch_above_the_limit(open_log: Open) -> None:
     log = open_log()
     append(log, b"v" * 1000)
     assert log.read(0, 100, FOREVER, at_least_one=False) is None
@@ -115,7 +115,7 @@ def test_segments_roll_by_size_and_by_the_time_of_their_records(open_log: Open) 
     assert sorted(int(path.stem) for path in Path(log.directory).glob("*.log")) == [names[0], names[2], names[4]]
 
 
-def test_expired_records_go_even_from_the_last_segment(open_log: Open) -> None:
+def test_expired_records_are_deleted_even_from_the_active_segment(open_log: Open) -> None:
     log = open_log(segment_bytes=200, retention_ms=DAY_MS)
     for day in range(5):
         append(log, b"v" * 100, day * DAY_MS, leader_epoch=day)
@@ -124,7 +124,7 @@ def test_expired_records_go_even_from_the_last_segment(open_log: Open) -> None:
     assert log.delete_old_segments(30 * DAY_MS, high_watermark=4) == 2
     assert log.delete_old_segments(30 * DAY_MS, high_watermark=5) == 1
     assert (log.log_start_offset, log.log_end_offset, log.size_bytes) == (5, 5, 0)
-    assert append(open_log(), leader_epoch=4) == 5  # the next process goes on behind what was deleted
+    assert append(open_log(), leader_epoch=4) == 5  # the next process continues after the deleted offsets
 
 
 def test_records_without_timestamps_age_from_their_last_write(open_log: Open) -> None:
@@ -152,7 +152,7 @@ def test_records_deleted_on_request_are_gone_for_readers_and_after_a_restart(ope
     assert (log.log_start_offset, log.offset_for_timestamp(0, FOREVER)) == (12, None)
 
 
-# --- readers of what is gone
+# --- readers of deleted data
 
 
 @pytest.mark.parametrize(
@@ -180,7 +180,7 @@ def test_a_slice_outlives_its_log(open_log: Open, tmp_path: Path, remove: Callab
 
 
 def test_a_slice_of_truncated_records_ends_early(open_log: Open) -> None:
-    """And it never holds the records that took their offsets."""
+    """A slice never returns the new records that replaced the truncated ones."""
     log = open_log()
     append(log, b"kept")
     append(log, b"lost")
@@ -198,7 +198,7 @@ def test_a_slice_of_truncated_records_ends_early(open_log: Open) -> None:
 
 @contextmanager
 def files_end_at(size: int) -> Iterator[None]:
-    """A write beyond `size` fails, as on a full disk: what fits is written first."""
+    """Make writes beyond the file size `size` fail as on a full disk, after writing the part that fits."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
     try:
@@ -220,10 +220,8 @@ def test_a_full_disk_rejects_records_and_loses_none(open_log: Open) -> None:
     assert (values(again), again.cut_bytes) == ([b"before", b"after"], 0)
 
 
-def test_a_disk_that_cannot_take_back_a_torn_batch_stops_the_log(
-    open_log: Open, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Else the next batch would follow half a one, and be lost with it at the next start."""
+def test_a_torn_batch_that_cannot_be_removed_stops_the_log(open_log: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the next batch would follow a partial one, and be lost with it at the next start."""
     log = open_log()
     append(log, b"before")
 
@@ -243,7 +241,7 @@ def test_a_disk_that_cannot_take_back_a_torn_batch_stops_the_log(
 
 
 @pytest.mark.parametrize("end", [PartitionLog.delete, PartitionLog.close])
-def test_a_log_that_ended_takes_no_records(open_log: Open, end: Callable[[PartitionLog], None]) -> None:
+def test_a_closed_or_deleted_log_rejects_records(open_log: Open, end: Callable[[PartitionLog], None]) -> None:
     log = open_log()
     append(log)
     end(log)
@@ -258,7 +256,7 @@ def test_a_log_that_ended_takes_no_records(open_log: Open, end: Callable[[Partit
 @pytest.mark.parametrize(
     "damage", [Path.unlink, lambda path: path.write_bytes(b"\x01" * 999), lambda p: os.truncate(p, 9)]
 )
-def test_caches_are_made_again(open_log: Open, kind: str, damage: Callable[[Path], None]) -> None:
+def test_damaged_indexes_and_snapshots_are_rebuilt(open_log: Open, kind: str, damage: Callable[[Path], None]) -> None:
     log = open_log(segment_bytes=50_000)
     for number in range(700):
         record = Record(b"v" * 150, timestamp_ms=number)
@@ -322,7 +320,7 @@ while True:
 
 
 def test_acknowledged_records_survive_kill_9(tmp_path: Path) -> None:
-    """A real process that appends is killed at any moment; every record that it acknowledged is there."""
+    """A real appending process is killed at a random moment. Every record that it acknowledged must survive."""
     acknowledged = -1
     for kill_after in (1, 30, 300):
         with subprocess.Popen([sys.executable, "-c", WRITER, tmp_path], stdout=subprocess.PIPE) as writer:

@@ -1,4 +1,4 @@
-"""What is synced survives any power cut, and what a cut leaves of the rest is repaired to a prefix of the log."""
+"""Synced records survive any power cut, and recovery turns whatever else is left into a prefix of the log."""
 
 import os
 import random
@@ -15,7 +15,7 @@ from tests.brokerdemo.storage.test_partition_log import Open, append, values
 
 
 class Disk:
-    """Remembers the content of each file at its last sync, and of the directory's list of names."""
+    """A model of the disk: each file's content, and the directory's list of names, as of their last sync."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -32,7 +32,7 @@ class Disk:
         log.finish_flush(flush)
 
     def cut_power(self, chance: random.Random) -> None:
-        """Each file keeps what was synced, and any part of the rest; that may also be zeros."""
+        """Simulate a power cut: each file keeps its synced content and a random part of the rest, possibly as zeros."""
         for path in sorted(self._directory.iterdir()):
             now, synced = path.read_bytes(), self._contents.get(path.name, b"")
             if path.name not in self._names and chance.random() < 0.2:

@@ -1,4 +1,4 @@
-"""A consumer group and its members for tests: each member sends what a consumer sends."""
+"""Test helpers that drive a classic group with the requests that real consumers send."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ REBALANCE_MS = 3000
 
 
 class Members:
-    """The coordinator's shell, without I/O. `responses` are what each client got, by its name."""
+    """Drives one classic group without I/O. `responses` holds what each client has received, by client name."""
 
     def __init__(self, group: ClassicGroup | None = None) -> None:
         self.group = group or ClassicGroup("g")
@@ -69,7 +69,7 @@ class Members:
         self.process_outputs()
 
     def sync(self, name: str, *, instance: str | None = None) -> None:
-        """Ask for an assignment; the leader gives every member a text with its own id."""
+        """Send SyncGroup. The leader assigns each member a text that contains the member's id."""
         joined = [response for response in self.responses[name] if hasattr(response, "generation_id")][-1]
         request = SyncGroupRequest(
             group_id="g",
@@ -99,7 +99,7 @@ class Members:
         return error
 
     def pass_ms(self, duration_ms: int) -> None:
-        """Time passes, and the coordinator looks whenever something is due."""
+        """Advance the clock, calling the group's `tick` at each deadline on the way."""
         until_ms = self.now_ms + duration_ms
         while (due_ms := self.group.next_deadline_ms()) <= until_ms:
             self.now_ms = max(self.now_ms, due_ms)
@@ -108,7 +108,7 @@ class Members:
         self.now_ms = until_ms
 
     def stable(self, *names: str) -> dict[str, str]:
-        """Members that share a generation; their ids by name."""
+        """Bring the named members into one stable generation, and return their member ids by name."""
         self.join(names[0])
         for name in names[1:]:
             self.join(name)

@@ -1,4 +1,4 @@
-"""A coordinator without I/O, and consumers that send what group.protocol=consumer sends."""
+"""Test helpers for KIP-848 groups: a coordinator without I/O, and consumers that send realistic heartbeats."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -33,7 +33,7 @@ class Topic:
 
 @dataclass
 class Cluster:
-    """What the coordinator's broker knows."""
+    """The topics and settings of the coordinator's broker, as a `CoordinatorContext`."""
 
     topics: dict[str, Topic] | None = field(default_factory=dict)
     failover_timeout_ms: int = SESSION_MS
@@ -47,7 +47,7 @@ class Cluster:
 
 
 class Coordinator:
-    """The shell. A write waits in `pending` until the test says that every in-sync replica has it."""
+    """A group coordinator without I/O. Each write stays in `pending` until the test commits it."""
 
     def __init__(self, **partitions: int) -> None:
         self.cluster = Cluster()
@@ -77,7 +77,7 @@ class Coordinator:
             self.process_outputs(self.shard.classic_group(group, self.now_ms))
 
     def commit(self, count: int = 1 << 30) -> None:
-        """The replicas have the next writes."""
+        """Commit the next `count` pending writes; by default, all of them."""
         while self.pending and count:
             records, group, write = self.pending.pop(0)
             self.log += records
@@ -86,7 +86,7 @@ class Coordinator:
             count -= 1
 
     def die(self, stored: int = 0) -> None:
-        """Another broker takes over. It has the first `stored` of the writes that were on their way."""
+        """Fail over to a new coordinator, whose log has the first `stored` of the pending writes."""
         for number, (records, group, write) in enumerate(self.pending):
             if number < stored:
                 self.log += records
@@ -122,13 +122,13 @@ class Coordinator:
 
 @dataclass(eq=False)
 class Asked:
-    """One request."""
+    """A heartbeat request in flight."""
 
     sender: "Consumer"
 
 
 class Consumer:
-    """It reads `owned` until it follows its `assignment`, and goes on to send heartbeats meanwhile."""
+    """A simulated consumer. It keeps consuming `owned`, and sending heartbeats, until `follow` applies `assignment`."""
 
     def __init__(
         self,
@@ -148,11 +148,11 @@ class Consumer:
         self.is_told = self.has_followed = False
         self.is_unsure = True
         self.asked: object = None
-        """The request that waits for its response. One that was sent on a lost connection does not."""
+        """The request in flight, or None if there is none or its connection was lost."""
         self.error = ErrorCode.NONE
 
     def send(self, epoch: int | None = None) -> None:
-        """A heartbeat; a whole one if the last response is missing."""
+        """Send a heartbeat, with all fields if the previous response was lost."""
         self.asked = Asked(self)
         request = ConsumerGroupHeartbeatRequest(
             group_id=GROUP,
@@ -187,23 +187,23 @@ class Consumer:
                 self.is_told = True
 
     def follow(self) -> None:
-        """It has committed its offsets, and reads what it was told to."""
+        """Apply the latest assignment, as a consumer does once it has committed its offsets."""
         self.has_followed |= self.is_told
         self.owned, self.is_told = self.assignment, False
 
     def lose(self) -> None:
-        """The connection breaks before the response arrives. It does what it was told before, and asks again."""
+        """Lose the connection before the response arrives. The consumer applies its last assignment and retries."""
         self.follow()
         self.asked, self.is_unsure = None, True
 
     def ask(self) -> None:
-        """A heartbeat whose response arrives."""
+        """Send a heartbeat and receive its response."""
         self.send()
         self.coordinator.commit()
         deliver(self.coordinator)
 
     def beat(self) -> ErrorCode:
-        """The same, and it does what it is told."""
+        """Send a heartbeat, apply the assignment in its response, and return the error code."""
         self.ask()
         self.follow()
         return self.error
@@ -217,12 +217,12 @@ class Consumer:
 
     @property
     def numbers(self) -> list[int]:
-        """The numbers of its partitions, where there is one topic."""
+        """The numbers of the partitions that the consumer owns, for tests with a single topic."""
         return sorted(number for _, number in self.owned)
 
 
 def deliver(coordinator: Coordinator) -> None:
-    """Every response to a heartbeat that was sent arrives."""
+    """Deliver the responses to all heartbeats in flight."""
     answers = coordinator.answers
     coordinator.answers = [one for one in answers if not isinstance(one[0], Asked)]
     for asked, response in answers:
@@ -231,7 +231,7 @@ def deliver(coordinator: Coordinator) -> None:
 
 
 def until_stable(*consumers: Consumer) -> None:
-    """Heartbeats, until they bring nothing new."""
+    """Exchange heartbeats until no assignment changes any more."""
     for _ in range(20):
         before = [(one.epoch, one.owned) for one in consumers]
         for one in consumers:

@@ -1,4 +1,4 @@
-"""Server assignors: every partition has one reader, ranges are neighbours, and uniform assignments are even."""
+"""Server-side assignors: each partition has one owner, ranges are consecutive, and uniform assignments are even."""
 
 from collections.abc import Mapping
 
@@ -20,7 +20,7 @@ def members(topics: Mapping[str, bytes | tuple[bytes, ...]]) -> list[Subscriber]
     ]
 
 
-def test_range_gives_neighbours_and_the_same_numbers_of_each_topic() -> None:
+def test_range_assigns_consecutive_partitions_with_the_same_numbers_in_each_topic() -> None:
     found = assign_range(members({"a": (T, U), "b": (T, U)}), {T: 3, U: 3})
     assert found == {"a": {(T, 0), (T, 1), (U, 0), (U, 1)}, "b": {(T, 2), (U, 2)}}
 
@@ -52,7 +52,7 @@ WISHES = st.dictionaries(st.sampled_from("abcde"), st.frozensets(st.sampled_from
 @pytest.mark.parametrize("name", ASSIGNORS)
 @examples(30)
 @given(first=WISHES, second=WISHES, counts=st.dictionaries(st.sampled_from(TOPICS), st.integers(1, 7)))
-def test_each_partition_has_one_reader_that_wants_it(
+def test_each_partition_goes_to_one_subscriber(
     name: str, first: dict[str, frozenset[bytes]], second: dict[str, frozenset[bytes]], counts: dict[bytes, int]
 ) -> None:
     assign = ASSIGNORS[name]

@@ -1,4 +1,4 @@
-"""The rules of a consumer group one by one: requests and time go in, responses come out."""
+"""The rules of a classic group, one at a time: requests and time go in, and responses come out."""
 
 import struct
 
@@ -63,7 +63,7 @@ def test_a_new_member_has_to_ask_for_its_id_first() -> None:
     assert (members.last("a").error_code, members.last("a").member_id) == (0, rejected.member_id)
 
 
-def test_an_id_that_is_not_used_holds_a_rebalance_up_no_longer_than_a_session() -> None:
+def test_an_unused_member_id_delays_a_rebalance_by_at_most_a_session_timeout() -> None:
     members = Members()
     ids = members.stable("a")
     members.join("b", version=4)
@@ -117,7 +117,7 @@ def test_the_leaders_departure_makes_another_member_lead() -> None:
     assert (members.group.state, members.stored.generation, members.stored.members) == (State.EMPTY, 4, [])
 
 
-def test_a_member_that_joins_again_without_news_gets_the_present_generation() -> None:
+def test_an_unchanged_member_that_rejoins_gets_the_current_generation() -> None:
     members = Members()
     ids = members.stable("a", "b")
     members.join("b", ids["b"])
@@ -125,7 +125,7 @@ def test_a_member_that_joins_again_without_news_gets_the_present_generation() ->
 
 
 def test_a_member_that_gave_partitions_up_starts_a_rebalance() -> None:
-    """Cooperative rebalancing: the second generation hands on what members revoked after the first."""
+    """In cooperative rebalancing, the second generation assigns the partitions that were revoked after the first."""
     members = Members()
     ids = members.stable("a", "b")
     members.join("b", ids["b"], protocols={"range": b"topics, and what it still owns"})
@@ -156,8 +156,8 @@ def test_a_session_timeout_out_of_range_is_rejected(
 
 
 @pytest.mark.parametrize("reads_on", [False, True])
-def test_when_a_group_stands_still(reads_on: bool) -> None:
-    """A member gives up its partitions before it joins again, or reads on with a cooperative assignor."""
+def test_when_partitions_have_no_consumer(reads_on: bool) -> None:
+    """An eager member revokes its partitions before rejoining, while a cooperative one keeps consuming."""
     members = Members()
     a = members.stable("a")["a"]
     members.group.members[a].assignment = encode_assignment({"t": [0]})
@@ -238,7 +238,7 @@ def test_an_assignment_that_cannot_be_stored_is_given_to_no_member() -> None:
     assert members.group.state is State.PREPARING_REBALANCE
 
 
-def test_the_next_coordinator_goes_on_with_the_same_generation() -> None:
+def test_the_next_coordinator_keeps_the_generation() -> None:
     members = Members()
     ids = members.stable("a", "b")
     successor = Members(ClassicGroup.load("g", members.stored, 0))
@@ -250,7 +250,7 @@ def test_the_next_coordinator_goes_on_with_the_same_generation() -> None:
     assert successor.group.members == {}
 
 
-def test_a_deposed_coordinator_answers_what_waits() -> None:
+def test_a_deposed_coordinator_fails_waiting_requests() -> None:
     members = Members()
     members.stable("a")
     members.join("b")

@@ -1,4 +1,4 @@
-"""Groups of the consumer protocol: their rules one by one, and a model in which a coordinator may die anywhere."""
+"""KIP-848 groups: their rules one at a time, and a random model in which the coordinator may die at any point."""
 
 import pytest
 from hypothesis import given
@@ -70,7 +70,7 @@ def test_a_member_that_does_not_give_partitions_up_is_removed_after_the_rebalanc
     assert b.numbers == [0, 1]
 
 
-def test_an_epoch_that_is_not_the_members_fences_it() -> None:
+def test_a_wrong_epoch_fences_the_member() -> None:
     coordinator = Coordinator(orders=2)
     a, b = Consumer(coordinator, "a", "orders"), Consumer(coordinator, "b", "orders")
     until_stable(a, b)
@@ -80,7 +80,7 @@ def test_an_epoch_that_is_not_the_members_fences_it() -> None:
     assert len(a.numbers) == 1
 
 
-def test_a_member_that_missed_the_last_response_goes_on() -> None:
+def test_a_member_that_missed_the_last_response_is_not_fenced() -> None:
     coordinator = Coordinator(orders=2)
     a, b = Consumer(coordinator, "a", "orders"), Consumer(coordinator, "b", "orders")
     until_stable(a, b)
@@ -182,7 +182,7 @@ def test_a_broker_that_does_not_know_all_topics_yet_takes_nothing_away() -> None
     assert (a.epoch, a.numbers) == (1, [0])
 
 
-def test_a_regular_expression_names_whole_topics() -> None:
+def test_a_regular_expression_matches_whole_topic_names() -> None:
     coordinator = Coordinator(orders=1, reorders=1, named=1)
     a = Consumer(coordinator, "a", "named", regex="order.")
     a.beat()
@@ -298,7 +298,7 @@ STEPS = st.tuples(
 @examples(40)
 @given(st.lists(STEPS, min_size=20, max_size=60))
 def test_no_partition_ever_has_two_owners(steps: list[tuple[str, int]]) -> None:
-    """Requests, responses and writes are on their way when the coordinator or a member dies."""
+    """The coordinator or a member may die while requests, responses and writes are in flight."""
     coordinator = Coordinator(orders=3)
     members = [Consumer(coordinator, f"m{number}", "orders") for number in range(3)]
     born = len(members)
@@ -338,7 +338,7 @@ def test_no_partition_ever_has_two_owners(steps: list[tuple[str, int]]) -> None:
             present.discard(number)
             born += 1
         check()
-    # The members that are gone are forgotten, and those that are there share all partitions.
+    # Dead members are eventually removed, and the live ones share all partitions.
     for one in members:
         one.lose()
     there = [members[number] for number in sorted(present)]

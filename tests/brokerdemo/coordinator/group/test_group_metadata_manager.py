@@ -1,4 +1,4 @@
-"""The records of __consumer_offsets, which of them count in a log, and what a coordinator makes of them."""
+"""The records of __consumer_offsets: their format, which ones take effect, and how a coordinator loads them."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -20,8 +20,8 @@ def offset(group: str, topic: str, partition: int, value: int) -> tuple[OffsetKe
     return key, OffsetValue(offset=value, leader_epoch=3, metadata="m", commit_timestamp_ms=5, topic_id=TOPIC_ID)
 
 
-def test_the_bytes_are_kafkas() -> None:
-    """OffsetCommitKey version 1 and OffsetCommitValue version 3, written out by hand."""
+def test_records_have_kafkas_encoding() -> None:
+    """The expected bytes spell out OffsetCommitKey version 1 and OffsetCommitValue version 3."""
     (record,) = records_of([offset("g", "to", 7, 9)], 5)
     assert record.key == bytes.fromhex("0001 0001 67 0002 746f 00000007")
     assert record.value == bytes.fromhex("0003 0000000000000009 00000003 0001 6d 0000000000000005")
@@ -29,7 +29,7 @@ def test_the_bytes_are_kafkas() -> None:
 
 
 def test_groups_are_where_kafkas_tools_look_for_them() -> None:
-    """Java: Utils.abs(group.hashCode()) % partitions."""
+    """The expected values follow Java's `Utils.abs(group.hashCode()) % partitions`."""
     assert partition_of("hello", 50) == 99162322 % 50
     assert partition_of("polygenelubricants", 50) == 0, "its hash is the lowest integer"
 
@@ -60,8 +60,8 @@ changes = st.lists(st.tuples(keys, st.none() | st.integers(0, 9)))
 
 @examples(30)
 @given(changes, st.integers(0, 40))
-def test_the_latest_records_stand_for_the_whole_log(changes: list[Change], cut: int) -> None:
-    """A successor that reads a compacted log knows the same offsets as one that reads everything."""
+def test_a_compacted_log_gives_the_same_offsets(changes: list[Change], cut: int) -> None:
+    """A coordinator that loads a compacted log has the same offsets as one that loads the full log."""
     log: list[Record] = []
     expected: dict[tuple[str, str, int], int] = {}
     leader = GroupMetadataManager(0, context=Cluster())
@@ -98,7 +98,11 @@ PRODUCERS = (7, 8)
 
 
 class Log:
-    """`written` has every record by its offset, with its producer. `files` is what is left: offset, what, producer."""
+    """A model of a coordinator's log.
+
+    `written` holds every record by offset, with its producer. `files` holds the (offset, content, producer) entries
+    that have survived compaction.
+    """
 
     def __init__(self) -> None:
         self.state = StoredState(0)
@@ -127,7 +131,7 @@ class Log:
         self.state.decide(producer, committed)
 
     def replace_old_records(self) -> None:
-        """As `StateLog` does it: append the latest records again, and delete what is before them."""
+        """Compact as `StateLog` does: append the latest records again, and delete everything before them."""
         first_open = min((written[0].offset for written in self.state.undecided.values()), default=self.end)
         for record in list(self.state.latest.values()):
             self.append(self.state.copy_of(record))

@@ -1,4 +1,4 @@
-"""An application changes from the classic protocol to the consumer protocol and back, one member after the other."""
+"""A group migrates from the classic protocol to the consumer protocol and back, one member at a time."""
 
 import pytest
 
@@ -24,7 +24,10 @@ from .consumer_members import GROUP, REBALANCE_MS, SESSION_MS, Consumer, Coordin
 
 
 class ClassicConsumer:
-    """It gives up everything before it joins. As the leader, it gives all partitions to the first member."""
+    """A simulated classic consumer that rebalances eagerly.
+
+    As the leader, it gives all partitions to the first member.
+    """
 
     def __init__(self, coordinator: Coordinator, name: str) -> None:
         self.coordinator, self.name = coordinator, name
@@ -37,7 +40,7 @@ class ClassicConsumer:
         return self.coordinator.shard.group(GROUP)
 
     def response(self) -> object:
-        """The last one, if there is one."""
+        """The last response that the consumer received, if any."""
         self.coordinator.commit()
         found = [response for asked, response in self.coordinator.answers if asked is self]
         self.coordinator.answers = [one for one in self.coordinator.answers if one[0] is not self]
@@ -66,7 +69,7 @@ class ClassicConsumer:
         return response
 
     def sync(self, members: list[str] | None = None) -> ErrorCode | None:
-        """None while the leader's assignment is awaited."""
+        """Send SyncGroup and return its error code, or None while it waits for the leader's assignment."""
         everything = encode_assignment({"orders": [0, 1, 2, 3]})
         parts = [SyncGroupRequestAssignment(member_id=m, assignment=everything) for m in (members or [])[:1]]
         request = SyncGroupRequest(
@@ -89,7 +92,7 @@ class ClassicConsumer:
         return self.group.heartbeat(request, self.coordinator.now_ms)
 
     def follow(self) -> None:
-        """Join and sync for as long as there is something new."""
+        """Rejoin and sync until the group has no new assignment for this consumer."""
         for _ in range(10):
             if self.heartbeat() is ErrorCode.NONE:
                 return
@@ -105,7 +108,7 @@ def coordinator() -> Coordinator:
 
 @pytest.fixture
 def classic(coordinator: Coordinator) -> ClassicConsumer:
-    """A group of one member."""
+    """Create a classic group with one member, and return that member."""
     member = ClassicConsumer(coordinator, "old")
     joined = member.join()
     assert joined is not None
@@ -159,7 +162,7 @@ def test_the_last_member_of_the_consumer_protocol_leaves_a_classic_group(
     assert classic.heartbeat() is ErrorCode.NONE
 
 
-def test_going_back_fences_no_member_whatever_its_epoch(coordinator: Coordinator, classic: ClassicConsumer) -> None:
+def test_a_downgrade_fences_no_member_whatever_its_epoch(coordinator: Coordinator, classic: ClassicConsumer) -> None:
     new = Consumer(coordinator, "new", "orders")
     new.beat()
     other = ClassicConsumer(coordinator, "other")
@@ -207,7 +210,7 @@ def test_an_empty_group_takes_either_protocol(coordinator: Coordinator, classic:
     assert classic.group.state is State.EMPTY
 
 
-def test_a_group_that_is_no_group_of_consumers_stays_what_it_is(coordinator: Coordinator) -> None:
+def test_a_group_of_another_protocol_type_is_not_converted(coordinator: Coordinator) -> None:
     worker = ClassicConsumer(coordinator, "worker")
     group = coordinator.shard.group(GROUP)
     request = JoinGroupRequest(

@@ -51,7 +51,7 @@ def test_what_re2_rejects_is_rejected(pattern: str) -> None:
 
 
 @pytest.mark.parametrize("pattern", [r"^(\w+[.-]?)+\.events", "(a*)*b", "(a|aa)+b", "(.*a){30}b"])
-def test_patterns_that_make_backtracking_take_for_ever(pattern: str) -> None:
+def test_patterns_with_catastrophic_backtracking_are_fast(pattern: str) -> None:
     assert not TopicPattern(pattern).matches("a" * 249)
 
 

@@ -1,7 +1,7 @@
-"""Producers, their coordinator and two partitions in any order of events: a transaction counts everywhere or nowhere.
+"""Random histories of producers, their coordinator and two partitions: a transaction commits everywhere or nowhere.
 
-Coordinators crash and leave decisions behind that their successors find or do not find. Markers and records arrive as
-late as they like, also from coordinators and producers that were replaced long ago.
+Coordinators crash with uncommitted decisions, which their successors may or may not find. Markers and records can be
+delayed arbitrarily, even those from coordinators and producers that were replaced long ago.
 """
 
 from dataclasses import dataclass, field
@@ -33,7 +33,7 @@ TRANSACTIONAL, CONTROL = 1 << 4, 1 << 5
 
 
 class Partition:
-    """What a leader has in its log. `outcomes` says of each transaction how it ended here."""
+    """A model of a partition's log. `outcomes` records whether each transaction committed in it."""
 
     def __init__(self) -> None:
         self.producers = ProducerStateManager()
@@ -64,7 +64,7 @@ class Partition:
 
 @dataclass
 class Client:
-    """One instance of the producer. It asks one thing at a time, and asks again when the coordinator is another one."""
+    """One instance of the producer. It has one request in flight, and retries it after a coordinator change."""
 
     number: int
     producer: Producer = NO_PRODUCER
@@ -73,14 +73,17 @@ class Client:
     added: set[tuple[str, int]] = field(default_factory=set)
     sequences: dict[tuple[str, int], int] = field(default_factory=dict)
     unacknowledged: int = 0
-    asked: bool = False  # it waits for an answer
+    asked: bool = False  # a request is in flight
     decision: bool | None = None  # to commit or to abort, until the coordinator has confirmed it
-    lost: bool = False  # records that were not acknowledged before an abort: it needs a new epoch
+    lost: bool = False  # records were unacknowledged at an abort, so it needs a new epoch
     fenced: bool = False
 
 
 class History:
-    """`log` is the partition of __transaction_state, of which every replica has the first `committed` records."""
+    """One random history.
+
+    `log` is the partition of __transaction_state; its first `committed` records are replicated.
+    """
 
     def __init__(self) -> None:
         self.log: list[Record] = []
@@ -92,7 +95,7 @@ class History:
         self.clients: list[Client] = []
         self.messages: list[partial[None]] = []
         self.unmarked: set[tuple[str, int]] = set()
-        self.told: dict[int, bool] = {}  # how a transaction ended, as its client was told
+        self.told: dict[int, bool] = {}  # each transaction's outcome as reported to its client
         self.transactions = 0
         self.ids = 0
         self.transaction = Transaction("id")
@@ -119,7 +122,7 @@ class History:
             self.messages += [partial(self.mark, where, stored.producer, marker) for where in stored.partitions]
 
     def mark(self, where: tuple[str, int], producer: Producer, marker: TxnMarker) -> None:
-        """A marker arrives."""
+        """Deliver a transaction marker to a partition."""
         try:
             self.partitions[where].mark(producer, marker)
         except KafkaError as error:
@@ -135,7 +138,7 @@ class History:
                 self.process_outputs()
 
     def replicate(self) -> None:
-        """Every replica has the whole log of the coordinator."""
+        """Commit the coordinator's whole log."""
         self.committed = len(self.log)
         writes, self.writes = self.writes, []
         for write in writes:
@@ -143,7 +146,10 @@ class History:
         self.process_outputs()
 
     def crash(self, kept: int) -> None:
-        """The next coordinator has what is committed, and maybe some of the rest. It serves when all has that."""
+        """Fail over to a coordinator that has the committed records and `kept` more.
+
+        It serves once all are committed.
+        """
         del self.log[self.committed + kept :]
         self.committed = len(self.log)
         self.writes.clear()
@@ -163,7 +169,7 @@ class History:
     # --- producers
 
     def start_producer(self) -> None:
-        """A new instance with the same transactional id. The others do not know."""
+        """Start a new producer with the same transactional id, without stopping the earlier ones."""
         self.clients.append(Client(len(self.clients)))
 
     def go_on(self, number: int, where: tuple[str, int], choice: int) -> None:
@@ -193,7 +199,7 @@ class History:
         self.process_outputs()
 
     def write_at_once(self, number: int, where: tuple[str, int]) -> None:
-        """Everything that it takes to have a record in a partition, and no message is late but those from before."""
+        """Run all steps of writing a record to a partition, without delaying any of their messages."""
         late = len(self.messages)
         for _ in ("init", "add", "write"):
             self.go_on(number, where, 0)
@@ -238,7 +244,10 @@ class History:
     def write(
         self, client: Client, where: tuple[str, int], producer: Producer, sequence: int, transaction: int
     ) -> None:
-        """Records arrive. The leader asks the coordinator first, unless it knows of the transaction."""
+        """Deliver records to a partition.
+
+        Its leader verifies the transaction first, unless it is already open there.
+        """
         partition = self.partitions[where]
         known = partition.producers.producers.get(producer.id)
         if known is None or known.epoch != producer.epoch or known.transaction_offset < 0:
@@ -255,12 +264,12 @@ class History:
             client.unacknowledged -= 1
 
     def deliver(self, age: float) -> None:
-        """Any message of any age, also of a coordinator or a producer that is gone."""
+        """Deliver one delayed message, possibly from a coordinator or producer that no longer exists."""
         if self.messages:
             self.messages.pop(int(age * len(self.messages)))()
 
     def step(self, random: Random) -> None:
-        """Anything may happen next."""
+        """Perform one random action."""
         client, where, choice = random.randrange(2), random.choice(PARTITIONS), random.randrange(4)
         match random.randrange(12):
             case 0:
@@ -278,7 +287,7 @@ class History:
             case _:
                 self.deliver(random.random())
 
-    # --- what has to be true
+    # --- invariants
 
     def all_or_nothing(self) -> None:
         outcomes = dict(self.told)
@@ -287,7 +296,7 @@ class History:
                 assert outcomes.setdefault(transaction, committed) == committed, f"transaction {transaction}"
 
     def finish(self) -> None:
-        """Every transaction comes to an end."""
+        """Let every transaction end, and check that none is left open."""
         for client in self.clients:
             client.fenced = True
         for _ in range(10):
@@ -302,7 +311,7 @@ class History:
 
 
 @pytest.mark.parametrize("first_seed", seeds(SEEDS_PER_TEST)[::SEEDS_PER_TEST])
-def test_a_transaction_counts_everywhere_or_nowhere(first_seed: int) -> None:
+def test_a_transaction_commits_everywhere_or_nowhere(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + SEEDS_PER_TEST):
         random, history = Random(seed), History()
         try:

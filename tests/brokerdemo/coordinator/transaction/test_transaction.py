@@ -1,4 +1,4 @@
-"""The rules of a transactional id one by one: requests and time go in, answers and stored changes come out."""
+"""The rules of a transactional id, one at a time: requests and time go in, and responses and writes come out."""
 
 import pytest
 
@@ -24,7 +24,7 @@ P0, P1 = ("t", 0), ("t", 1)
 
 
 class Coordinator:
-    """The shell, without I/O. `answers` are what each request got, by its name."""
+    """Drives one `Transaction` without I/O. `answers` holds the response to each request, by name."""
 
     def __init__(self, transaction: Transaction | None = None) -> None:
         self.transaction = transaction or Transaction("id")
@@ -63,12 +63,12 @@ class Coordinator:
         return self._told(name)
 
     def _told(self, name: str) -> ErrorCode | None:
-        """None: it waits."""
+        """Return the error code of the named request's response, or None if it is still waiting."""
         self.process_outputs()
         return self.answers.pop(name, (None, NO_PRODUCER))[0]
 
     def mark(self) -> None:
-        """Every partition has its marker."""
+        """Report that every partition of the transaction has its marker."""
         assert self.transaction.decided
         self.transaction.decided = False
         self.transaction.marked(self.now_ms)
@@ -108,7 +108,7 @@ def test_the_next_transaction_waits_for_the_markers_of_the_last_one() -> None:
     assert (coordinator.stored.state, coordinator.stored.partitions) == (State.ONGOING, {P1})
 
 
-def test_markers_that_take_long_make_a_client_ask_again() -> None:
+def test_slow_markers_make_the_client_retry() -> None:
     coordinator = Coordinator()
     producer = coordinator.init()
     coordinator.add(producer, P0)
@@ -143,8 +143,8 @@ def test_a_transaction_that_takes_too_long_is_aborted() -> None:
 
 
 @pytest.mark.parametrize("loaded", [False, True])
-def test_a_producer_goes_on_after_an_error_with_a_new_epoch(loaded: bool) -> None:
-    """It says what it was. The answer may be lost, and the coordinator may fail over meanwhile."""
+def test_a_producer_recovers_from_an_error_with_a_new_epoch(loaded: bool) -> None:
+    """The producer sends its current epoch. The response may be lost, and the coordinator may fail over meanwhile."""
     coordinator = Coordinator()
     first = coordinator.init()
     second = coordinator.init("again", first)
@@ -158,7 +158,7 @@ def test_a_producer_goes_on_after_an_error_with_a_new_epoch(loaded: bool) -> Non
     assert coordinator.answers["zombie"] == (ErrorCode.PRODUCER_FENCED, NO_PRODUCER)
 
 
-def test_an_id_without_further_epochs_is_replaced() -> None:
+def test_a_producer_id_with_exhausted_epochs_is_replaced() -> None:
     last = Producer(7, EPOCH_MAX - 1)
     coordinator = Coordinator(Transaction("id", Stored(last, TIMEOUT_MS)))
     coordinator.add(last, P0)
@@ -196,7 +196,7 @@ def test_nothing_is_decided_that_is_not_stored() -> None:
     assert coordinator.stored.state is State.COMPLETE_ABORT
 
 
-def test_a_deposed_coordinator_answers_what_waits() -> None:
+def test_a_deposed_coordinator_fails_waiting_requests() -> None:
     coordinator = Coordinator()
     producer = coordinator.init()
     coordinator.add(producer, P0)
@@ -206,7 +206,7 @@ def test_a_deposed_coordinator_answers_what_waits() -> None:
     assert coordinator._told("add") is ErrorCode.NOT_COORDINATOR
 
 
-def test_the_next_coordinator_goes_on_with_what_was_decided() -> None:
+def test_the_next_coordinator_completes_a_decided_transaction() -> None:
     stored = Stored(Producer(7, 3), TIMEOUT_MS, State.PREPARE_COMMIT, frozenset({P0, P1}), 5, 4, Producer(7, 2))
     shard = TransactionStateManager(partition_of("id", 8))
     shard.note([transaction_record("id", stored), Record(b"\x00\x01", b"\x00\x09?")])
