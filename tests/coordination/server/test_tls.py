@@ -59,7 +59,7 @@ def test_valid_settings(stores: Path, values: dict[str, str]) -> None:
         ({"clientAuth": "maybe"}, "need, want, none"),
         ({"enabledProtocols": "TLSv1.1,TLSv1.2"}, "TLSv1.1"),
         ({"ciphersuites": "TLS_RSA_WITH_NONSENSE"}, "ssl.ciphersuites"),
-        ({"ciphersuites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,NONE"}, "NONE is not known"),
+        ({"ciphersuites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,NONE"}, "NONE is not supported"),
         ({"clientHostnameVerification": "yes"}, "neither true nor false"),
         ({"crl": "yes"}, "neither true nor false"),
         ({"crl": "true"}, "ssl.crl=true"),
