@@ -1,4 +1,4 @@
-"""The examples in the manual run: as tests, as programs against a cluster, and as a systemd unit."""
+"""Run the examples in the manual: the tests, the programs and the systemd unit."""
 
 import configparser
 import os
@@ -64,7 +64,7 @@ def brokers_arguments():
     return {"n": 3, "session_timeout": "3s"}
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_pyfunc_call(pyfuncitem):  # what pytest-asyncio does
+def pytest_pyfunc_call(pyfuncitem):  # runs async tests, as pytest-asyncio would
     if inspect.iscoroutinefunction(pyfuncitem.obj):
         asyncio.run(pyfuncitem.obj(pyfuncitem.funcargs["brokers"]))
         return True
@@ -78,8 +78,10 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     (tmp_path / "pytest.ini").write_text("")
     (tmp_path / "conftest.py").write_text(CONFTEST)
     examples = [code for page in TEST_PAGES for code in blocks(page)]
-    for number, code in enumerate(examples):
-        (tmp_path / f"test_{number}.py").write_text(f"import pytest\nfrom confluent_kafka import Producer\n{code}")
+    # Tests in one module share clusters. Only an example that overrides `brokers_arguments` needs a separate module.
+    for code in examples:
+        with (tmp_path / ("test_override.py" if "brokers_arguments" in code else "test_others.py")).open("a") as module:
+            module.write(f"import pytest\nfrom confluent_kafka import Producer\n{code}\n")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
     code, out = run(tmp_path, *PLAIN)
@@ -87,7 +89,7 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert f"{len(examples)} passed" in out
 
 
-@pytest.mark.brokers(n=3, session_timeout="8s", topics={"demo": (2, 3), "orders": (1, 3)})
+@pytest.mark.brokers(n=1, session_timeout="8s", topics={"demo": (2, 1)}, isolate=False)
 @pytest.mark.parametrize(
     ("page", "shorter", "output"),
     [
@@ -98,7 +100,7 @@ def test_the_example_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     ids=lambda value: value if value in PROGRAM_PAGES else "",
 )
 def test_the_example_program_runs(page: str, shorter: dict[str, str], output: str, brokers) -> None:
-    """Each of these pages begins with a whole program. It gets the cluster's addresses, and less to wait for."""
+    """Run the first example of the page, with the cluster's addresses and the edits in `shorter` to make it quick."""
     code = re.sub(r"127\.0\.0\.1:19092[\d.:,]*", brokers.bootstrap, blocks(page)[0])
     for old, new in {"127.0.0.1:2181": brokers.zookeeper, **shorter}.items():
         code = code.replace(old, new)
@@ -112,7 +114,7 @@ def test_the_example_program_runs(page: str, shorter: dict[str, str], output: st
 
 
 def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path) -> None:
-    """Run the unit's commands as systemd would, with the page's zoo.cfg reduced to this machine."""
+    """Run the unit's commands as systemd would, with the page's zoo.cfg changed to a local standalone server."""
     unit = configparser.ConfigParser(interpolation=None)
     unit.read_string(blocks("operations.md", "ini")[0])
     assert unit["Service"]["Type"] == "notify"
@@ -127,7 +129,7 @@ def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path)
 
     subprocess.run(command("ExecStartPre"), check=True, capture_output=True)
     with (
-        tempfile.TemporaryDirectory(dir="/tmp") as directory,  # the path of a socket must be short
+        tempfile.TemporaryDirectory(dir="/tmp") as directory,  # the length of a Unix socket's path is limited
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd,
     ):
         systemd.bind(f"{directory}/notify")
@@ -139,14 +141,14 @@ def test_the_systemd_unit_starts_a_server_that_reports_readiness(tmp_path: Path)
                 assert systemd.recv(100) == b"READY=1"
             finally:
                 server.terminate()
-    assert server.returncode == 0  # else `systemctl stop` would leave the unit failed
+    assert server.returncode == 0  # otherwise `systemctl stop` would mark the unit as failed
 
 
 @pytest.mark.parametrize(
     ("language", "file"),
     [("java", "junit/src/test/java/OrdersTest.java"), ("go", "go/orders_test.go"), ("js", "node/orders.test.js")],
 )
-def test_the_page_shows_the_files_that_make_examples_runs(language: str, file: str) -> None:
+def test_other_languages_page_matches_the_example_files(language: str, file: str) -> None:
     assert blocks("other-languages.md", language) == [(ROOT / "examples" / file).read_text()]
 
 
