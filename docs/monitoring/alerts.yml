@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. They work with coordination servers and with Apache ZooKeeper 3.9.
-# The job that scrapes the servers must be called "zookeeper". docs/operations.md says what to do about each alert.
+# The scrape job must be named "zookeeper". docs/operations.md says what to do about each alert.
 groups:
   - name: zookeeper
     rules:
@@ -8,7 +8,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
 
       - alert: ZooKeeperNoLeader
         expr: sum by (job) (looking_count{job="zookeeper"}) > 0 unless count by (job) (leader_uptime{job="zookeeper"})
@@ -22,7 +22,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} voters have the leader's data, which is not all of them"
+          summary: "Only {{ $value }} voters are in sync with the leader"
 
       - alert: ZooKeeperElectionsRepeat
         expr: increase(looking_count{job="zookeeper"}[15m]) > 3
@@ -35,25 +35,25 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} sync requests wait for the leader"
+          summary: "{{ $value }} sync requests are pending on the leader"
 
       - alert: ZooKeeperDiskSlow
         expr: rate(fsynctime_sum{job="zookeeper"}[5m]) / rate(fsynctime_count{job="zookeeper"}[5m]) > 100
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} needs {{ $value }} ms to sync its log"
+          summary: "{{ $labels.instance }} takes {{ $value }} ms to sync its transaction log"
 
       - alert: ZooKeeperRequestsQueue
         expr: outstanding_requests{job="zookeeper"} > 1000
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} unanswered requests"
+          summary: "{{ $labels.instance }} has {{ $value }} outstanding requests"
 
       - alert: ZooKeeperDescriptorsShort
         expr: open_file_descriptor_count{job="zookeeper"} / max_file_descriptor_count{job="zookeeper"} > 0.85
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} will soon refuse connections: its file descriptors are used up"
+          summary: "{{ $labels.instance }} is running out of file descriptors and will soon refuse connections"
