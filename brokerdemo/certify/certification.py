@@ -23,13 +23,14 @@ from brokerdemo.certify.faults import (
     STOP_PROGRAM,
     WITHIN,
     Used,
+    separate_output_leader,
 )
 from brokerdemo.certify.faults import TITLES as TITLES
 from brokerdemo.certify.outcome import Outcome as Outcome
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
-from brokerdemo.durations import format_ms
+from brokerdemo.durations import NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
@@ -40,10 +41,10 @@ from brokerdemo.harness.program import Program as Program
 from brokerdemo.harness.request_log_reader import RequestLogs
 from brokerdemo.harness.request_log_tail import append
 from brokerdemo.harness.waiting import NotInTime
-from brokerdemo.judge.advice import ACKS_ALL, advise, portability_warnings
+from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.reads import Member
-from brokerdemo.judge.records import NS_PER_S
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
@@ -52,6 +53,8 @@ SECOND_OUTPUT = "output-second-instance.txt"
 WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
 """The warm-up ends when the program has written three times and committed once, if it does these things."""
 WITHIN_S = 60.0
+NEW_LEADER_S = 6.0
+"""How long to wait for the program to write to a leader that was moved, before that leader is paused."""
 ASSIGNED_WITHIN_S = 15.0
 SECOND_WORKS_S = 3.0
 """A second instance stays until it has committed, or for this long: it may not get a partition."""
@@ -265,6 +268,9 @@ class _Certification:
                 await second.kill()
         else:
             try:
+                if outcome.fault == "pause_leader" and await separate_output_leader(self._cluster, used):
+                    moved_ns, writes = time.monotonic_ns(), self._history.writes
+                    await self._until(lambda: writes.last_acked_ns.get(used.partition, 0) > moved_ns, NEW_LEADER_S)
                 async with FAULTS[outcome.fault](self._cluster, used):
                     await self._resumes(REPAIRED_AFTER_S.get(outcome.fault, 0), commits=False)
                 await self._cluster.steady(within=WITHIN)

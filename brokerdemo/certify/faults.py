@@ -51,18 +51,19 @@ async def _dead(cluster: Cluster, kill: InjectedFault) -> AsyncIterator[None]:
     await cluster.restart(kill.target, within=WITHIN)
 
 
-async def _separate_output_leader(cluster: Cluster, used: Used) -> None:
+async def separate_output_leader(cluster: Cluster, used: Used) -> bool:
     """Move the leadership of the output partition off the group coordinator and the leader of the matching input.
 
     If one broker has several of these roles and hangs, the program has nothing to write or cannot commit, so a bug in
-    its handling of slow writes stays hidden. Records with equal keys usually keep their partition number.
+    its handling of slow writes stays hidden. Records with equal keys usually keep their partition number. Return
+    True if the leadership was moved.
     """
     view, (topic, number) = await cluster.refresh(), used.partition
     inputs = [(name, index) for name, index in used.inputs if index == number % len(view.topic(name))]
     busy = {used.coordinator, *(view.leader(*partition) for partition in inputs)}
     free = [broker for broker in view.isr(topic, number) if broker not in busy]
     if used.weakest_write is None or view.leader(topic, number) not in busy or not free:
-        return
+        return False
     replicas = sorted(view.replicas(topic, number), key=lambda broker: broker != free[0])
     async with connected(parse_bootstrap(cluster.bootstrap)) as (connections, _):
         admin = AdminClient(connections)
@@ -74,6 +75,7 @@ async def _separate_output_leader(cluster: Cluster, used: Used) -> None:
         await admin.move({used.partition: replicas})
         await cluster.until(has_moved, f"broker {free[0]} to lead {topic}/{number}", within=WITHIN)
     await cluster.steady(within=WITHIN)
+    return True
 
 
 @asynccontextmanager
@@ -99,7 +101,6 @@ async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]
 @asynccontextmanager
 async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     """A leader hangs and keeps its connections."""
-    await _separate_output_leader(cluster, used)
     async with cluster.paused(used.leader) as fault:
         await cluster.recovered(fault, within=WITHIN)
         yield

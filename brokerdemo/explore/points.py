@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.explore.trace import Trace
 from brokerdemo.kafka.request_faults import (
     KILL_CLIENT_AFTER_MS,
@@ -29,7 +30,6 @@ DELAY_MS: Final = 2500
 LONG_HOLD_MS: Final = 6000
 """How long to hold a Produce request so that a program times out, as with `flush(5)`, and commits anyway."""
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
-_NS_PER_MS = 1_000_000
 
 
 def points_of(trace: Trace, *, by_topic: bool = True) -> list[Point]:
@@ -118,7 +118,7 @@ class _Points:
             min((commit for commit in commits if commit > line["t_ns"]), default=line["t_ns"]) - line["t_ns"]
             for line in self._trace.requests("Produce")
         ]
-        gap_ms = max(gaps_ns, default=0) / _NS_PER_MS
+        gap_ms = max(gaps_ns, default=0) / NS_PER_MS
         if gap_ms < KILL_CLIENT_AFTER_MS / 2:
             return 0
         return min(KILL_CLIENT_AFTER_MS_MAX, 500 * math.ceil(1.2 * gap_ms / 500 + 1))

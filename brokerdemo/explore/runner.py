@@ -17,6 +17,7 @@ import trio
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.client.connection import Address
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.reference import Outputs, Reference
 from brokerdemo.explore.trace import Trace
@@ -53,7 +54,6 @@ CLUSTER_WITHIN = "60s"
 SETTINGS = {"group.initial.rebalance.delay.ms": "50", "auto.leader.rebalance.enable": "false"}
 """Cluster settings that let groups form quickly, and keep preferred leader elections from disturbing later runs."""
 _COMMITS = ("OffsetCommit", "EndTxn")
-_NS_PER_S = 1e9
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -245,12 +245,12 @@ class _Execution:
         trace, point = self._run.trace, self._run.point
         active_ns = max(trace.progress_ns, self._active_ns)
         if not trace.lines or trace.lines[-1]["t_ns"] < self._started_ns:
-            active_ns += round(max(0, STARTS_WITHIN_S - self._subject.within_s) * _NS_PER_S)
+            active_ns += round(max(0, STARTS_WITHIN_S - self._subject.within_s) * NS_PER_S)
         if point is not None and trace.strike is not None:
             is_join_lost = point.request == "JoinGroup" and point.after and not trace.after_strike("SyncGroup")
             fault_s = LOST_MEMBER_S if is_join_lost else point.ms / 1000
-            active_ns = max(active_ns, trace.strike["t_ns"] + round(fault_s * _NS_PER_S))
-        return (time.monotonic_ns() - active_ns) / _NS_PER_S
+            active_ns = max(active_ns, trace.strike["t_ns"] + round(fault_s * NS_PER_S))
+        return (time.monotonic_ns() - active_ns) / NS_PER_S
 
     async def _start(self) -> None:
         await self._program.start()
@@ -291,7 +291,7 @@ class _Execution:
             return False
         now_ns, lines = time.monotonic_ns(), self._run.trace.lines
         commit_ns = next((line["t_ns"] for line in reversed(lines) if line["api"] in _COMMITS), 0)
-        if not now and now_ns - commit_ns > _NS_PER_S / 2 and now_ns - self._offsets_read_ns < _NS_PER_S:
+        if not now and now_ns - commit_ns > NS_PER_S / 2 and now_ns - self._offsets_read_ns < NS_PER_S:
             return False
         self._offsets_read_ns = now_ns
         totals = []

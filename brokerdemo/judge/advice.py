@@ -9,14 +9,15 @@ from itertools import pairwise
 from math import inf
 from typing import Any, NamedTuple
 
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.judge.expectations import Comparison, Violation
 from brokerdemo.judge.findings import Findings, records_were
 from brokerdemo.judge.history import ProgramHistory, Wait
 from brokerdemo.judge.reads import Group
-from brokerdemo.judge.records import NS_PER_MS, NS_PER_S, Line, SentBatch, partition_in
+from brokerdemo.judge.records import Line, SentBatch, partition_in
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
 
-ACKS_ALL = -1
 AUTO_COMMIT_S = 5.0
 """The default interval of most clients. Any other regular interval may be the program's own timer."""
 AT_ONCE_NS = NS_PER_S // 10

@@ -9,16 +9,9 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.judge.reads import Group, Reads
-from brokerdemo.judge.records import (
-    NS_PER_MS,
-    NS_PER_S,
-    Line,
-    SentBatch,
-    TopicPartition,
-    Writes,
-    partition_in,
-)
+from brokerdemo.judge.records import Line, SentBatch, TopicPartition, Writes, partition_in
 from brokerdemo.kafka.client_ids import is_internal_client
 
 ALIVE_NS = 3 * NS_PER_S
@@ -306,7 +299,7 @@ class ProgramHistory:
         A consumer has resumed when it has committed a record that was written since then. If it commits nothing or has
         no new input, it only has to fetch. With `commits` false it is enough to write, or else to fetch.
         """
-        missing = ["to write a record"] if self._expects_writes and not self._writing.has_resumed(since_ns) else []
+        missing = []
         judged_by_commits: set[TopicPartition] = set()
         if commits and self._expects_commits:
             groups = [group for group in self.groups if group.committed_topics]
@@ -316,6 +309,10 @@ class ProgramHistory:
             judged_by_commits.update(*targets)
             if not groups or any(_is_behind(*pair, since_ns) for pair in zip(groups, targets, strict=True)):
                 missing.append("to commit what it reads")
+        # A commit of new input shows that the program itself runs, so one write is more than an emptied buffer.
+        has_written = judged_by_commits and not missing and self._writing.last_ns > since_ns
+        if self._expects_writes and not has_written and not self._writing.has_resumed(since_ns):
+            missing.insert(0, "to write a record")
         must_fetch = self._expected_fetches if commits or not self._expects_writes else []
         fetched = (partition for partition in must_fetch if partition not in judged_by_commits)
         if unread := [partition for partition in fetched if not self._fetching[partition].has_resumed(since_ns)]:

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from brokerdemo.judge.records import NS_PER_MS, Line, ProducerEpoch, TopicPartition, partition_in
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.judge.records import Line, ProducerEpoch, TopicPartition, partition_in
 
 Range = tuple[int, int]
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import BatchHeader, Buffer
@@ -27,8 +28,6 @@ Signature = tuple[int, int, int, int, int]
 
 OWN_CLIENT_ID = "prober"
 """The client id of the feed and of our own readers, whose requests are not judged."""
-NS_PER_MS = 1_000_000
-NS_PER_S = 1_000_000_000
 RETRY_NS = 2 * NS_PER_S
 """Clients retry after at most one second (retry.backoff.max.ms)."""
 _COMMIT_MARKER = b"\0\1"
@@ -200,7 +199,7 @@ class Writes:
         self._by_request: dict[tuple[int, str, int], list[SentBatch]] = {}
         self._by_content: defaultdict[tuple[str, int], list[SentBatch]] = defaultdict(list)
         self._accepted_by_id: defaultdict[int, list[SentBatch]] = defaultdict(list)
-        self._last_acked_ns: dict[TopicPartition, int] = {}
+        self.last_acked_ns: dict[TopicPartition, int] = {}
         self._open: dict[SentBatch, None] = {}
         """Batches that no broker has acknowledged, in the order in which they were sent."""
         self._in_transaction: defaultdict[ProducerEpoch | None, list[SentBatch]] = defaultdict(list)
@@ -256,7 +255,7 @@ class Writes:
                 return None
             batch.acked_ns = line["t_ns"]
             self._open.pop(batch, None)
-            self._last_acked_ns[batch.partition] = batch.acked_ns
+            self.last_acked_ns[batch.partition] = batch.acked_ns
             for record_id in batch.fields["ids"]:
                 self._accepted_by_id[record_id].append(batch)
             return batch
@@ -290,7 +289,7 @@ class Writes:
 
     def _is_left(self, batch: SentBatch, now_ns: int) -> bool:
         """Check whether the client has written later records and left these behind."""
-        return batch.sent_ns[-1] < min(now_ns - RETRY_NS, self._last_acked_ns.get(batch.partition, 0))
+        return batch.sent_ns[-1] < min(now_ns - RETRY_NS, self.last_acked_ns.get(batch.partition, 0))
 
     def _never_accepted(self, batch: SentBatch) -> Counter[int]:
         """Return the ids of the records that no later batch has delivered. An idempotent producer never rebatches."""

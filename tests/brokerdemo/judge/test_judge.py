@@ -6,13 +6,14 @@ from unittest.mock import Mock
 import pytest
 
 from brokerdemo.broker import request_log
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge import matching
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation, WrongExpectationError
 from brokerdemo.judge.findings import Judge
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.reads import OffsetRanges
-from brokerdemo.judge.records import NS_PER_MS, Log
+from brokerdemo.judge.records import Log
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 
@@ -481,6 +482,20 @@ def test_a_consumer_has_resumed_when_it_commits_a_new_record_or_keeps_working(bi
     since_ms = billing.now_ms
     billing.feed(111)
     billing.commit(12)
+    assert billing.unfinished(since_ms) == []
+
+
+def test_one_write_is_enough_once_new_input_is_committed(billing):
+    for number in range(3):
+        billing.write("invoices", *invoices([number]))
+    billing.commit(10)
+    billing.history.begin(billing.now_ns)
+    since_ms = billing.now_ms
+    billing.feed(110)
+    billing.read(10, 11)
+    billing.commit(11)
+    assert billing.unfinished(since_ms) == ["to write a record"]
+    billing.write("invoices", *invoices([10]))
     assert billing.unfinished(since_ms) == []
 
 
