@@ -1,9 +1,9 @@
-"""How often `brokerdemo certify` is right about a corpus of services, and how long it takes.
+"""Measures how often `brokerdemo certify` is right about a corpus of services, and how long it takes.
 
     python -m bench.verdicts [--runs N] [--only WORD] [--json]
 
-A verdict on a planted bug is right if the service fails and the result mentions that bug's symptom or cause. Advice
-about records is wrong if it belongs to another bug; advice about waits and repeated records may go to any service.
+The verdict on a planted bug is right if the service fails and the result mentions that bug's symptom or cause. Advice
+about lost records is wrong if it belongs to another bug. Advice about waits and duplicates is not scored.
 """
 
 import argparse
@@ -29,7 +29,10 @@ EARLY_COMMIT = "commit an offset only after"
 
 
 class Service(NamedTuple):
-    """`signs` is empty for a healthy service. For a bug, the first must be reported, and the others may be."""
+    """A service of the corpus. `signs` are texts in a correct report of its bug; a healthy service has none.
+
+    The first sign must appear in the report, and the others may.
+    """
 
     client: str
     variant: str

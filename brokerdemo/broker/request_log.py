@@ -1,8 +1,8 @@
-"""Request log: what each client asked of this broker, and what it was told, as JSON lines. It is off by default.
+"""Logs every client request and its response as JSON lines. The log is off by default.
 
-`brokerdemo certify` judges a program by these lines. A line is written before the response leaves, in one system call,
-so the log of a broker that is killed has everything that its clients were told. A produce request has a line when it
-arrives as well: a broker that dies answers no more. Requests of other brokers' followers are left out.
+`certify`, `explore` and `watch()` base their verdicts on it. Each line is written in one system call before the
+response is sent, so even a killed broker's log contains every response that a client received. A Produce request is
+also logged on arrival, because the broker may die before it responds. Fetches by followers are not logged.
 
 Kafka counterpart: kafka.request.logger.
 """
@@ -51,7 +51,7 @@ KEY_BYTES_LOGGED = 64
 
 @dataclass(slots=True)
 class _LoggedRequest(Request):
-    """A request whose response is written to the log when its frame is made."""
+    """A request that logs its response just before the response is serialised."""
 
     log: Callable[[Any], None]
 
@@ -61,7 +61,7 @@ class _LoggedRequest(Request):
 
 
 class RequestLog:
-    """The log of one broker process, appended to the file at `path`. OSError when it cannot be opened."""
+    """Appends one broker's requests to the file at `path`. Raises OSError if the file cannot be opened."""
 
     def __init__(self, path: str, broker_id: int, metadata: MetadataCache) -> None:
         self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
@@ -69,7 +69,7 @@ class RequestLog:
         self._metadata = metadata
 
     def logged(self, request: Request, client: str, software: str = "") -> Request:
-        """Return the same request, whose response will be logged. `software` names the client's library."""
+        """Wrap a request so that its response will be logged. `software` names the client's library."""
         if request.api is FETCH and request.body.replica.replica_id >= 0:
             return request
         asked_ns = time.monotonic_ns()
@@ -88,7 +88,7 @@ class RequestLog:
         )
 
     def struck(self, request: Request, client: str, point: Point) -> None:
-        """Log that a request fault strikes this request now."""
+        """Log that an injected request fault has been triggered by this request."""
         self._write({"t_ns": time.monotonic_ns(), **self._request_fields(request, client), "struck": str(point)})
 
     def _request_fields(self, request: Request, client: str) -> Fields:
@@ -99,7 +99,7 @@ class RequestLog:
             "api": request.api.name,
             "correlation_id": request.correlation_id,
         }
-        # Only EndTxn has `committed`, which is another thing in the lines of commits.
+        # EndTxn's `committed` flag is logged as `commits`, because `committed` lists the offsets of a commit.
         names = {"group_id": "group", "transactional_id": "transactional_id", "committed": "commits"}
         values = {key: getattr(request.body, name, None) for name, key in names.items()}
         return fields | {key: value for key, value in values.items() if value not in (None, "")}
@@ -113,7 +113,7 @@ def _batches(body: ProduceRequest) -> list[Fields]:
     batches = []
     for topic in body.topic_data:
         for data in topic.partition_data:
-            with suppress(KafkaError):  # the response says what is wrong
+            with suppress(KafkaError):  # the response reports the corrupt batch
                 batches += [
                     {"topic": topic.name, "partition": data.index, **_batch(header, list(record_batch.records(batch)))}
                     for header, batch in record_batch.batches(data.records or b"")
@@ -148,7 +148,7 @@ def _hash(content: object) -> int:
 
 
 def _response_fields(metadata: MetadataCache, body: Any, response: Any) -> Fields:
-    """Describe what a request and its response say about records, offsets, group members and transactions."""
+    """Return the log fields of a response: its records, offsets, group membership and transaction state."""
     match body:
         case ProduceRequest():
             produced = [
@@ -212,7 +212,7 @@ def _positions(body: OffsetFetchRequest, response: OffsetFetchResponse) -> Field
 
 
 def _fetched(metadata: MetadataCache, body: FetchRequest, response: FetchResponse) -> list[Fields]:
-    """List for each partition the offset asked for, the offset after the response, and its transaction markers."""
+    """List each partition's fetch offset, the offset after the returned records, and any transaction markers."""
     offsets = {
         (topic.topic, topic.topic_id, asked.partition): asked.fetch_offset
         for topic in body.topics

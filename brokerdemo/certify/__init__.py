@@ -1,1 +1,1 @@
-"""The command `certify`: takes a user's program through a series of faults, and judges it after each."""
+"""The `certify` command: runs a user's program through a series of faults and gives a verdict for each."""

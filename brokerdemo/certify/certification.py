@@ -1,7 +1,7 @@
-"""A certification: one cluster, the user's program, and one fault after the other.
+"""Runs a certification: starts a cluster and the user's program, and injects one fault after another.
 
-The program is started once and lives through all faults, as a service does. If it ends or hangs, it is started again
-for the next fault. At the end it gets SIGTERM.
+The program is started once and keeps running through all faults, as a service does. If it exits or hangs, it is
+restarted for the next fault. At the end it receives SIGTERM.
 """
 
 import os
@@ -51,19 +51,19 @@ SCHEMA = "brokerdemo.certification/1"
 OUTPUT = "output.txt"
 SECOND_OUTPUT = "output-second-instance.txt"
 WARM_UP_S_MIN, WARM_UP_S_MAX = 1.0, 15.0
-"""The warm-up ends when the program has written three times and committed once, if it does these things."""
+"""Bounds of the warm-up, which lasts until a producer has written three times and a consumer has committed once."""
 WITHIN_S = 60.0
 NEW_LEADER_S = 6.0
 """How long to wait for the program to write to a leader that was moved, before that leader is paused."""
 ASSIGNED_WITHIN_S = 15.0
 SECOND_WORKS_S = 3.0
-"""A second instance stays until it has committed, or for this long: it may not get a partition."""
+"""How long a second instance runs if it never commits, which happens if it is assigned no partition."""
 _PORT_IN_USE = re.compile(r"already in use|EADDRINUSE|BindException|already allocated", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertifyOptions:
-    """`feed_per_s` records a second go to the first topic. The program may stall for `within_ms` after a fault."""
+    """The options of `brokerdemo certify`. The first topic receives `feed_per_s` records per second."""
 
     command: str
     brokers: int
@@ -71,21 +71,25 @@ class CertifyOptions:
     feed_per_s: int
     faults: tuple[str, ...]
     within_ms: int | None
-    """None means `WITHIN_S`, plus the time that the brokers may wait for an instance that has ended abruptly."""
+    """How long the program may stall after a fault.
+
+    None means `WITHIN_S`, plus the time for which the brokers may wait for an instance that exited abruptly.
+    """
     expect: tuple[Expectation, ...]
     feed: Feed = field(default_factory=Feed)
     stop_within_ms: int = round(STOP_WITHIN_S * 1000)
     is_script: bool = False
-    """Whether the program may end by itself at any time."""
+    """True if the program may exit with code 0 at any time."""
     listeners: UpOptions = field(default_factory=UpOptions)
     """The addresses, TLS and SASL of the brokers."""
 
 
 def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome], None]) -> list[Outcome]:
-    """Run the program through the faults, and call `notify` after each.
+    """Run the program through the faults, and call `notify` with the outcome of each.
 
-    `directory` gets the program's output, and the requests and events that the findings rest on. Raises ClusterError:
-    usage if the program cannot be started or an expectation is wrong, scenario broken if it neither writes nor reads.
+    The program's output, its requests and the cluster's events are saved in `directory`. Raises ClusterError with
+    `Code.USAGE` if the program cannot be started or an expectation is wrong, and with `Code.SCENARIO_BROKEN` if the
+    program neither writes nor reads.
     """
     name = f"certify-{os.getpid()}"
     up = replace(
@@ -96,7 +100,7 @@ def certify(options: CertifyOptions, directory: Path, notify: Callable[[Outcome]
     with fresh_cluster(up):
         try:
             return trio.run(certification.run, notify)
-        except BaseExceptionGroup as group:  # of the nursery of the feed
+        except BaseExceptionGroup as group:  # raised by the feed's nursery
             raise cause(group) or first_leaf(group) from None
 
 
@@ -109,7 +113,7 @@ class _Certification:
         self._started_ns = 0
         self._needs_start = True
         self._is_short = False
-        """The program ends by itself during the warm-up, so the faults begin as soon as it works."""
+        """True if the program exited during the warm-up. Faults are then injected as soon as it starts to work."""
 
     async def run(self, notify: Callable[[Outcome], None]) -> list[Outcome]:
         options, cluster = self._options, self._cluster
@@ -142,7 +146,7 @@ class _Certification:
         return outcomes
 
     async def _until(self, holds: Callable[[], object], within_s: float) -> bool:
-        """Follow the requests until a condition holds. Return False if the time was up or the program ended first."""
+        """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""
         with trio.move_on_after(within_s):
             while self._program.runs():
                 await self._logs.look()
@@ -154,7 +158,7 @@ class _Certification:
     # --- the start
 
     async def _start(self, outcome: Outcome, *, is_first: bool) -> bool:
-        """Start the program if necessary, and learn what it does regularly. Return False if that fails."""
+        """Start the program if it is not running, and wait for its warm-up. Return False if it fails to start."""
         history, program = self._history, self._program
         while self._needs_start or (self._may_end and program.exit_code == 0):
             self._started_ns, self._needs_start = time.monotonic_ns(), False
@@ -195,7 +199,7 @@ class _Certification:
         )
 
     def _note_exit(self, outcome: Outcome, when: str = "") -> None:
-        """Note it as a failure if the program has ended without being told to."""
+        """Store the program's exit code and output in `outcome`, and record an unexpected exit as a failure."""
         code = outcome.exit_code = self._program.exit_code
         if code:
             outcome.ended = f"it crashed{when}: it ended with exit code {code}"
@@ -231,7 +235,7 @@ class _Certification:
                 self._note_exit(outcome)
         await self._judge(outcome, used, since)
         if outcome.missing:
-            await self._program.stop(1)  # or it would fail every later fault for the same reason
+            await self._program.stop(1)  # restart it, or it would fail every later fault for the same reason
             history.killed(time.monotonic_ns())
         self._needs_start = not self._program.runs()
 
@@ -279,7 +283,7 @@ class _Certification:
                 await self._cluster.heal()
 
     async def _resumes(self, within_s: float, *, commits: bool = True) -> list[str]:
-        """Wait until the program has resumed its work or has ended. Return what it has not resumed."""
+        """Wait until the program resumes its work or exits. Return the activities that it has not resumed."""
         since_ns = time.monotonic_ns()
 
         def unfinished() -> list[str]:
@@ -289,7 +293,7 @@ class _Certification:
         return [] if has_resumed or not self._program.runs() else unfinished()
 
     async def _stop(self, program: Program, outcome: Outcome, who: str) -> None:
-        """Send SIGTERM, and note it as a failure if the program does not end cleanly."""
+        """Send SIGTERM to a program, and record a failure if it does not exit cleanly in time."""
         if not await program.stop(self._options.stop_within_ms / 1000):
             within = format_ms(self._options.stop_within_ms)
             outcome.ended = f"{who} had not ended {within} after SIGTERM, so certify killed it (--stop-within)"
@@ -341,7 +345,7 @@ class _Certification:
 
     async def _judge(self, outcome: Outcome, used: Used, since: int) -> None:
         history, runs = self._history, self._program.runs()
-        if outcome.ended:  # the crash is the finding, also if it came before there was an output topic
+        if outcome.ended:  # report the crash, even if it came before the output topic existed
             with suppress(ClusterError):
                 outcome.findings = await self._logs.findings(may_retry=lambda _: runs, runs=runs)
         else:

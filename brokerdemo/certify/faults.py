@@ -1,7 +1,7 @@
-"""The faults of a certification that concern the cluster.
+"""The broker faults that `certify` injects.
 
-A fault is a context manager: it is in force inside its block, and repaired after it. The block begins when the cluster
-serves clients again, so a program that does not resume its work then has itself to blame.
+Each fault is a context manager: it is in effect inside the block and is healed afterwards. The block is entered once
+the cluster serves clients again, so a program that does not resume its work from then on is at fault.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -20,21 +20,21 @@ from brokerdemo.judge.records import SentBatch, TopicPartition
 
 REJECTED_S = 3.0
 WITHIN = "60s"
-"""How long the cluster itself may take for a step, on a machine that is overloaded."""
+"""The timeout for each step of the cluster itself, such as a failover. It allows for an overloaded machine."""
 
 
 @dataclass(frozen=True, slots=True)
 class Used:
-    """What the program uses of the cluster."""
+    """The partitions and the coordinator that the program uses, which determine the target of a fault."""
 
     partition: TopicPartition
-    """The partition that it last wrote to, or last read if it does not write."""
+    """The partition that the program last wrote to, or last read from if it does not write."""
     coordinator: int
-    """The coordinator of its consumer group; -1 if it has none."""
+    """The broker that coordinates the program's consumer group, or -1 if it has no group."""
     weakest_write: SentBatch | None
-    """Its last batch among those that asked for the fewest acknowledgements."""
+    """The program's last batch with `acks=0` or `acks=1`, or else its last batch; None if it has written nothing."""
     inputs: tuple[TopicPartition, ...] = ()
-    """The partitions that it reads, in other topics than that of `partition`."""
+    """The partitions that the program reads, except those in the same topic as `partition`."""
 
     @property
     def leader(self) -> str:
@@ -80,14 +80,14 @@ async def separate_output_leader(cluster: Cluster, used: Used) -> bool:
 
 @asynccontextmanager
 async def kill_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """The leader of a partition dies (kill -9)."""
+    """Kill the leader of a partition (kill -9)."""
     async with _dead(cluster, await cluster.kill(used.leader)):
         yield
 
 
 @asynccontextmanager
 async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """A leader dies with records that its followers do not have yet."""
+    """Kill a leader that has records which its followers have not fetched yet."""
     if (batch := used.weakest_write) is None:
         kill = await cluster.kill(used.leader)  # a consumer never sees such records
     else:
@@ -100,7 +100,7 @@ async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]
 
 @asynccontextmanager
 async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """A leader hangs and keeps its connections."""
+    """Pause a leader (SIGSTOP), so that it hangs with its connections open."""
     async with cluster.paused(used.leader) as fault:
         await cluster.recovered(fault, within=WITHIN)
         yield
@@ -108,7 +108,7 @@ async def pause_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def cut_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """A leader is cut off: nothing reaches it, and nothing comes from it."""
+    """Cut all network links of a leader."""
     async with cluster.cut(used.leader) as fault:
         await cluster.recovered(fault, within=WITHIN)
         yield
@@ -116,7 +116,7 @@ async def cut_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def kill_two_brokers(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """All brokers but one die, and writes are rejected for 3 s."""
+    """Kill all brokers but one, so that writes are rejected for 3 s."""
     _leader, *others = sorted(cluster.live, key=lambda broker: broker != cluster.leader(*used.partition))
     await cluster.kill_together(*others)
     await trio.sleep(REJECTED_S)
@@ -126,14 +126,14 @@ async def kill_two_brokers(cluster: Cluster, used: Used) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def rolling_restart(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """Every broker restarts, one after the other, as for an upgrade."""
+    """Restart the brokers one at a time, as in an upgrade."""
     await cluster.restart("all", rolling=True, within=WITHIN)
     yield
 
 
 @asynccontextmanager
 async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    """The coordinator of its consumer group dies."""
+    """Kill the coordinator of the program's consumer group."""
     async with _dead(cluster, await cluster.kill(used.coordinator)):
         yield
 
@@ -149,16 +149,16 @@ REPAIRED_AFTER_S = {
     "cut_leader": 1.0,
     "kill_coordinator": 10.0,
 }
-"""A fault is repaired when the program has resumed its work, or this long after the failover; others end by themselves.
+"""The longest time from the failover until each fault is healed. It is healed sooner if the program resumes its work.
 
-Most clients wait 30 s or more for a silent broker. One long silence shows what a program does when its own timeouts
-expire, so the second one is short.
+Most clients wait 30 s or more for an unresponsive broker. One long outage (`pause_leader`) shows what a program does
+when its own timeouts expire, so `cut_leader` can be short.
 """
 KILL_PROGRAM, SECOND_INSTANCE, STOP_PROGRAM = "kill_program", "second_instance", "stop_program"
 TITLES = {
     **{name: " ".join((fault.__doc__ or "").split()) for name, fault in FAULTS.items()},
-    KILL_PROGRAM: "The program itself dies (kill -9) and is started again.",
-    SECOND_INSTANCE: "A second instance joins its consumer group, and later leaves (SIGTERM).",
-    STOP_PROGRAM: "The program is told to end (SIGTERM).",
+    KILL_PROGRAM: "Kill the program (kill -9), and start it again.",
+    SECOND_INSTANCE: "Start a second instance in the same consumer group, then stop it (SIGTERM).",
+    STOP_PROGRAM: "Stop the program (SIGTERM).",
 }
-"""All faults in their order."""
+"""The description of every fault, in the order in which `certify` injects them."""

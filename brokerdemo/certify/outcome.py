@@ -1,4 +1,4 @@
-"""How a program got through one fault of a certification."""
+"""The result of one fault of a certification."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -12,20 +12,20 @@ class Outcome:
     fault: str
     findings: Findings = field(default_factory=Findings)
     missing: list[str] = field(default_factory=list)
-    """What the program has not resumed, such as "to write a record"."""
+    """The activities that the program did not resume after the fault, such as "to write a record"."""
     exit_code: int | None = None
-    """None if it was still running."""
+    """The program's exit code, or None if it was still running."""
     ended: str = ""
-    """How the program or its second instance ended, if that is a failure."""
+    """A description of how the program or its second instance exited, if that exit is a failure."""
     last_output: str = ""
-    """The last lines that it printed before it `ended`."""
+    """The last lines that the program printed before it exited."""
     not_judged: str = ""
-    """Why it is unknown whether the program survives this fault. A failure is judged all the same."""
+    """The reason why there is no verdict for this fault, if any. A failure overrides it."""
     skipped: str = ""
     """Why the fault does not apply to this program."""
     advice: list[Advice] = field(default_factory=list)
     warnings: list[Advice] = field(default_factory=list)
-    """What the program has done so far that Apache Kafka would reject."""
+    """The program's settings and requests so far that Apache Kafka would reject by default."""
 
     @property
     def lost(self) -> int:
@@ -44,7 +44,7 @@ class Outcome:
         return self.is_judged and not self.failed
 
     def notes(self) -> list[str]:
-        """Return what went wrong, or why there is no verdict."""
+        """Return lines that describe the failures, or the reason why there is no verdict."""
         if not self.is_judged:
             return [self.skipped or self.not_judged]
         ended = [self.ended, *(f"  | {line}" for line in self.last_output.splitlines())] if self.ended else []

@@ -1,4 +1,4 @@
-"""The command `certify`: run a program of the user through faults, and say what it survived."""
+"""The `certify` command: run a user's program through faults, and report which ones it survived."""
 
 import os
 import shlex
@@ -37,39 +37,39 @@ def add(app: typer.Typer) -> None:
 def certify(
     command: program_options.Command,
     topic: Annotated[
-        list[str] | None, typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create this topic first. Repeat.")
+        list[str] | None, typer.Option("--topic", metavar="NAME:PARTS:RF", help="Create a topic first. Repeatable.")
     ] = None,
     feed: Annotated[
-        str, typer.Option("--feed", metavar="N/s", help="Records per second, written to the first topic.")
+        str, typer.Option("--feed", metavar="N/s", help="Write N records a second to the first topic.")
     ] = "",
     feed_from: program_options.FeedFrom = "",
     key_delimiter: program_options.KeyDelimiter = "",
     fault: Annotated[
-        list[str] | None, typer.Option("--fault", metavar="NAME", help="Only this one, like kill_leader. Repeat.")
+        list[str] | None, typer.Option("--fault", metavar="NAME", help="Inject only this fault. Repeatable.")
     ] = None,
     expect: Annotated[
         list[str] | None,
-        typer.Option("--expect", metavar="COPIES=ORIGINALS", help="It writes a copy of each record. Repeat."),
+        typer.Option("--expect", metavar="OUTPUT=INPUT", help="Require an output for each input. Repeatable."),
     ] = None,
     id_field: program_options.IdField = "",
     group: Annotated[
-        str, typer.Option("--group", metavar="NAME", help="The group that --expect is about, if it has several.")
+        str, typer.Option("--group", metavar="NAME", help="Consumer group that --expect applies to.")
     ] = "",
-    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="How many brokers.")] = "3",
+    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="Number of brokers.")] = "3",
     within: Annotated[
-        str, typer.Option("--within", metavar="DURATION", help="Time to resume work after a fault (60s).")
+        str, typer.Option("--within", metavar="DURATION", help="Time to resume after a fault (default: 60s).")
     ] = "",
     stop_within: Annotated[
-        str, typer.Option("--stop-within", metavar="DURATION", help="How long it may take to end after SIGTERM.")
+        str, typer.Option("--stop-within", metavar="DURATION", help="Time to exit after SIGTERM.")
     ] = "30s",
-    script: Annotated[bool, typer.Option("--script", help="It may end by itself, with exit code 0.")] = False,
+    script: Annotated[bool, typer.Option("--script", help="Allow the program to exit with code 0.")] = False,
     host: program_options.Host = "",
     advertise: program_options.Advertise = "",
     tls: program_options.Tls = False,
     sasl: program_options.Sasl = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Run your own Kafka client through faults. The brokers judge what it did."""
+    """Test whether your Kafka client survives broker failures."""
     from brokerdemo.certify import certification
     from brokerdemo.harness.program import parse_command
     from brokerdemo.harness.watch import expectations, parse_expect
@@ -131,7 +131,7 @@ def certify(
 
 
 def _lines(outcome: "Outcome") -> list[str]:
-    """Return one row of the table, and below it what is wrong and what would have helped."""
+    """Format one row of the result table, followed by its failures and advice."""
     look, activity = screen.look(), outcome.findings.activity
     if outcome.skipped:
         return [f"{outcome.fault:<19}{look.paint(f'skipped: {outcome.skipped}', 'dim')}"]

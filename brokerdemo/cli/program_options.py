@@ -1,4 +1,4 @@
-"""The options of the commands that run a user's program on a cluster of their own: `certify` and `explore`."""
+"""Command-line options shared by `certify` and `explore`, which run a user's program on a temporary cluster."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -22,7 +22,7 @@ Command = Annotated[
     str,
     typer.Argument(
         metavar="'COMMAND ...'",
-        help="Your program. {bootstrap} becomes the brokers' address; $KAFKA_BOOTSTRAP_SERVERS has it, too.",
+        help="Program to test. It gets the brokers' address as {bootstrap} and in $KAFKA_BOOTSTRAP_SERVERS.",
         show_default=False,
     ),
 ]
@@ -30,24 +30,22 @@ Host = Annotated[str, _as_in_up("host")]
 Advertise = Annotated[str, _as_in_up("advertise")]
 Tls = Annotated[bool, _as_in_up("tls")]
 Sasl = Annotated[str, _as_in_up("sasl")]
-FeedFrom = Annotated[
-    str, typer.Option("--feed-from", metavar="FILE", help="Feed its lines in turn; {n} is a running number.")
-]
+FeedFrom = Annotated[str, typer.Option("--feed-from", metavar="FILE", help="Feed the lines of FILE; {n} is a counter.")]
 KeyDelimiter = Annotated[
-    str, typer.Option("-K", "--key-delimiter", metavar="TEXT", help="Each fed line is KEY, this text, VALUE.")
+    str, typer.Option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at TEXT.")
 ]
 IdField = Annotated[
-    str, typer.Option("--id-field", metavar="NAME", help="The JSON field that an output shares with its input.")
+    str, typer.Option("--id-field", metavar="NAME", help="JSON field that links an output to its input.")
 ]
 
 
 def listeners(host: str, advertise: str, tls: bool, sasl: str) -> UpOptions:
-    """Return the options of a cluster with these listeners; `dataclasses.replace` adds the rest."""
+    """Return cluster options with only the listener settings filled in."""
     return UpOptions(host=host or UpOptions().host, advertise=advertise or None, tls=tls, sasl=sasl)
 
 
 def feed(path: str, key_delimiter: str) -> "Feed":
-    """Return the feed of `--feed-from`, or one of bare numbers. Raises ClusterError (usage)."""
+    """Return the feed that `--feed-from` describes, or a feed of plain numbers. Raises ClusterError (usage)."""
     from brokerdemo.harness.feed import Feed
 
     if key_delimiter and not path:

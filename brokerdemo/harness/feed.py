@@ -1,4 +1,4 @@
-"""Input records for a user's program, made from the lines of a file."""
+"""Generates input records for a user's program from line templates, and writes them to a topic."""
 
 import time
 from collections.abc import Iterable
@@ -19,12 +19,12 @@ from coordination.text_files import TextFileError, read_text
 
 NUMBER = b"{n}"
 FIRST_NUMBER = 100_001
-"""High enough that no quantity, offset or counter in an output is mistaken for the running number."""
+"""The first value of `{n}`. It is large so that quantities, offsets and counters in outputs do not match it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Feed:
-    """Templates of records as (key, value), which are used in turn. `{n}` becomes a running number."""
+    """A cycle of (key, value) templates from which input records are generated. `{n}` becomes a running number."""
 
     templates: tuple[tuple[bytes | None, bytes], ...] = ((None, NUMBER),)
 
@@ -62,10 +62,11 @@ class Feed:
         per_s: float | None = None,
         first: int = 0,
     ) -> None:
-        """Write `records` records (None: until cancelled) exactly once, through any fault, at most `per_s` a second.
+        """Write `records` records to a topic, or keep writing until cancelled if `records` is None.
 
-        They begin at index `first`. Records without a key go to the partitions in turn. Raises ClusterError (usage)
-        if the brokers reject one.
+        Each record is written exactly once, even across faults, at no more than `per_s` records per second. `first` is
+        the index of the first record. Records without a key are spread round-robin over the partitions. Raises
+        ClusterError (usage) if the brokers reject a record.
         """
         async with connected(bootstrap) as (connections, nursery):
             partitions = await partition_count(connections, topic)

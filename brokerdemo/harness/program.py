@@ -1,4 +1,4 @@
-"""A user's program as a process group that can be started, stopped and killed."""
+"""Runs a user's program in its own process group, so that it can be stopped or killed with all its children."""
 
 import os
 import re
@@ -20,16 +20,17 @@ BOOTSTRAP_VARIABLE = "KAFKA_BOOTSTRAP_SERVERS"
 STOP_WITHIN_S = 30.0
 """The time between SIGTERM and SIGKILL, as in Kubernetes."""
 STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
-"""Exit codes of a program that ends because it is told to."""
+"""The exit codes that count as a clean shutdown after SIGTERM."""
 OUTPUT_LINES_SHOWN = 5
 _TAIL_BYTES = 1 << 14
 _POLL_S = 0.05
 
 
 class Program:
-    """A command that can be run again and again. Its output is appended to the file `output`.
+    """A command that can be started repeatedly. Its stdout and stderr are appended to the file `output`.
 
-    `environment` is added to that of this process. Raises ClusterError (usage) if the command cannot be parsed.
+    `environment` is added to the environment of this process. Raises ClusterError (usage) if the command cannot be
+    parsed.
     """
 
     def __init__(
@@ -49,7 +50,7 @@ class Program:
         self._output_start = 0
         self._process: trio.Process | None = None
         self._group: int | None = None
-        """None once the group is known to be empty, because the system may then reuse its id."""
+        """The process group id. Reset to None once the group is empty, because the system may then reuse the id."""
 
     @property
     def pid(self) -> int:
@@ -58,7 +59,7 @@ class Program:
         return self._process.pid
 
     def runs(self) -> bool:
-        """Check whether the program runs. A wrapper that ends without an error leaves that to its children."""
+        """Return whether the program is running. If a wrapper script exits cleanly, its children still count."""
         if self._process is None:
             return False
         code = self._process.poll()
@@ -66,11 +67,11 @@ class Program:
 
     @property
     def exit_code(self) -> int | None:
-        """None while the program runs; negative for the signal that ended it."""
+        """The exit code, None while the program is running, or the negated number of the signal that killed it."""
         return None if self._process is None or self.runs() else self._process.returncode
 
     async def start(self) -> None:
-        """Start the program, after killing what is left of its last run. Raises ClusterError (usage) on failure."""
+        """Kill any processes left from the previous run, and start the program. Raises ClusterError on failure."""
         await self.kill()
         with self._output.open("ab") as output:
             self._output_start = output.tell()

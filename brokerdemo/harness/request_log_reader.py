@@ -1,4 +1,4 @@
-"""Gives the judge its evidence: the request logs of the brokers as they grow, and the logs of the partitions."""
+"""Reads the brokers' request logs and partition logs from disk, and passes them to the judge."""
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -17,11 +17,11 @@ from brokerdemo.judge.records import Log, SentBatch, TopicPartition
 
 POLL_S = 0.05
 OUTPUT_WITHIN_S = 1.5
-"""The output of a committed input is waited for this long, to tell a record that is gone from one that was at risk."""
+"""How long to wait for the output of a committed input, to tell a missing output from a late one."""
 
 
 class RequestLogs:
-    """Follows the request logs of all brokers. `positions` and `copy` are those of `RequestLogTail`."""
+    """Follows the request logs of all brokers and judges them. `positions` and `copy` go to `RequestLogTail`."""
 
     def __init__(
         self,
@@ -39,20 +39,20 @@ class RequestLogs:
         self._tail = RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
-        """Add the new lines to the history."""
+        """Add the new request log lines to the history."""
         for line in self._tail.read():
             self.history.add(line)
 
     async def look(self) -> None:
-        """Wait a moment, and read."""
+        """Sleep for one polling interval, then read the new request log lines."""
         await trio.sleep(POLL_S)
         self.read()
 
     async def findings(self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True) -> Findings:
-        """Judge what clients have done since the last call. Raises ClusterError (usage) for a wrong expectation.
+        """Return the losses since the previous call. Raises ClusterError (usage) for a wrong expectation.
 
-        A batch that was never stored counts as given up, unless its client `may_retry` it. `runs` is false if the
-        program has ended, so that nothing more is waited for.
+        A batch that was never stored counts as given up, unless `may_retry` returns true for it. Pass `runs=False` if
+        the program has exited, to skip waiting for late outputs.
         """
         until_ns = time.monotonic_ns()
         deadline = trio.current_time() + OUTPUT_WITHIN_S * runs
@@ -79,7 +79,7 @@ class RequestLogs:
             raise ClusterError(Code.USAGE, str(error), "", do) from None
 
     def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
-        """Read each partition of these topics from the disk of its leader."""
+        """Read every partition of the given topics from its leader's data directory."""
         view = self._cluster.view
         return {
             key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key))

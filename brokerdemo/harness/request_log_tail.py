@@ -18,9 +18,10 @@ def request_log_sizes(place: StateDir) -> dict[str, int]:
 
 
 class RequestLogTail:
-    """Reads from `positions`, which are those of `request_log_sizes`, or else from now on.
+    """Reads new lines from the request logs of all brokers, like `tail -f`.
 
-    The lines are also appended to the file `copy`, if there is one.
+    It starts at `positions`, a result of `request_log_sizes`, or else at the current end of each log. If `copy` is
+    given, the lines are also appended to that file.
     """
 
     def __init__(self, place: StateDir, positions: Mapping[str, int] | None = None, copy: Path | None = None) -> None:
@@ -30,10 +31,10 @@ class RequestLogTail:
         self._copy = copy
 
     def read(self) -> list[Line]:
-        """Return the new lines of all brokers in the order of their times.
+        """Return the new lines of all brokers in chronological order.
 
-        Lines that are written while the files are read are held back. Otherwise a request to one broker could be
-        returned before the request to another broker that preceded it.
+        Lines written during this call are held back until the next one. Otherwise a request to one broker could be
+        returned before an earlier request to another broker.
         """
         now_ns = time.monotonic_ns()
         lines = self._held_back
@@ -55,6 +56,6 @@ class RequestLogTail:
 
 
 def append(path: Path, lines: Iterable[Line]) -> None:
-    """Append these objects to a file, one on each line."""
+    """Append objects to a file as JSON lines."""
     with path.open("a", encoding="utf-8") as file:
         file.writelines(json.dumps(line) + "\n" for line in lines)

@@ -1,6 +1,6 @@
 """Reads the committed records of a topic and the committed offsets of a group from a running cluster.
 
-These functions wait through faults, so the caller sets the deadline.
+These functions retry indefinitely during faults, so the caller must set a deadline.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator
@@ -22,7 +22,7 @@ RETRY_S = 0.05
 
 @asynccontextmanager
 async def connected(bootstrap: Iterable[Address]) -> AsyncIterator[tuple[Connections, trio.Nursery]]:
-    """Connect to the plain ports with a client id that the judge ignores. The nursery is cancelled at the end."""
+    """Connect to the plaintext ports with a client id that verdicts ignore. The nursery is cancelled on exit."""
     async with trio.open_nursery() as nursery:
         yield Connections(bootstrap, OWN_CLIENT_ID, nursery), nursery
         nursery.cancel_scope.cancel()
@@ -52,7 +52,7 @@ async def committed_records(bootstrap: Iterable[Address], topic: str) -> list[To
 
 
 async def committed_offsets(bootstrap: Iterable[Address], group: str) -> dict[TopicPartition, int]:
-    """Return the offsets that a group has committed. A group that does not exist has none."""
+    """Return the offsets that a group has committed, or an empty dict if the group does not exist."""
     offsets: dict[TopicPartition, int] = {}
     async with connected(bootstrap) as (connections, _):
         try:

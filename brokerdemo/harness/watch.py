@@ -1,4 +1,4 @@
-"""Judges the clients of a cluster by what they do between two moments, such as the two ends of a block in a test.
+"""Checks whether a cluster's clients lose or duplicate records during part of a test.
 
 with brokers.watch() as seen:
     ...
@@ -25,17 +25,17 @@ from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 
 SETTLED_WITHIN_S = 15.0
-"""At the end of a watch, clients have this time to deliver what they have sent."""
+"""How long the end of a watch waits for writes that are still in flight."""
 PASSED, FAILED, NOT_JUDGED = "passed", "failed", "not judged"
 
 
 @dataclass(frozen=True, slots=True)
 class WatchStart:
-    """The moment at which a watch began. Another process on this host can end the watch."""
+    """The starting point of a watch. It can be serialised, so that another process on this host can end the watch."""
 
     t_ns: int
     seq: int
-    """The number of the newest event."""
+    """The sequence number of the most recent cluster event."""
     request_logs: Mapping[str, int]
     """The size of each request log, by its path."""
 
@@ -54,9 +54,17 @@ class WatchStart:
 
 
 class Seen:
-    """What all clients did during a watch, counted in records. It is known when the watch has ended.
+    """The result of `watch()`: what the cluster's clients wrote, read and lost inside the block.
 
-    If no client wrote or read a record, there is no verdict: `lost`, `gone` and `at_risk` are None.
+    All counts are in records. If no client wrote or read a record, there is no verdict: `lost`, `gone` and `at_risk`
+    are None, so that `assert seen.lost == 0` fails.
+
+    Attributes:
+        advice: Suggested fixes, each with a `setting` (possibly empty) and the evidence in `why`.
+        warnings: Client behaviour that this cluster accepts but Apache Kafka rejects by default.
+
+    Raises:
+        RuntimeError: If a count or the verdict is read before the block has ended.
     """
 
     def __init__(self) -> None:
@@ -64,10 +72,10 @@ class Seen:
         self._is_observed = False
         self.advice: list[Advice] = []
         self.warnings: list[Advice] = []
-        """What the clients did that Apache Kafka would reject."""
 
     @property
     def is_known(self) -> bool:
+        """True once the block has ended and the results are available."""
         return self._findings is not None
 
     @property
@@ -81,57 +89,73 @@ class Seen:
 
     @property
     def verdict(self) -> str:
-        """One of "passed", "failed" and "not judged"."""
+        """The overall result: "passed", "failed", or "not judged" if no client wrote or read a record."""
         return NOT_JUDGED if self.lost is None else FAILED if self.lost else PASSED
 
     @property
     def written(self) -> int:
-        """Records that were acknowledged."""
+        """The number of records that the brokers acknowledged."""
         return self._known.activity.acked
 
     @property
     def read(self) -> int:
+        """The number of records that clients fetched, including repeats but not transaction markers."""
         return self._known.activity.read
 
     @property
     def lost(self) -> int | None:
-        """The sum of `gone` and `at_risk`."""
+        """The sum of `gone` and `at_risk`, or None if no client wrote or read a record."""
         return self._count(self._known.lost_records)
 
     @property
     def gone(self) -> int | None:
-        """Records that were lost after their acknowledgement, given up, skipped, or committed with no output."""
+        """The number of records that are provably missing, or None if no client wrote or read a record.
+
+        This counts records that were acknowledged but are not in the log, that a producer gave up on, that a consumer
+        group skipped, or that were committed without an expected output.
+        """
         return self._count(len(self._known.gone))
 
     @property
     def at_risk(self) -> int | None:
-        """Records that were committed before their output was acknowledged."""
+        """The number of input records that were committed before their expected output was acknowledged.
+
+        A crash at that moment would have lost them. None if no client wrote or read a record.
+        """
         return self._count(len(self._known.at_risk))
 
     @property
     def gone_records(self) -> list[TopicRecord]:
+        """The records counted in `gone`, each with its `topic`, `partition`, `offset` and `key`."""
         return self._known.gone
 
     @property
     def at_risk_records(self) -> list[TopicRecord]:
+        """The records counted in `at_risk`, each with its `topic`, `partition`, `offset` and `key`."""
         return self._known.at_risk
 
     @property
     def stored_twice(self) -> int:
+        """The number of records that a producer's retry stored a second time."""
         return self._known.stored_twice
 
     @property
     def read_twice(self) -> int:
+        """The number of records that a consumer group fetched again, for example after a rebalance."""
         return self._known.activity.read_twice
 
     @property
     def longest_wait_ms(self) -> float:
-        """How long a record had to wait to be written or read."""
+        """The longest time that a record waited to be written or read, in milliseconds."""
         wait = self._known.activity.longest_wait
         return 0.0 if wait is None else wait.ms
 
     def lines(self) -> list[str]:
-        """Return the verdict, and below it the findings, the advice and the warnings."""
+        """Format the result for people.
+
+        Returns:
+            The verdict with its counts, followed by one indented line for each finding, advice and warning.
+        """
         counts = f"{self.written} written, {self.read} read, {self.lost} lost"
         return [f"{self.verdict}: {counts}" if self._is_observed else self.verdict, *(f"  {x}" for x in self._notes())]
 
@@ -141,6 +165,11 @@ class Seen:
         return [*map(str, notes), *(f"warning: {warning}" for warning in self.warnings)]
 
     def as_json(self) -> dict[str, Any]:
+        """Convert the result for JSON output.
+
+        Returns:
+            The fields that `brokerdemo watch end --json` prints.
+        """
         return {
             "verdict": self.verdict,
             **self._known.as_json(),
@@ -159,7 +188,7 @@ class Seen:
 
 
 def expectations(expect: Collection[tuple[str, str]], id_field: str | None, group: str | None) -> list[Expectation]:
-    """Convert (outputs, inputs) pairs and their options. Raises ClusterError (usage) if they contradict each other."""
+    """Build expectations from (output topic, input topic) pairs. Raises ClusterError for invalid combinations."""
     if not expect and (id_field or group):
         what = f"the {'id field' if id_field else 'group'} belongs to an expectation, and there is none"
         raise ClusterError(Code.USAGE, what, "", "expect invoices=orders")
@@ -170,7 +199,7 @@ def expectations(expect: Collection[tuple[str, str]], id_field: str | None, grou
 
 
 def parse_expect(text: str) -> tuple[str, str]:
-    """Split `invoices=orders` into the topic of the outputs and that of the inputs. Raises ClusterError (usage)."""
+    """Parse `invoices=orders` into (output topic, input topic). Raises ClusterError if it is malformed."""
     outputs, _, inputs = text.partition("=")
     if not outputs or not inputs or "=" in inputs:
         do = "--expect invoices=orders: an invoice for each order"
@@ -179,7 +208,7 @@ def parse_expect(text: str) -> tuple[str, str]:
 
 
 def follow(cluster: ClusterObserver, start: WatchStart, expected: list[Expectation]) -> RequestLogs:
-    """Read the requests since `start`."""
+    """Return a reader of the request logs that has read all requests since `start`."""
     logs = RequestLogs(cluster, expected, start_ns=start.t_ns, positions=start.request_logs)
     logs.history.begin(start.t_ns)
     logs.read()
@@ -196,7 +225,7 @@ async def judge(
     settled_within_s: float = SETTLED_WITHIN_S,
     seen: Seen | None = None,
 ) -> Seen:
-    """Judge what clients have done since `start`, after they had time to deliver what they have sent.
+    """Wait for writes in flight, then check what the clients have done since `start`.
 
     The result is stored in `seen`, if that is given. Raises ClusterError (usage) for a wrong expectation.
     """
@@ -216,7 +245,21 @@ async def judge(
 
 
 class Watch(AbstractAsyncContextManager[Seen]):
-    """Judges the clients of a cluster by what they do inside a block. Its two ends may run in different event loops."""
+    """An async context manager that checks the clients inside its block for lost and duplicated records.
+
+    Entering it returns a `Seen`, which is filled in when the block ends without an exception. It may be entered and
+    exited in different event loops.
+
+    Args:
+        cluster: The cluster whose clients are watched.
+        expect: Maps each output topic to its input topic. Every committed input record must have an output.
+        id_field: The JSON field that links an output record to its input record. Inferred by default.
+        group: The consumer group of the service under test. Inferred by default.
+
+    Raises:
+        ClusterError: If the cluster is external, or `id_field` or `group` is given without `expect`. At the end of
+            the block, if an expected topic does not exist, nobody read the input, or the two topics are swapped.
+    """
 
     def __init__(
         self,
@@ -226,7 +269,7 @@ class Watch(AbstractAsyncContextManager[Seen]):
         id_field: str | None = None,
         group: str | None = None,
     ) -> None:
-        expectations((expect or {}).items(), id_field, group)  # fail before the block
+        expectations((expect or {}).items(), id_field, group)  # validate the arguments before the block runs
         self.seen = Seen()
         self._cluster = cluster
         self._judge = partial(judge, cluster, expect=expect, id_field=id_field, group=group, seen=self.seen)

@@ -1,7 +1,7 @@
-"""What would have helped a program, each piece of advice with its evidence from the requests.
+"""Suggests fixes for a program's failures, each with its evidence from the requests.
 
-Where the requests do not show the cause, there is no advice. Settings have the names of Kafka's Java client, which
-most other clients share; librdkafka gets its own names where they differ.
+If the requests do not show the cause, no advice is given. Settings have the names that Kafka's Java client uses, which
+most other clients share; librdkafka's own names are used where they differ.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -19,11 +19,11 @@ from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
 
 AUTO_COMMIT_S = 5.0
-"""The default interval of most clients. Any other regular interval may be the program's own timer."""
+"""The default auto-commit interval of most clients. Any other interval may be the program's own timer."""
 AT_ONCE_NS = NS_PER_S // 10
 CAUSED_WITHIN_NS = NS_PER_S // 2
 SILENCE_NS = NS_PER_S
-"""A client that asks the new leader within this time needs no advice."""
+"""Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
 IDLE_SCAN_NS = 300 * NS_PER_MS
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
@@ -32,7 +32,7 @@ Event = Mapping[str, Any]
 
 
 class Advice(NamedTuple):
-    """`setting` is empty where no setting would have helped."""
+    """A suggested fix and its evidence. `setting` names the client setting, or is empty if the code must change."""
 
     setting: str
     why: str
@@ -42,7 +42,7 @@ class Advice(NamedTuple):
 
 
 def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
-    """Return what to change. `events` are those of the cluster since the fault."""
+    """Return advice for the findings of one fault. `events` are the cluster's events since the fault began."""
     advice = [*_lost(findings.lost, history), *_given_up(findings.given_up, history), *_skipped(findings, history)]
     for comparison in findings.comparisons:
         advice += _commits(comparison, history, is_explained=bool(advice))
@@ -60,7 +60,7 @@ def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event])
 
 
 def portability_warnings(history: ProgramHistory) -> list[Advice]:
-    """Return what the clients did that this cluster accepts and Apache Kafka rejects by default."""
+    """Return warnings about client behaviour that this cluster accepts but Apache Kafka rejects by default."""
     warnings = {}
     for line in history.requests:
         if (timeout_ms := line.get("session_timeout_ms", inf)) < KAFKA_SESSION_TIMEOUT_MS_MIN:
@@ -106,7 +106,7 @@ def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Adv
         yield Advice("", f"{_were(batches)} rejected with {response}, which no retry fixes: handle delivery errors")
     elif is_rejected_at_once and len(most.sent_ns) == 1 and not history.writes.retries:
         yield Advice("retries", f"{_were(batches)} sent once, got {response}, and were not sent again")
-    elif not history.stopped_ns:  # else the program may have ended before its timeout
+    elif not history.stopped_ns:  # after SIGTERM, the program may have exited before its timeout
         tried_s = (most.sent_ns[-1] - most.sent_ns[0]) / NS_PER_S
         attempts = "1 attempt" if len(most.sent_ns) == 1 else f"{len(most.sent_ns)} attempts in {tried_s:.1f} s"
         yield Advice("delivery.timeout.ms", f"{_were(batches)} given up after {attempts}, with {response}")
@@ -136,7 +136,10 @@ def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
 
 
 def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: bool) -> Iterator[Advice]:
-    """Explain why inputs were committed without a safe output. `is_explained`: the missing ones have a known cause."""
+    """Yield advice on why inputs were committed before their output was acknowledged.
+
+    If `is_explained` is true, the missing outputs already have a known cause, and only late ones are considered.
+    """
     violations = [*comparison.at_risk, *([] if is_explained else comparison.gone)]
     if (group := comparison.group) is None or not violations or not violations[0].committed_ns:
         return
@@ -169,13 +172,13 @@ def _early_commit(violations: list[Violation], group: Group) -> Advice:
 
 
 def _is_last_commit_before(changes_ns: Iterable[int], t_ns: int, group: Group) -> bool:
-    """Check whether one of these changes of the group followed a commit at once."""
+    """Return whether the commit at `t_ns` was directly followed by one of the membership changes in `changes_ns`."""
     next_ns = min((one for one in group.commits_ns if one > t_ns + AT_ONCE_NS), default=inf)
     return any(t_ns <= change_ns <= min(t_ns + CAUSED_WITHIN_NS, next_ns) for change_ns in changes_ns)
 
 
 def _commits_automatically(group: Group) -> bool:
-    """Check whether most commits of a group come at the default interval of auto-commit."""
+    """Return whether most of a group's commits come at the default auto-commit interval."""
     pauses_s = [(after - before) / NS_PER_S for before, after in pairwise(group.commits_ns)]
     return 2 * sum(abs(pause_s - AUTO_COMMIT_S) < 0.2 for pause_s in pauses_s) >= max(1, len(pauses_s))
 
@@ -214,7 +217,7 @@ def _open_transaction(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
 
 
 def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
-    """Check whether the wait ended when the session of a member that had not left its group timed out."""
+    """Yield advice if the wait ended when the session of a dead group member expired."""
     for line in history.requests:
         joining_ns = min(line["t_ns"], wait.end_ns) - max(_asked_ns(line), wait.begin_ns)
         if line.get("step") != "join" or joining_ns < SILENCE_NS:
@@ -234,7 +237,7 @@ def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
 
 
 def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Iterator[Advice]:
-    """Explain why a client with a waiting record did not ask the partition's new leader."""
+    """Yield advice on why a client was slow to contact a partition's new leader after a failover."""
     faults = [event for event in events if event["event"] == "fault_injected" and "broker" in event]
     elections = [
         event
@@ -280,7 +283,7 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
 
 
 def _had_one_connection(requests: Sequence[Line], fault: Event, since_ns: int) -> bool:
-    """Check that a client used only the failed broker, and was then silent until it opened a new connection."""
+    """Return whether a client used only the failed broker, and was then silent until it opened a new connection."""
     before = [
         line for line in requests if line["t_ns"] < fault["t_ns"] and line["api"] not in ("ApiVersions", "Metadata")
     ]
@@ -301,7 +304,7 @@ def _asked_ns(line: Line) -> int:
 
 
 def _concerns(line: Line, wait: Wait) -> bool:
-    """Check whether a request is for the partition that was waited for."""
+    """Return whether a request reads or writes the partition that the wait concerns."""
     asked = line.get("batches" if wait.verb == "write" else "fetched", ())
     return any(partition_in(one) == wait.partition for one in asked)
 

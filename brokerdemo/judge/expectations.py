@@ -17,14 +17,15 @@ from brokerdemo.judge.records import RETRY_NS, Log, SentBatch, TopicPartition
 
 
 class WrongExpectationError(ValueError):
-    """An expectation cannot be checked, or cannot be what the user meant."""
+    """Raised if an `--expect` cannot be checked or is evidently a mistake, such as a misspelt or swapped topic."""
 
 
 @dataclass(frozen=True, slots=True)
 class Expectation:
-    """Each record of the topic `inputs` has an output in the topic `outputs`.
+    """The requirement that each record of the topic `inputs` has an output record in the topic `outputs`.
 
-    `id_field` is the JSON field that connects them, and `group` the service's group. By default both are inferred.
+    `id_field` is the JSON field that links the two, and `group` is the service's consumer group. Both are inferred by
+    default.
     """
 
     outputs: str
@@ -37,14 +38,17 @@ class Expectation:
 
 
 class Output(NamedTuple):
-    """When an output became safe, and its batch. An output that no judged client wrote has neither."""
+    """When an output record was acknowledged or committed, and its batch; both unset if its writer is unknown."""
 
     safe_ns: float = 0
     batch: SentBatch | None = None
 
 
 class Violation(NamedTuple):
-    """An input that was committed at `committed_ns` with no output or before it. The time is 0 without commits."""
+    """An input record whose offset was committed without an output, or before the output was acknowledged.
+
+    `committed_ns` is 0 if the service skipped the record without committing it.
+    """
 
     record: TopicRecord
     committed_ns: int
@@ -60,7 +64,7 @@ class Comparison:
     group: Group | None
     is_one_to_one: bool
     rivals: list[str] = field(default_factory=list)
-    """Other groups that might have been the service."""
+    """The other consumer groups that read the input and might have been the service."""
     successor: Group | None = None
     """The new group in which the service continued after a restart, if that made it skip inputs."""
     safe: int = 0
@@ -69,7 +73,7 @@ class Comparison:
     commits_ns: set[int] = field(default_factory=set)
     """The times of all commits that caused a violation, including violations that were reported earlier."""
     before_start: list[TopicRecord] = field(default_factory=list)
-    """Inputs without an output that were written during the history, but before the offset at which the group began."""
+    """Inputs written during the current fault that have no output because the group started at a later offset."""
 
     def __str__(self) -> str:
         text = f"{self.expectation.outputs} was matched to {self.expectation.inputs} {self.method}"
@@ -85,7 +89,7 @@ def compare(
     logs: Mapping[TopicPartition, Log],
     until_ns: int,
 ) -> Comparison:
-    """Check the inputs that were committed by `until_ns`. Raises `WrongExpectationError` if that makes no sense."""
+    """Check that each input committed by `until_ns` had a safe output in time. Raises `WrongExpectationError`."""
     for topic in (expectation.inputs, expectation.outputs):
         if all(name != topic for name, _ in logs):
             raise WrongExpectationError(f"expect {expectation}: there is no topic {topic!r}")
@@ -107,7 +111,7 @@ def compare(
     groups = _service_groups(expectation, history, [one.batch for one in outputs.values() if one.batch])
     candidates: list[Group | None] = [*groups] or [None]
     comparisons = [_compare_group(expectation, group, matching, outputs, until_ns) for group in candidates]
-    # The service is the group whose commits follow the outputs. If there is none, a violation must not be overlooked.
+    # The service is the group whose commits best follow the outputs. On a tie, prefer the one with violations.
     best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
     best.rivals = [group.name for group in groups if group is not best.group]
     if best.group is not None and not matching.only_counted:
@@ -133,7 +137,7 @@ def _outputs(
 
 
 def _is_swapped(matching: Matching, history: ProgramHistory) -> bool:
-    """Check whether nearly all outputs were written before their inputs."""
+    """Return whether nearly all outputs were written before their inputs, so that the topics must be swapped."""
 
     def written_ns(record: TopicRecord) -> int:
         return history.reads.written_ns((record.topic, record.partition), record.offset)
@@ -145,7 +149,7 @@ def _is_swapped(matching: Matching, history: ProgramHistory) -> bool:
 
 
 def _service_groups(expectation: Expectation, history: ProgramHistory, batches: list[SentBatch]) -> list[Group]:
-    """Return the groups that may have written the outputs, as opposed to others that only read the same topic."""
+    """Return the consumer groups that may have written the outputs, excluding those that only read the input."""
     groups = [
         group
         for group in history.reads.groups.values()
@@ -215,7 +219,7 @@ def _compare_group(
 
 
 def _left_out(matching: Matching, outputs: Mapping[TopicRecord, Output], until_ns: float) -> list[TopicRecord]:
-    """Return the inputs that a service without commits has left out between others that it processed a while ago."""
+    """Return the inputs without an output that lie between inputs processed at least `RETRY_NS` ago."""
     done: dict[int, tuple[int, int]] = {}  # the first and the last offset in each partition
     for inputs, its_outputs in matching.matches:
         if len(inputs) == 1 and any(outputs[one].safe_ns < until_ns - RETRY_NS for one in its_outputs):

@@ -1,4 +1,4 @@
-"""The judge: compares the history of the clients with the logs of the partitions.
+"""Finds lost and duplicated records by comparing the clients' requests with the partition logs.
 
 `certify`, `watch()` and the report of a failed test all get their findings here.
 """
@@ -19,23 +19,23 @@ RECORDS_IN_JSON = 10
 
 @dataclass(slots=True)
 class Findings:
-    """What went wrong since the last report. One record may appear in several lists, but only once in `gone`."""
+    """The lost and duplicated records since the last report. `gone` and `at_risk` count each record only once."""
 
     activity: Activity = field(default_factory=Activity)
     lost: list[SentBatch] = field(default_factory=list)
     given_up: list[SentBatch] = field(default_factory=list)
     redone: list[SentBatch] = field(default_factory=list)
-    """Batches that were given up without harm, because the service processes their inputs again."""
+    """Batches that the producer abandoned harmlessly, because the service processes their inputs again."""
     skipped: dict[str, list[TopicRecord]] = field(default_factory=dict)
-    """The records that a group has passed without fetching them, by the name of the group."""
+    """For each consumer group, the records that it moved past without fetching them."""
     comparisons: list[Comparison] = field(default_factory=list)
     stored_twice: int = 0
     stored_twice_by_retries: int = 0
-    """Those that a producer without idempotence stored twice."""
+    """The number of duplicates caused by retries of a producer without idempotence."""
 
     @property
     def gone(self) -> list[TopicRecord]:
-        """The records that are provably missing. A lost output and the input that now lacks it count as one."""
+        """The records that are provably missing. A lost output and the input that it belonged to count as one."""
         inputs = {record for records in self.skipped.values() for record in records}
         without_output: Counter[str] = Counter()
         for comparison in self.comparisons:
@@ -50,7 +50,7 @@ class Findings:
 
     @property
     def at_risk(self) -> list[TopicRecord]:
-        """The inputs that were committed before their output was safe."""
+        """The input records whose offsets were committed before their output was acknowledged."""
         return sorted({one.record for comparison in self.comparisons for one in comparison.at_risk} - set(self.gone))
 
     @property
@@ -58,7 +58,7 @@ class Findings:
         return len(self.gone) + len(self.at_risk)
 
     def lines(self) -> list[str]:
-        """State what happened to records, and name the first few."""
+        """Return one line for each kind of loss, naming the first few records."""
         lines: list[str] = []
         for batches, what in ((self.lost, "acknowledged and then lost"), (self.given_up, "given up by the producer")):
             lines += _finding([record for batch in batches for record in batch.named_records()], what)
@@ -73,7 +73,7 @@ class Findings:
         return lines
 
     def as_json(self) -> dict[str, Any]:
-        """Return the fields that the JSON of `certify` and of a watch have in common."""
+        """Return the JSON fields that `certify --json` and `watch end --json` have in common."""
         wait = self.activity.longest_wait
         return {
             "written": self.activity.acked,
@@ -101,7 +101,7 @@ def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
 
 
 class Judge:
-    """Judges one history. `findings` changes nothing, and leaves out what was passed to `mark_reported`."""
+    """Checks the requests of clients against the partition logs, and remembers which losses it has reported."""
 
     def __init__(self, history: ProgramHistory, expectations: Sequence[Expectation] = ()) -> None:
         self.history = history
@@ -120,9 +120,10 @@ class Judge:
     def findings(
         self, logs: Mapping[TopicPartition, Log], until_ns: int, pending: Sequence[SentBatch] = ()
     ) -> Findings:
-        """Judge what clients had done by `until_ns`. The logs must have been read after that time.
+        """Return the losses up to `until_ns`, except those passed to `mark_reported`.
 
-        The batches in `pending` may still be retried. Raises `WrongExpectationError`.
+        `logs` must have been read after `until_ns`. The batches in `pending` may still be retried, so they do not count
+        as given up. Raises `WrongExpectationError`.
         """
         writes, reads = self.history.writes, self.history.reads
         findings = Findings(self.history.activity)
@@ -159,7 +160,7 @@ class Judge:
         return comparison
 
     def _matters(self, failed: SentBatch, findings: Findings) -> bool:
-        """Check whether a write that was given up is a loss. It is none if the service processes its input again."""
+        """Return whether an abandoned write is a loss. It is not if the service processes its input again."""
         reads, topic = self.history.reads, failed.partition[0]
         is_aborted = failed.fields["transactional"] and not failed.committed_ns
         if is_aborted and any(failed.fields["producer_id"] in group.producer_ids for group in reads.groups.values()):

@@ -1,6 +1,6 @@
-"""What the clients of a cluster did, from the request logs of the brokers (`broker/request_log.py`).
+"""The history of a program's requests, built from the brokers' request logs (`broker/request_log.py`).
 
-`add` takes the lines of the logs, and `begin` starts a fault. This module answers the questions that records alone
+`add` takes the log lines, and `begin` marks the start of a fault. This module answers the questions that stored records
 cannot: how long a record had to wait, and whether the program has resumed its work (`unfinished`).
 """
 
@@ -15,7 +15,7 @@ from brokerdemo.judge.records import Line, SentBatch, TopicPartition, Writes, pa
 from brokerdemo.kafka.client_ids import is_internal_client
 
 ALIVE_NS = 3 * NS_PER_S
-"""A program that did something within this time before a fault is expected to do it again afterwards."""
+"""If a program wrote or fetched within this time before a fault, it must do so again after the fault."""
 RESUMED_NS_MIN = 500 * NS_PER_MS
 BUSY_NS = 3 * NS_PER_S
 """A group that has been committing for this long has resumed its work, even if it cannot catch up with its input."""
@@ -24,14 +24,14 @@ SIGNS_MIN = 3
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """A time in which a record was waiting to be written to a partition, or to be read from it."""
+    """An interval during which a record was waiting to be written to a partition, or to be read from it."""
 
     verb: str
     partition: TopicPartition
     begin_ns: int
     end_ns: int
     is_over: bool = True
-    """False if it was still waiting at `end_ns`, when it was judged."""
+    """False if the record was still waiting at `end_ns`, the time of the verdict."""
     client_id: str | None = None
 
     @property
@@ -41,7 +41,7 @@ class Wait:
 
 @dataclass(slots=True)
 class Activity:
-    """What clients did since the last fault began. The numbers count records."""
+    """The numbers of records written and read since the current fault began, and the longest wait."""
 
     acked: int = 0
     read: int = 0
@@ -54,7 +54,7 @@ class Activity:
 
 
 class Rhythm:
-    """The times at which a program repeated one activity, and its longest pause before the first fault."""
+    """The times of a recurring activity, such as writing, and its longest pause before the first fault."""
 
     def __init__(self) -> None:
         self._times_ns: list[int] = []
@@ -69,7 +69,7 @@ class Rhythm:
         return self._times_ns[-1] if self._times_ns else 0
 
     def add(self, t_ns: int, *, is_usual: bool) -> None:
-        """Add a time. A pause is not a usual one if a fault may have caused it."""
+        """Record one occurrence. Pass `is_usual=False` if a fault may have caused the pause before it."""
         if self._times_ns and is_usual:
             self.pause_ns = max(self.pause_ns, t_ns - self.last_ns)
         self._times_ns.append(max(t_ns, self.last_ns))
@@ -78,7 +78,10 @@ class Rhythm:
         return bool(self._times_ns) and now_ns - self.last_ns <= max(ALIVE_NS, 2 * self.pause_ns)
 
     def has_resumed(self, since_ns: int) -> bool:
-        """Check that the activity lasted longer than a usual pause. A client that hangs may still empty its buffer."""
+        """Return whether the activity has recurred for longer than its usual pause since `since_ns`.
+
+        A single burst is not enough, because a client library may still drain its buffer while the program hangs.
+        """
         first = bisect_left(self._times_ns, since_ns)
         return first < len(self._times_ns) and self.last_ns >= self._times_ns[first] + max(
             self.pause_ns, RESUMED_NS_MIN
@@ -86,20 +89,23 @@ class Rhythm:
 
 
 class ProgramHistory:
-    """The requests since `start_ns`. `wall_clock_ns` is the wall clock minus the monotonic clock of the lines."""
+    """Everything that the clients under test have written, fetched and committed since `start_ns`.
+
+    `wall_clock_ns` is the offset of the wall clock from the monotonic clock that the request logs use.
+    """
 
     def __init__(self, wall_clock_ns: int, start_ns: int = 0) -> None:
         self.wall_clock_ns = wall_clock_ns
         self.start_ns = start_ns
         self.fault_ns = 0
         self.stopped_ns = 0
-        """When we sent SIGTERM to the program during the current fault."""
+        """When the program was sent SIGTERM during the current fault, or 0."""
         self.progress_ns = 0
         """When a record was last written or read."""
         self.last_read: TopicPartition | None = None
         self.requests: deque[Line] = deque(maxlen=100_000)
         self.software: dict[str, str] = {}
-        """The client library of each client id that has named one."""
+        """The software name that each client reported in ApiVersions, by client id."""
         self.transaction_timeout_ns = 0
         """The `transaction.timeout.ms` of the most recent transactional producer."""
         self.activity = Activity()
@@ -107,11 +113,11 @@ class ProgramHistory:
         self.reads = Reads()
         self._run_ns = start_ns
         self._claims_ns: defaultdict[str, dict[object, int]] = defaultdict(dict)
-        """For each transactional id and static member id, as a setting: when each client began to use it."""
+        """For each `transactional.id=...` or `group.instance.id=...` in use, when each client first used it."""
         self._killed_ns = 0
         self._dead_clients: set[str] = set()
         self._sets_timestamps: set[str] = set()
-        """The client ids whose timestamps do not say when their records were created."""
+        """The clients that set their own record timestamps, which therefore do not show when a record was created."""
         self._previous: dict[tuple[str, TopicPartition], SentBatch] = {}
         self._first_sent_ns: dict[tuple[TopicPartition, int], int] = {}
         self._writing = Rhythm()
@@ -123,14 +129,14 @@ class ProgramHistory:
     # --- requests
 
     def add(self, line: Line) -> None:
-        """Add the next line. A line must come after those of the requests that caused it."""
+        """Add the next request log line. Lines must be added in causal order."""
         for response in line.get("produced", ()):
             if not response["error"]:
                 self.reads.written(partition_in(response), response["offset"], line["t_ns"])
         if is_internal_client(line["client_id"]) or "struck" in line:
             return
         if "fetched" in line and line["client"] in self._dead_clients and line["t_ns"] > self._killed_ns:
-            return  # nobody has received this response
+            return  # the client was dead, so it never received this response
         self.requests.append(line)
         for fields in line.get("batches", ()):
             self._sent(self.writes.sent(line, fields))
@@ -201,7 +207,7 @@ class ProgramHistory:
         return timestamp_ms * NS_PER_MS - self.wall_clock_ns
 
     def _wanted_ns(self, batch: SentBatch) -> int:
-        """Return since when the program has wanted to write a batch."""
+        """Estimate when the program first tried to write a batch."""
         if batch.client_id not in self._sets_timestamps:
             return self._created_ns(batch)
         sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.sent_ns[0]) for one in batch.fields["ids"])
@@ -217,7 +223,7 @@ class ProgramHistory:
             self.activity.note(Wait(wait.verb, wait.partition, begin_ns, wait.end_ns, wait.is_over, wait.client_id))
 
     def note_open_waits(self, given_up: Iterable[SentBatch], now_ns: int, *, runs: bool) -> None:
-        """Note the waits that are not over. A record that was given up has waited until its last attempt failed."""
+        """Record the waits that have not ended. An abandoned record counts as waiting until its last attempt failed."""
         open_writes = [(batch, max(batch.sent_ns[-1], batch.answered_ns)) for batch in given_up]
         open_writes += [(batch, now_ns) for batch in self.writes.unsettled(now_ns) if runs]
         for batch, end_ns in open_writes:
@@ -233,27 +239,27 @@ class ProgramHistory:
     # --- faults
 
     def started(self, now_ns: int) -> None:
-        """Begin the warm-up of a program that was started: what it does from now on is usual."""
+        """Reset the program's baseline after a start. Its behaviour until the next fault counts as normal."""
         self.fault_ns, self._run_ns = 0, now_ns
         self._writing = Rhythm()
         self._fetching.clear()
         self._expects_writes, self._expected_fetches, self._expects_commits = False, [], False
 
     def killed(self, now_ns: int) -> None:
-        """Note that we have killed the program. The brokers may notice that later, and answer its last requests."""
+        """Record that the program was killed. The brokers may still respond to its last requests after that."""
         self._killed_ns = self._run_ns = now_ns
         self._dead_clients = {line["client"] for line in self.requests}
         self.writes.forget_unsettled(now_ns)
 
     @property
     def groups(self) -> list[Group]:
-        """The groups of the program's current run."""
+        """The consumer groups that have been active since the program was last started."""
         groups = self.reads.groups.values()
         return [group for group in groups if group.last_ns > self._run_ns and (group.members or group.committed_topics)]
 
     @property
     def fetched(self) -> list[TopicPartition]:
-        """The partitions that the program's current run has fetched from."""
+        """The partitions from which the program has fetched since it was last started."""
         return list(self._fetching)
 
     @property
@@ -263,7 +269,7 @@ class ProgramHistory:
         return max([self.transaction_timeout_ns, *(member.session_timeout_ns for member in members)])
 
     def is_warm(self, *, must_write: bool) -> bool:
-        """Check whether the program has done everything often enough to tell later whether it has resumed."""
+        """Return whether the program has written, fetched and committed often enough to establish a baseline."""
         if any(not group.committed_topics for group in self.groups):
             return False  # the first commit may take some seconds
         if (must_write or self._writing.last_ns) and not self._writing.is_known:
@@ -271,7 +277,7 @@ class ProgramHistory:
         return bool(self.groups) or all(rhythm.is_known for rhythm in self._fetching.values())
 
     def begin(self, now_ns: int) -> None:
-        """Begin a fault."""
+        """Mark the start of a fault: reset the counters, and note which activities the program must resume."""
         self.fault_ns, self.stopped_ns = now_ns, 0
         self.activity = Activity()
         self._expects_writes = self._writing.is_alive(now_ns) and self._writing.pause_ns > 0
@@ -280,36 +286,40 @@ class ProgramHistory:
 
     @property
     def has_routine(self) -> bool:
-        """Whether the program did anything regularly before the fault."""
+        """True if the program was regularly writing, fetching or committing before the fault."""
         return self._expects_writes or self._expects_commits or bool(self._expected_fetches)
 
     def reused_id(self, started_ns: int) -> str | None:
-        """Return the setting with which an instance that started at this time has taken over an earlier one's id."""
+        """Return the transactional id or static member id that clients used both before and after `started_ns`.
+
+        The result has the form `transactional.id=billing`, or is None if no id was reused.
+        """
         claims = self._claims_ns.items()
         return next((setting for setting, t in claims if min(t.values()) < started_ns < max(t.values())), None)
 
     def has_worked_since(self, since_ns: int) -> bool:
-        """Check whether the program has written, read or committed a record since then."""
+        """Return whether the program has written, read or committed a record since `since_ns`."""
         cursors = (cursor for group in self.groups for cursor in group.cursors.values())
         return self.progress_ns > since_ns or any(one.commits and one.commits[-1].t_ns > since_ns for one in cursors)
 
     def unfinished(self, since_ns: int, now_ns: int, *, commits: bool = True) -> list[str]:
-        """Describe what the program did before the fault and has not resumed since `since_ns`.
+        """List the activities from before the fault that the program has not resumed since `since_ns`.
 
-        A consumer has resumed when it has committed a record that was written since then. If it commits nothing or has
-        no new input, it only has to fetch. With `commits` false it is enough to write, or else to fetch.
+        A consumer has resumed once it commits a record that was written after `since_ns`. If it never commits or has no
+        new input, it only has to fetch. If `commits` is false, it is enough to write, or to fetch for a program that
+        does not write.
         """
         missing = []
         judged_by_commits: set[TopicPartition] = set()
         if commits and self._expects_commits:
             groups = [group for group in self.groups if group.committed_topics]
-            # Where there are several, ignore those of consumers that have ended.
+            # Ignore groups whose members had all left, unless there is no other group.
             groups = [group for group in groups if not _has_ended(group, self.fault_ns)] or groups
             targets = [dict(self._commit_targets(group, since_ns)) for group in groups]
             judged_by_commits.update(*targets)
             if not groups or any(_is_behind(*pair, since_ns) for pair in zip(groups, targets, strict=True)):
                 missing.append("to commit what it reads")
-        # A commit of new input shows that the program itself runs, so one write is more than an emptied buffer.
+        # A commit of new input proves that the program is not just draining a buffer, so one write is enough.
         has_written = judged_by_commits and not missing and self._writing.last_ns > since_ns
         if self._expects_writes and not has_written and not self._writing.has_resumed(since_ns):
             missing.insert(0, "to write a record")
@@ -322,7 +332,7 @@ class ProgramHistory:
         return missing
 
     def _commit_targets(self, group: Group, since_ns: int) -> Iterator[tuple[TopicPartition, int]]:
-        """Yield each partition of the group that has new records, and the offset of the first one."""
+        """Yield each partition of the group with records written after `since_ns`, and the first such offset."""
         topics = group.committed_topics
         for partition, cursor in group.cursors.items():
             if partition[0] in topics and cursor.start is not None:
@@ -332,12 +342,12 @@ class ProgramHistory:
 
 
 def _has_ended(group: Group, fault_ns: int) -> bool:
-    """Check whether all members of a group had left before the fault."""
+    """Return whether all members of a group had left before the fault."""
     return bool(group.members) and group.last_ns < fault_ns and all(one.has_left for one in group.members.values())
 
 
 def _is_behind(group: Group, targets: dict[TopicPartition, int], since_ns: int) -> bool:
-    """Check whether a group has yet to commit its new records, unless it is merely slower than its input."""
+    """Return whether a group has yet to commit the target offsets. A steadily committing but slow group passes."""
     behind = [partition for partition, offset in targets.items() if group.cursors[partition].committed <= offset]
     commits_ns = {
         partition: [commit.t_ns for commit in group.cursors[partition].commits if commit.t_ns > since_ns]
@@ -346,7 +356,7 @@ def _is_behind(group: Group, targets: dict[TopicPartition, int], since_ns: int) 
     times_ns = [t_ns for times in commits_ns.values() for t_ns in times]
     if not times_ns or max(times_ns) - min(times_ns) < BUSY_NS:
         return bool(behind)
-    # A slow consumer may work on one partition for a long time. It is stuck if it only neglects some of them.
+    # A slow consumer lags everywhere. One that catches up on some partitions and ignores others is stuck.
     return len(behind) < len(targets) and any(not commits_ns[partition] for partition in behind)
 
 

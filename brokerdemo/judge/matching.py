@@ -1,9 +1,9 @@
-"""Matching of a service's output records to the input records that caused them.
+"""Matches a service's output records to the input records that caused them.
 
 An output usually carries something that identifies its input: the key, the whole value, a word or number in the value,
-a JSON field or a header. Each of these is a *place* in a record. `match` looks for the pair of places, one in the
-inputs and one in the outputs, whose contents agree best. Everything else in the records, such as timestamps and random
-ids, is ignored. If no pair agrees, the records are only counted.
+a JSON field or a header. This module calls each of these a *place* in a record. `match` looks for the pair of places,
+one in the inputs and one in the outputs, whose contents agree best. Everything else in the records, such as timestamps
+and random ids, is ignored. If no pair agrees, the records are only counted.
 """
 
 import json
@@ -19,19 +19,19 @@ from typing import Any, NamedTuple, TypeAlias
 from brokerdemo.kafka.record_batch import Record
 
 WORDS_MAX = 24
-"""Later words of a text are only found by a search in the whole text."""
+"""How many leading words of a text are matched by position. Later words can only match as "any word"."""
 FAN_OUT_MAX = 20
-"""A value that more outputs share, for each input that has it, is a quantity or a category and identifies nothing."""
+"""The most outputs per input that may share an identifier. A more common value is a quantity or a category."""
 KEY_CHARACTERS_SHOWN = 40
 SETTLED_OUTPUTS = 200
-"""A `Matcher` keeps the pair of places that it has chosen from at least this many outputs."""
+"""Once a `Matcher` has seen this many outputs, it keeps its choice of identifier instead of choosing again."""
 _SAMPLE = 200
 _WORD = re.compile(r"\w(?:[\w.-]*\w)?")
 _NUMBER = re.compile(r"0*(\d+)")
 
 
 class TopicRecord(NamedTuple):
-    """A record and its position. `offset` is -1 for a record that was never stored."""
+    """A record with its topic, partition and offset. `offset` is -1 for a record that was never stored."""
 
     topic: str
     partition: int
@@ -56,7 +56,7 @@ class TopicRecord(NamedTuple):
 
 
 class Match(NamedTuple):
-    """The inputs and the outputs that share one identifier. With unique identifiers there is one input."""
+    """The input and output records that share one identifier. If identifiers are unique, there is one input."""
 
     inputs: list[TopicRecord]
     outputs: list[TopicRecord]
@@ -64,16 +64,16 @@ class Match(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Matching:
-    """The result of `match`. `method` completes the sentence "outputs were matched ..."."""
+    """The assignment of output records to input records. `method` describes it, such as "by the key"."""
 
     method: str
     matches: list[Match]
     only_counted: bool = False
-    """If true, `missing` and `repeated` have the right length but not the right records."""
+    """True if no identifier was found. `missing` and `repeated` then have the right length but arbitrary records."""
 
     @property
     def missing(self) -> list[TopicRecord]:
-        """The inputs without an output. Of inputs that share an identifier, the last ones are blamed."""
+        """The inputs without an output. If several inputs share an identifier, the last ones count as missing."""
         return sorted(record for inputs, outputs in self.matches for record in inputs[len(outputs) :])
 
     @property
@@ -83,7 +83,7 @@ class Matching:
 
 
 class UnknownFieldError(ValueError):
-    """The JSON field that the user named does not connect the inputs with the outputs."""
+    """Raised if the JSON field that the user named links no output record to an input record."""
 
 
 def match(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None = None) -> Matching:
@@ -96,10 +96,10 @@ def match(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_fiel
 
 
 class Matcher:
-    """Matches the same two topics repeatedly as they grow.
+    """Matches the records of an input and an output topic repeatedly as the topics grow.
 
-    Choosing the pair of places is the expensive step, so the choice is kept once enough outputs support it. After that
-    only the identifiers of new records are parsed.
+    Finding the identifier is the expensive step, so the choice is kept once enough outputs support it. After that, only
+    the identifiers of new records are parsed.
     """
 
     def __init__(self, id_field: str | None = None) -> None:
@@ -109,7 +109,7 @@ class Matcher:
         self._values = cache(_values)
 
     def match(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> Matching:
-        """Match outputs to inputs, as the function `match` does."""
+        """Match output records to input records. Raises `UnknownFieldError` if the id field links none."""
         if not inputs or not outputs:
             return Matching("by nothing: there are no records to compare", [Match([one], []) for one in inputs])
         if not self._is_settled:
@@ -126,10 +126,10 @@ class Matcher:
         return Matching(method, choice.matches(inputs, outputs, self._values))
 
     def reconsider(self) -> bool:
-        """Make the next `match` choose again from all records. Return False if there is no need to.
+        """Make the next `match` choose the identifier again from all records. Return False if that is unnecessary.
 
         Call this before reporting a missing output: a counter can agree with the real identifier until the service
-        restarts. Only the first call for a settled choice has an effect.
+        restarts. The choice is reconsidered only once, and only if it had been kept.
         """
         if self._is_reconsidered or not self._is_settled:
             return False
@@ -143,7 +143,11 @@ ANYWHERE = -1
 
 
 class _Place(NamedTuple):
-    """`part` is "key", "value", "header" or "field". With a `unit`, this is one "word" or "number" of that part."""
+    """A location in a record that may hold an identifier, such as the key or the second word of a JSON field.
+
+    `part` is "key", "value", "header" or "field", and `name` names the header or field. If `unit` is "word" or
+    "number", the location is only the word or number at `position` within that part.
+    """
 
     part: str
     name: str = ""
@@ -166,9 +170,9 @@ _Values: TypeAlias = Callable[[TopicRecord, _Place], Sequence[str]]
 
 
 def _contents(record: TopicRecord, only: _Place | None = None) -> Mapping[_Place, Sequence[str]]:
-    """Return the values in each place of a record, or at least in the place `only`.
+    """Map each location in a record (key, header, JSON field, word) to the values found there.
 
-    A field inside a JSON array has several values.
+    With `only`, other locations may be left out. A field inside a JSON array has several values.
     """
     contents: defaultdict[_Place, list[str]] = defaultdict(list)
     for part, name, text in _texts(record):
@@ -191,7 +195,7 @@ def _values(record: TopicRecord, place: _Place) -> Sequence[str]:
 
 
 def _texts(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
-    """Yield the part, the name and the text of the key, of each header, and of the value or its JSON fields."""
+    """Yield (part, name, text) for a record's key, each header, and the value or each of its JSON fields."""
     if record.key:
         yield "key", "", _text(record.key).casefold()
     for name, value in record.headers:
@@ -222,7 +226,7 @@ def _text(data: bytes) -> str:
 
 
 def _columns(records: Sequence[TopicRecord], contents: _Contents) -> dict[_Place, Counter[str]]:
-    """Count the values of each place that at least a third of the records have."""
+    """Count the values at each location, such as a JSON field, that occurs in at least a third of the records."""
     columns: defaultdict[_Place, list[str]] = defaultdict(list)
     for record in records:
         for place, values in contents[record].items():
@@ -238,14 +242,14 @@ class _Candidate:
     input_place: _Place
     output_place: _Place
     shared: int
-    """How many different identifiers occur on both sides."""
+    """The number of distinct identifiers that occur in both the inputs and the outputs."""
     uniqueness: float
-    """Different identifiers per input."""
+    """The number of distinct identifiers divided by the number of inputs; 1 means that they are unique."""
     explained: float
-    """The share of the outputs that have an input."""
+    """The fraction of outputs whose identifier also occurs in an input."""
 
     def matches(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], values: _Values) -> list[Match]:
-        """Group the records by identifier. Inputs without one are counted against the outputs that match nothing."""
+        """Group the records by identifier. Inputs without an identifier are grouped with the unmatched outputs."""
         matches: defaultdict[str | None, Match] = defaultdict(lambda: Match([], []))
         for record in inputs:
             matches[next(iter(values(record, self.input_place)), None)].inputs.append(record)
@@ -265,7 +269,7 @@ class _Candidate:
     def rank(
         self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents
     ) -> tuple[float, ...]:
-        """Order candidates that share similarly many identifiers, such as an order id and an invoice counter."""
+        """Return a sort key that prefers a real identifier, such as an order id, to a lookalike such as a counter."""
         source, target = self.input_place, self.output_place
         pairs = self.pairs(inputs, outputs[:: 1 + len(outputs) // _SAMPLE], contents)
         common_words = mean([len(_words(contents[one]) & _words(contents[other])) for one, other in pairs] or [0])
@@ -286,12 +290,12 @@ def _words(contents: Mapping[_Place, Sequence[str]]) -> set[str]:
 
 
 def _singular(topic: str) -> str:
-    """Return `order` for `orders` or `orders-3f2a`: a field that refers to such a record often has it in its name."""
+    """Return the singular of a topic name, such as `order` for `orders-3f2a`, to look for it in field names."""
     return re.split(r"[-_.]", topic.casefold().strip("-_."))[0].removesuffix("s")
 
 
 def _choose(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None) -> _Candidate | None:
-    """Return the pair of places that most likely holds the identifier, or None if no pair agrees."""
+    """Return the input and output locations that most likely hold the identifier, or None if none agree."""
     contents = {record: _contents(record) for record in (*inputs, *outputs)}
     candidates = list(_candidates(inputs, outputs, contents, id_field))
     if not candidates and id_field:
@@ -305,7 +309,7 @@ def _choose(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_fi
 def _candidates(
     inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], contents: _Contents, id_field: str | None
 ) -> Iterator[_Candidate]:
-    """Yield the pairs of places that may hold the identifier."""
+    """Yield each pair of an input location and an output location that could hold the identifier."""
     sources = {place: values for place, values in _columns(inputs, contents).items() if place.position != ANYWHERE}
     targets = _columns(outputs, contents)
     if id_field:
@@ -333,7 +337,7 @@ def _candidates(
 
 
 def _keeps_order(pairs: Sequence[tuple[TopicRecord, ...]]) -> bool:
-    """Check that later inputs tend to have later outputs. Short values, such as prices, also agree by chance."""
+    """Return whether later inputs tend to have later outputs, which rules out short values that agree by chance."""
     routes: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
     for source, target in sorted(pairs, key=lambda pair: pair[0].offset):
         routes[source.partition, target.partition].append(target.offset)

@@ -1,8 +1,9 @@
-"""What each consumer group has fetched and committed.
+"""Tracks what each consumer group has fetched and committed.
 
-A commit names its group, but a fetch does not, and it uses another connection. A consumer asks for its group's offsets
-just before it starts to fetch, and after a failover it continues where it was. Fetches are attributed to groups by
-these two facts. Because that can go wrong, a record only counts as skipped if no client with that id has fetched it.
+A commit names its group, but a fetch does not, and it uses another connection. Fetches are attributed to groups by two
+facts: a consumer requests its group's offsets just before it starts to fetch, and after a failover it continues at its
+previous offset. Because that attribution can be wrong, a record counts as skipped only if no client with the same
+client id has fetched it.
 """
 
 from bisect import bisect_right, insort
@@ -27,7 +28,7 @@ class OffsetRanges:
         return iter(self._ranges)
 
     def add(self, begin: int, end: int) -> None:
-        """Add the offsets from `begin` to before `end`."""
+        """Add the offsets in the half-open range [begin, end)."""
         if begin >= end:
             return
         apart = [r for r in self._ranges if r[1] < begin or r[0] > end]
@@ -36,11 +37,11 @@ class OffsetRanges:
         self._ranges = sorted([*apart, merged])
 
     def common(self, begin: int, end: int) -> int:
-        """Count the offsets from `begin` to before `end` that are in the set."""
+        """Count the offsets in [begin, end) that are in the set."""
         return sum(max(0, min(end, r[1]) - max(begin, r[0])) for r in self._ranges)
 
     def missing(self, begin: int, end: int) -> list[Range]:
-        """Return the ranges from `begin` to before `end` that are not in the set."""
+        """Return the parts of [begin, end) that are not in the set."""
         gaps = []
         for first, last in self._ranges:
             if first > begin and begin < end:
@@ -50,7 +51,7 @@ class OffsetRanges:
 
 
 class Commit(NamedTuple):
-    """A commit that advanced its group. `t_ns` is when it was asked for, or when its transaction was committed."""
+    """An offset commit that advanced its group. `t_ns` is when the request arrived or its transaction committed."""
 
     offset: int
     t_ns: int
@@ -58,26 +59,26 @@ class Commit(NamedTuple):
 
 @dataclass(slots=True)
 class Cursor:
-    """The progress of one reader in one partition. The reader is a group, or all other consumers with one client id."""
+    """A reader's progress in one partition. A reader is a group, or the groupless consumers with one client id."""
 
     start: int | None = None
-    """The first offset for which the reader is responsible."""
+    """The offset at which the reader started. It is not responsible for earlier records."""
     asked: int = 0
-    """The highest offset that it has asked for."""
+    """The highest fetch offset that the reader has requested."""
     end: int = 0
-    """The offset after the last record that it has fetched."""
+    """The offset after the last record that the reader has fetched."""
     fetched_ns: int = 0
     delivered_ns: int = 0
     """When the reader was last known to have records to process, or when it began to fetch."""
     passed: OffsetRanges = field(default_factory=OffsetRanges)
-    """Offsets that it has fetched before it asked for later ones."""
+    """The offsets that the reader certainly received, because it later fetched from a higher offset."""
     received: OffsetRanges = field(default_factory=OffsetRanges)
     commits: list[Commit] = field(default_factory=list)
     rewinds_ns: list[int] = field(default_factory=list)
     rewound_by_ns: int = 0
-    """The length of its longest rewind, as the time in which the repeated records were written."""
+    """The length of the reader's longest rewind, measured as the time it took to write the repeated records."""
     had_no_offset: bool = False
-    """Whether it has started without a committed offset, so that `auto.offset.reset` applied."""
+    """True if the reader started without a committed offset, so that `auto.offset.reset` applied."""
 
     @property
     def committed(self) -> int:
@@ -110,13 +111,13 @@ class Group:
     has_joined: bool = False
     client_ids: set[str] = field(default_factory=set)
     producer_ids: set[int] = field(default_factory=set)
-    """The transactional producers that commit its offsets."""
+    """The ids of the transactional producers that commit this group's offsets."""
     members: dict[str, Member] = field(default_factory=dict)
     cursors: defaultdict[TopicPartition, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
     commits_ns: list[int] = field(default_factory=list)
     """The times of all commit requests outside transactions."""
     rebalances_ns: list[int] = field(default_factory=list)
-    """When a member rejoined, or confirmed that it had given up partitions."""
+    """The times at which a member joined or rejoined, or confirmed that it had revoked partitions."""
     leaves_ns: list[int] = field(default_factory=list)
 
     @property
@@ -125,7 +126,7 @@ class Group:
 
 
 class Fetched(NamedTuple):
-    """What a fetch returned. The first of its records had been waiting for the reader since `waited_since_ns`."""
+    """The number of records in a fetch response, how many were repeats, and since when the first one was waiting."""
 
     records: int
     again: int
@@ -133,20 +134,20 @@ class Fetched(NamedTuple):
 
 
 class Reads:
-    """The fetches, commits and group memberships of all judged clients."""
+    """Tracks the fetches, offset commits and group memberships of the clients under test."""
 
     def __init__(self) -> None:
         self.groups: dict[str, Group] = {}
         self.topics: set[str] = set()
-        """The topics of which records were fetched or committed."""
+        """The topics from which records were fetched or committed."""
         self._ungrouped: defaultdict[tuple[str, TopicPartition], Cursor] = defaultdict(Cursor)
         self._by_connection: dict[tuple[int, str, TopicPartition], Cursor] = {}
         self._about_to_fetch: defaultdict[tuple[str, TopicPartition], dict[str, int]] = defaultdict(dict)
-        """For a client id and a partition: the groups that have asked for their offset, and the offset they got."""
+        """By client id and partition: the groups that have just requested their offset, and the offset returned."""
         self._received: defaultdict[tuple[str, TopicPartition], OffsetRanges] = defaultdict(OffsetRanges)
         self._in_transaction: defaultdict[ProducerEpoch, list[Line]] = defaultdict(list)
         self._written: defaultdict[TopicPartition, list[tuple[int, int]]] = defaultdict(list)
-        """The offset of each batch and the time of its acknowledgement, whoever wrote it."""
+        """For each partition, the base offset and acknowledgement time of every batch, including the feed's."""
 
     # --- what there is to read
 
@@ -177,7 +178,7 @@ class Reads:
         return group
 
     def membership(self, line: Line) -> None:
-        """Add a request of the group protocol."""
+        """Record a join, sync, heartbeat or leave request of either group protocol."""
         group, step = self._group(line.get("group", ""), line), line["step"]
         if "error" in line or not line["member"]:
             return
@@ -195,10 +196,10 @@ class Reads:
             group.leaves_ns.append(line["asked_ns"])
             if all(one.has_left for one in group.members.values()):
                 for cursor in group.cursors.values():
-                    cursor.delivered_ns = 0  # records do not wait for a group that has ended
+                    cursor.delivered_ns = 0  # no record is waiting for a group without members
 
     def position(self, line: Line, position: Line) -> None:
-        """Add the offset that a consumer got for a partition."""
+        """Record the committed offset that an OffsetFetch response returned for one partition."""
         group, partition = self._group(position["group"], line), partition_in(position)
         self._about_to_fetch[line["client_id"], partition][group.name] = position["offset"]
         cursor = group.cursors[partition]
@@ -208,7 +209,7 @@ class Reads:
             cursor.start = position["offset"]
 
     def fetched(self, line: Line, fetched: Line) -> Fetched:
-        """Add the response to a fetch for one partition."""
+        """Record a fetch response for one partition."""
         partition, offset, t_ns = partition_in(fetched), fetched["offset"], line["t_ns"]
         end, markers = fetched.get("next_offset", offset), fetched.get("markers", ())
         cursor = self._cursor(line, partition, offset)
@@ -232,7 +233,7 @@ class Reads:
         return Fetched(end - offset - len(markers), again, waited_since_ns)
 
     def _cursor(self, line: Line, partition: TopicPartition, offset: int) -> Cursor:
-        """Attribute a fetch to a reader."""
+        """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
         client_id, connection = line["client_id"], (line["broker"], line["client"], partition)
         starting = self._about_to_fetch[client_id, partition]
         if connection not in self._by_connection:
@@ -250,7 +251,7 @@ class Reads:
         return cursor
 
     def commit_request(self, line: Line) -> None:
-        """Add a commit. One that is part of a transaction takes effect in `transaction_ended`."""
+        """Record an offset commit. A transactional commit takes effect later, in `transaction_ended`."""
         group = self._group(line.get("group", ""), line)
         if "producer" in line:
             group.producer_ids.add(line["producer"][0])
@@ -260,7 +261,7 @@ class Reads:
             self._commit(line, line["asked_ns"])
 
     def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
-        """End a producer's transaction. `committed_ns` is 0 for an abort."""
+        """Apply or discard the offsets of a transaction. `committed_ns` is the commit time, or 0 for an abort."""
         for line in self._in_transaction.pop(producer, ()):
             if committed_ns:
                 self._commit(line, committed_ns)
@@ -273,7 +274,7 @@ class Reads:
             partition, offset = partition_in(committed), committed["offset"]
             cursor = group.cursors[partition]
             if cursor.start is None:
-                # The consumer began before the history did, or somebody sets the offset at which it will begin.
+                # The consumer started before the history began, or a tool is setting the group's start offset.
                 earlier = self._ungrouped.get((line["client_id"], partition))
                 cursor.start = offset if earlier is None or earlier.start is None else min(offset, earlier.start)
             group.coordinator = line["broker"]
@@ -304,7 +305,7 @@ class Reads:
         return gaps
 
     def is_redone(self, output_topic: str, failed_ns: int) -> bool:
-        """Check whether a failed write is harmless, because its service reads its input again before it commits."""
+        """Return whether a failed write is harmless because the service rereads its input before it commits."""
         for group in self.groups.values():
             if group.committed_topics - {output_topic}:
                 cursors = group.cursors.values()

@@ -1,11 +1,11 @@
-"""The batches that clients have sent, and what became of them in the logs of the partitions.
+"""Tracks the record batches that clients sent, and checks them against the partition logs.
 
-A client retries a batch byte for byte, or puts its records into another batch. So a batch is identified by its
-checksum, and a record by its timestamp and content (`ids` in the request log). Programs may write the same thing again
-and again: an equal batch is a new write if the client had been told that the previous one was stored.
+A client either retries a batch byte for byte, or moves its records into another batch. A batch is therefore identified
+by its checksum, and a record by its timestamp and content (`ids` in the request log). A program may also write the same
+content repeatedly, so an identical batch counts as a new write if the previous one was acknowledged to the client.
 
-A batch is *lost* if a leader acknowledged it and the log no longer has it. It is *given up* if no broker stored it and
-the client stopped retrying. A record is *stored twice* if it was retried and is in the log twice.
+A batch is *lost* if a leader acknowledged it and the log no longer contains it. It is *given up* if no broker stored it
+and the client stopped retrying. A record is *stored twice* if it was retried and is in the log twice.
 """
 
 from bisect import bisect_left, bisect_right
@@ -27,9 +27,9 @@ Signature = tuple[int, int, int, int, int]
 """The header fields that a broker never rewrites: producer id, epoch, sequence, number of offsets, base timestamp."""
 
 OWN_CLIENT_ID = "prober"
-"""The client id of the feed and of our own readers, whose requests are not judged."""
+"""The client id of brokerdemo's own producers and consumers, whose requests are excluded from verdicts."""
 RETRY_NS = 2 * NS_PER_S
-"""Clients retry after at most one second (retry.backoff.max.ms)."""
+"""A batch that is not resent within this time was abandoned: clients back off for at most 1 s by default."""
 _COMMIT_MARKER = b"\0\1"
 
 
@@ -44,7 +44,7 @@ def _signature(header: BatchHeader) -> Signature:
 
 @dataclass(slots=True, eq=False)
 class SentBatch:
-    """A batch that a client has sent once or several times."""
+    """A record batch that a client sent, together with its retries and the broker's response."""
 
     partition: TopicPartition
     client_id: str
@@ -52,18 +52,18 @@ class SentBatch:
     fields: Line
     """The description of the batch in the request log."""
     indexes: list[int]
-    """Which of its records are meant. A finding may concern only some of them."""
+    """The indexes of the records that this object stands for: all of them, or only those affected by a finding."""
     sent_ns: list[int] = field(default_factory=list)
     error: int = 0
     answered_ns: int = 0
     acked_ns: int = 0
     acked_to: str = ""
-    """The address of the connection that got the last acknowledgement."""
+    """The address of the client connection that received the most recent acknowledgement."""
     offset: int = -1
     committed_ns: int = 0
-    """When its transaction was committed."""
+    """When the batch's transaction was committed, or 0 if it was not."""
     restamped: list["SentBatch"] = field(default_factory=list)
-    """Retries that have other timestamps. The log may have any one of them."""
+    """Retries of this batch that carry new timestamps. The log may contain any one of them."""
 
     @property
     def records(self) -> int:
@@ -75,7 +75,7 @@ class SentBatch:
 
     @property
     def producer(self) -> ProducerEpoch | None:
-        """The id and epoch of an idempotent producer."""
+        """The producer id and epoch, or None if the producer is not idempotent."""
         return (self.fields["producer_id"], self.fields["producer_epoch"]) if self.fields["producer_id"] >= 0 else None
 
     @property
@@ -90,7 +90,7 @@ class SentBatch:
         )
 
     def is_stored_as(self, header: BatchHeader) -> bool:
-        """Compare with a stored batch, whose checksum changes with recompression, LogAppendTime and compaction."""
+        """Return whether a stored batch is this one. Recompression, LogAppendTime and compaction alter the CRC."""
         if any(retry.is_stored_as(header) for retry in self.restamped):
             return True
         is_rewritten = (header.attributes, header.record_count) != (self.fields["attributes"], self.fields["records"])
@@ -149,7 +149,7 @@ class Log:
         return header if header is not None and offset <= header.last_offset else None
 
     def has_lost(self, batch: SentBatch) -> bool:
-        """Check whether an acknowledged batch is gone. A gap in the offsets is left by retention or compaction."""
+        """Return whether an acknowledged batch is missing. Gaps left by retention or compaction are not losses."""
         header = self.header_at(batch.offset)
         return batch.offset >= self.end if header is None else not batch.is_stored_as(header)
 
@@ -189,7 +189,7 @@ class Log:
 
 
 class Writes:
-    """The batches of all judged clients."""
+    """Tracks every batch that the clients under test have sent, and whether it was acknowledged."""
 
     def __init__(self) -> None:
         self.batches: list[SentBatch] = []
@@ -205,7 +205,7 @@ class Writes:
         self._in_transaction: defaultdict[ProducerEpoch | None, list[SentBatch]] = defaultdict(list)
 
     def sent(self, line: Line, fields: Line) -> SentBatch:
-        """Add a batch of a produce request."""
+        """Record a batch from a Produce request, and return it, or the original batch if this is a retry."""
         batch = SentBatch(
             partition_in(fields), line["client_id"], line["acks"], fields, list(range(len(fields["ids"])))
         )
@@ -233,7 +233,7 @@ class Writes:
         return batch
 
     def _restamped_original(self, batch: SentBatch) -> SentBatch | None:
-        """Return the batch of which this is a retry with new timestamps, as kafkajs sends them."""
+        """Return the earlier batch that this one retries with new timestamps, as kafkajs does, or None."""
         if batch.producer is None:
             return None
         key = (batch.partition, batch.producer, batch.fields["sequence"], *batch.fields["contents"])
@@ -243,7 +243,7 @@ class Writes:
         return first
 
     def produced(self, line: Line, response: Line) -> SentBatch | None:
-        """Add a broker's response for one partition. Return the batch if this is its first acknowledgement."""
+        """Record a Produce response for one partition. Return the batch if this is its first acknowledgement."""
         for batch in self._by_request.get(_request(line), ())[::-1]:
             if batch.partition != partition_in(response):
                 continue
@@ -262,17 +262,17 @@ class Writes:
         return None
 
     def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
-        """End a producer's transaction. `committed_ns` is 0 for an abort."""
+        """Record the end of a producer's transaction. `committed_ns` is the commit time, or 0 for an abort."""
         for batch in self._in_transaction.pop(producer, ()):
             batch.committed_ns = committed_ns
 
     def forget_unsettled(self, now_ns: int) -> None:
-        """Forget the batches that were in flight when we killed their program, which did not give them up."""
+        """Forget the batches that were in flight when the program was killed, so they do not count as given up."""
         for batch in self.unsettled(now_ns):
             del self._open[batch]
 
     def origin(self, partition: TopicPartition, header: BatchHeader) -> SentBatch | None:
-        """Return the batch that was stored with this header, if a judged client sent it."""
+        """Return the sent batch that was stored with this header, or None if no client under test sent it."""
         similar = [
             one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)
         ]
@@ -280,19 +280,19 @@ class Writes:
 
     @property
     def retries(self) -> bool:
-        """Whether any client is known to retry."""
+        """True if any client is idempotent or has been seen to retry a batch."""
         return any(batch.producer or len(batch.sent_ns) > 1 for batch in self.batches)
 
     def unsettled(self, now_ns: int) -> list[SentBatch]:
-        """Return the batches that their client may still retry."""
+        """Return the unacknowledged batches that their client may still retry."""
         return [batch for batch in self._open if not self._is_left(batch, now_ns) and self._never_accepted(batch)]
 
     def _is_left(self, batch: SentBatch, now_ns: int) -> bool:
-        """Check whether the client has written later records and left these behind."""
+        """Return whether the client has stopped retrying a batch and has since written later records."""
         return batch.sent_ns[-1] < min(now_ns - RETRY_NS, self.last_acked_ns.get(batch.partition, 0))
 
     def _never_accepted(self, batch: SentBatch) -> Counter[int]:
-        """Return the ids of the records that no later batch has delivered. An idempotent producer never rebatches."""
+        """Return the ids of a batch's records that no later batch delivered. Idempotent producers never rebatch."""
         missing = batch.ids
         for later in {later for record_id in missing for later in self._accepted_by_id.get(record_id, ())}:
             is_retry = later.partition == batch.partition and min(later.acked_ns, later.sent_ns[-1]) >= batch.sent_ns[0]
@@ -303,7 +303,7 @@ class Writes:
     # --- comparison with the logs
 
     def lost(self, logs: Mapping[TopicPartition, Log], until_ns: int) -> Iterator[SentBatch]:
-        """Yield the batches that a leader had accepted by `until_ns` and that are gone."""
+        """Yield the batches that a leader had accepted by `until_ns` and that are missing from the log."""
         for batch in self.batches:
             if (log := logs.get(batch.partition)) is None:
                 continue
@@ -314,9 +314,10 @@ class Writes:
                 yield batch
 
     def given_up(self, logs: Mapping[TopicPartition, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
-        """Yield the batches that were never stored, limited to the records that were not written again.
+        """Yield the batches that were never stored, reduced to the records that were not written again.
 
-        Each record is yielded once, however many batches it was sent in. The batches in `pending` may still succeed.
+        Each record is yielded once, even if it was sent in several batches. The batches in `pending` are skipped
+        because they may still succeed.
         """
         skipped = set(pending)
         yielded: defaultdict[TopicPartition, Counter[int]] = defaultdict(Counter)
@@ -338,7 +339,10 @@ class Writes:
                 yield replace(batch, indexes=indexes)
 
     def _rewritten(self, failed: SentBatch) -> set[int]:
-        """Return the contents that the application wrote again, unless it writes the same contents all the time."""
+        """Return the content hashes of a failed batch that the application itself later wrote successfully.
+
+        Content that it had also written before the failure is excluded, because a repeat of it proves nothing.
+        """
         before, after = set[int](), set[int]()
         for content in set(failed.fields["contents"]):
             for batch in self._by_content[failed.partition[0], content]:
@@ -347,7 +351,7 @@ class Writes:
         return after - before
 
     def stored_twice(self, partition: TopicPartition, log: Log) -> Iterator[tuple[SentBatch, int]]:
-        """Yield each batch that stored records a second time, and their number."""
+        """Yield each batch that stored duplicates of earlier records, with the number of duplicates."""
         unacknowledged, copies = Counter[int](), Counter[tuple[Signature, int]]()
         for stored, _ in log.data_batches if partition in self.partitions else ():
             header, signature = stored.header, _signature(stored.header)

@@ -1,4 +1,4 @@
-"""The program of docs/certify.md goes through real faults; a version of it that skips records does not."""
+"""End-to-end tests of `brokerdemo certify` with the example in docs/certify.md and services with planted bugs."""
 
 import json
 import re
@@ -44,7 +44,7 @@ def test_a_careful_program_survives(careful: Path) -> None:
     assert killed["read"] > 0
     assert killed["longest_wait_ms"] > 0
     assert stopped["exit_code"] == 0
-    # At the end it was told to stop, too.
+    # It also received SIGTERM at the end of the certification.
     assert (Path(found["directory"]) / "output.txt").read_text().count("billing ended") == 2
 
 

@@ -1,4 +1,4 @@
-"""What the requests of clients say about them, and the advice that follows. No broker is needed for that."""
+"""Tests the verdicts and advice of the judge on simulated request logs, without a broker."""
 
 from collections import defaultdict
 from unittest.mock import Mock
@@ -22,7 +22,7 @@ TRANSACTION = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_tr
 
 
 class Clients:
-    """Writes the request log of imagined clients, and the logs of one-partition topics. Each request takes 1 ms."""
+    """Simulates the request log of clients and the logs of single-partition topics. Each request takes 1 ms."""
 
     def __init__(self):
         self.history = ProgramHistory(wall_clock_ns=0)
@@ -97,7 +97,7 @@ class Clients:
         self.judge.expectations = [Expectation(outputs, inputs, **options)]
 
     def findings(self):
-        """Judge, and keep the advice in `advice` and `settings`."""
+        """Run the judge, and store its advice in `advice` and `settings`."""
         self.now_ms += 3000
         self.logs = {
             (name, 0): Log((name, 0), [b"".join(batches)], previous=self.logs.get((name, 0)))

@@ -1,4 +1,4 @@
-"""Outputs are matched to their inputs by whatever identifies them, and by nothing that agrees only by chance."""
+"""Tests that outputs are matched to inputs by a real identifier, and not by values that agree by chance."""
 
 import json
 import random
@@ -13,7 +13,7 @@ PROCESSED = [n for n in range(60) if n not in LOST for _ in range(1 + (n in TWIC
 
 
 def topic(name, rows):
-    """A row is a value, or a key and a value. Values that are not text become JSON."""
+    """Build the records of a topic. A row is a value or a (key, value) pair; non-string values become JSON."""
     rows = [row if isinstance(row, tuple) else (None, row) for row in rows]
     return [
         TopicRecord(
