@@ -99,17 +99,23 @@ def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Adv
         return
     most = max(batches, key=lambda batch: len(batch.sent_ns))
     error = ErrorCode(most.error)  # type: ignore[call-arg]
-    response = error.name if error else "no answer"
-    # After a late response, or none, there may have been no time left for a retry.
-    is_rejected_at_once = error and most.answered_ns - most.sent_ns[-1] < AT_ONCE_NS
     if error and not error.retriable:
-        yield Advice("", f"{_were(batches)} rejected with {response}, which no retry fixes: handle delivery errors")
-    elif is_rejected_at_once and len(most.sent_ns) == 1 and not history.writes.retries:
-        yield Advice("retries", f"{_were(batches)} sent once, got {response}, and were not sent again")
-    elif not history.stopped_ns:  # after SIGTERM, the program may have exited before its timeout
-        tried_s = (most.sent_ns[-1] - most.sent_ns[0]) / NS_PER_S
-        attempts = "1 attempt" if len(most.sent_ns) == 1 else f"{len(most.sent_ns)} attempts in {tried_s:.1f} s"
-        yield Advice("delivery.timeout.ms", f"{_were(batches)} given up after {attempts}, with {response}")
+        yield Advice("", f"{_were(batches)} rejected with {error.name}, which no retry fixes: handle delivery errors")
+        return
+    # A paused broker logs a request when it resumes, so only the age of the records shows that a response was late.
+    later_ns = (one.acked_ns for one in history.writes.batches if one.partition == most.partition)
+    failed_ns = most.answered_ns or min((t_ns for t_ns in later_ns if t_ns > most.sent_ns[-1]), default=inf)
+    is_prompt = failed_ns - history.wanted_ns(most) < SILENCE_NS
+    response = error.name if error and (is_prompt or len(most.sent_ns) > 1) else "no response in time"
+    if history.writes.retries:
+        if not history.stopped_ns:  # after SIGTERM, the program may have exited before its timeout
+            tried_s = (most.sent_ns[-1] - most.sent_ns[0]) / NS_PER_S
+            attempts = "1 attempt" if len(most.sent_ns) == 1 else f"{len(most.sent_ns)} attempts in {tried_s:.1f} s"
+            yield Advice("delivery.timeout.ms", f"{_were(batches)} given up after {attempts}, with {response}")
+    elif is_prompt:
+        yield Advice("retries", f"{_were(batches)} not retried after {error.name if error else 'a lost response'}")
+    elif not history.stopped_ns:
+        yield Advice("", f"{_were(batches)} not retried after a timeout: check retries and delivery.timeout.ms")
 
 
 # --- commits
@@ -127,10 +133,10 @@ def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
             why = f"the group {name} had a committed offset for {where}, but asked for the end of the log"
             yield Advice("", f"{why}: do not seek to the end when partitions are assigned")
     for comparison in findings.comparisons:
-        if comparison.group and comparison.successor and comparison.gone:
-            groups = f"{comparison.successor.name} instead of {comparison.group.name}"
-            yield Advice("group.id", f"the service continued in the group {groups}, and so lost its committed offsets")
-        if comparison.group and (records := [one for one in comparison.before_start if one[:2] in latest]):
+        if comparison.regrouped and comparison.gone:
+            old, new = comparison.regrouped
+            yield Advice("group.id", f"the service restarted in the group {new}, without the offsets of {old}")
+        elif comparison.group and (records := [one for one in comparison.before_start if one[:2] in latest]):
             why = f"{records_were(len(records))} never read, beginning with {records[0]}: the group"
             yield Advice("auto.offset.reset=earliest", f"{why} {comparison.group.name} began at the end of the log")
 
@@ -151,12 +157,12 @@ def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: b
     elif all(_is_last_commit_before([*group.rebalances_ns, *group.leaves_ns], t_ns, group) for t_ns in times_ns):
         why = f"{commits} came as a consumer gave up its partitions in a rebalance"
         yield Advice("", f"{why}: when partitions are revoked, finish their pending records before committing")
-    elif comparison.at_risk:
-        yield _early_commit(comparison.at_risk, group)
+    elif early := next((one for one in comparison.at_risk if one.is_certain), None):
+        yield _early_commit(early, group)
 
 
-def _early_commit(violations: list[Violation], group: Group) -> Advice:
-    record, committed_ns, output = violations[0]
+def _early_commit(violation: Violation, group: Group) -> Advice:
+    record, committed_ns, output, _ = violation
     assert output is not None
     assert output.batch is not None
     evidence = f"{record} was committed before its output was acknowledged"

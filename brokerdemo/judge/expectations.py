@@ -53,6 +53,8 @@ class Violation(NamedTuple):
     record: TopicRecord
     committed_ns: int
     output: Output | None
+    is_certain: bool = True
+    """False if other inputs have the same identifier, so that an earlier output may be missing instead."""
 
 
 @dataclass(slots=True)
@@ -65,8 +67,8 @@ class Comparison:
     is_one_to_one: bool
     rivals: list[str] = field(default_factory=list)
     """The other consumer groups that read the input and might have been the service."""
-    successor: Group | None = None
-    """The new group in which the service continued after a restart, if that made it skip inputs."""
+    regrouped: tuple[str, str] | None = None
+    """The service's previous and new group, if it skipped inputs by changing its group at a restart."""
     safe: int = 0
     gone: list[Violation] = field(default_factory=list)
     at_risk: list[Violation] = field(default_factory=list)
@@ -104,7 +106,7 @@ def compare(
         matching = matcher.match(inputs, list(outputs))
     except UnknownFieldError as error:
         raise WrongExpectationError(f"expect {expectation}: {error}") from None
-    if _is_swapped(matching, history):
+    if _is_swapped(matching, outputs, history):
         outputs_first = f"the records of {expectation.outputs} were written before those of {expectation.inputs}"
         raise WrongExpectationError(f"expect {expectation} is the wrong way round: {outputs_first}")
 
@@ -115,7 +117,7 @@ def compare(
     best = max(comparisons, key=lambda one: (one.safe, len(one.gone) + len(one.at_risk)))
     best.rivals = [group.name for group in groups if group is not best.group]
     if best.group is not None and not matching.only_counted:
-        _add_skipped_by_successor(best, best.group, history, matching, outputs)
+        _add_skipped_by_successor(best, history, matching, outputs)
         for record in matching.missing:
             cursor = best.group.cursors.get((record.topic, record.partition))
             is_new = history.reads.written_ns((record.topic, record.partition), record.offset) > history.fault_ns
@@ -136,10 +138,12 @@ def _outputs(
             yield from ((record, output) for record in stored.records)
 
 
-def _is_swapped(matching: Matching, history: ProgramHistory) -> bool:
+def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history: ProgramHistory) -> bool:
     """Return whether nearly all outputs were written before their inputs, so that the topics must be swapped."""
 
     def written_ns(record: TopicRecord) -> int:
+        if batch := sent.get(record, Output()).batch:  # with acks=0 there is no acknowledgement to go by
+            return batch.sent_ns[0]
         return history.reads.written_ns((record.topic, record.partition), record.offset)
 
     pairs = [(inputs, outputs) for inputs, outputs in matching.matches if outputs and not matching.only_counted]
@@ -169,21 +173,25 @@ def _service_groups(expectation: Expectation, history: ProgramHistory, batches: 
 
 
 def _add_skipped_by_successor(
-    comparison: Comparison,
-    group: Group,
-    history: ProgramHistory,
-    matching: Matching,
-    outputs: Mapping[TopicRecord, Output],
+    comparison: Comparison, history: ProgramHistory, matching: Matching, outputs: Mapping[TopicRecord, Output]
 ) -> None:
     """Add the inputs that a service skipped because it continued in a new group, as with a random `group.id`."""
-    successors = [other for other in history.reads.groups.values() if other.first_ns > group.last_ns]
-    for record in _left_out(matching, outputs, inf) if successors else ():
+    groups = history.reads.groups.values()
+    restarts = [(old, new) for old in groups for new in groups if old.last_ns < new.first_ns]
+    committed = {one.record for one in comparison.gone}
+    for record in _left_out(matching, outputs, inf) if restarts else ():
         partition = record.topic, record.partition
-        starts = {other: other.cursors[partition].start for other in successors if partition in other.cursors}
-        is_committed = partition in group.cursors and record.offset < group.cursors[partition].committed
-        if starts and not is_committed and all(record.offset < (start or 0) for start in starts.values()):
-            comparison.gone.append(Violation(record, 0, None))
-            comparison.successor = next(iter(starts))
+        for old, new in restarts if record not in committed else ():
+            before, after = old.cursors.get(partition), new.cursors.get(partition)
+            if (
+                comparison.group in (old, new)
+                and before
+                and after
+                and before.committed <= record.offset < (after.start or 0)
+            ):
+                comparison.gone.append(Violation(record, 0, None))
+                comparison.regrouped = old.name, new.name
+                break
 
 
 def _compare_group(
@@ -207,13 +215,19 @@ def _compare_group(
                 committed.append((commit.t_ns, record))
         # Where inputs share an identifier, there must be as many safe outputs as commits at any time.
         safe = sorted((outputs[one] for one in its_outputs), key=lambda output: output.safe_ns)[: len(committed)]
+        at_risk = []
         for (committed_ns, record), output in zip_longest(sorted(committed), safe):
             if output is None:
                 comparison.gone.append(Violation(record, committed_ns, None))
             elif output.safe_ns > committed_ns:
-                comparison.at_risk.append(Violation(record, committed_ns, output))
+                at_risk.append(Violation(record, committed_ns, output))
             else:
                 comparison.safe += 1
+        if at_risk and len(its_outputs) < len(inputs):
+            # One missing output makes all later ones look late, so count no more than may be missing.
+            unexplained = len(inputs) - max(len(its_outputs), len(committed))
+            at_risk = [one._replace(is_certain=False) for one in at_risk[:unexplained]]
+        comparison.at_risk += at_risk
     comparison.commits_ns = {one.committed_ns for one in [*comparison.gone, *comparison.at_risk]}
     return comparison
 

@@ -69,7 +69,9 @@ class Findings:
             verb = "committed" if any(one.committed_ns for one in comparison.gone) else "left out"
             lines += _finding(sorted(one.record for one in comparison.gone), f"{verb} with no output in {topic}")
             early = f"committed before the copy in {topic} was acknowledged"
-            lines += _finding(sorted(one.record for one in comparison.at_risk), early)
+            lines += _finding(sorted(one.record for one in comparison.at_risk if one.is_certain), early)
+            outnumbered = f"committed while {topic} had too few outputs, of which some were missing or late"
+            lines += _finding(sorted(one.record for one in comparison.at_risk if not one.is_certain), outnumbered)
         return lines
 
     def as_json(self) -> dict[str, Any]:

@@ -184,7 +184,7 @@ class ProgramHistory:
 
     def _acknowledged(self, batch: SentBatch, t_ns: int) -> None:
         self.activity.acked += batch.records
-        self._note(Wait("write", batch.partition, self._wanted_ns(batch), t_ns, client_id=batch.client_id))
+        self._note(Wait("write", batch.partition, self.wanted_ns(batch), t_ns, client_id=batch.client_id))
         for record_id in batch.fields["ids"]:
             self._first_sent_ns.pop((batch.partition, record_id), None)  # an identical record is now a new write
         self._writing.add(t_ns, is_usual=not self.fault_ns)
@@ -206,7 +206,7 @@ class ProgramHistory:
         timestamp_ms: int = batch.fields["first_timestamp_ms"]
         return timestamp_ms * NS_PER_MS - self.wall_clock_ns
 
-    def _wanted_ns(self, batch: SentBatch) -> int:
+    def wanted_ns(self, batch: SentBatch) -> int:
         """Estimate when the program first tried to write a batch."""
         if batch.client_id not in self._sets_timestamps:
             return self._created_ns(batch)
@@ -227,7 +227,7 @@ class ProgramHistory:
         open_writes = [(batch, max(batch.sent_ns[-1], batch.answered_ns)) for batch in given_up]
         open_writes += [(batch, now_ns) for batch in self.writes.unsettled(now_ns) if runs]
         for batch, end_ns in open_writes:
-            self._note(Wait("write", batch.partition, self._wanted_ns(batch), end_ns, False, batch.client_id))
+            self._note(Wait("write", batch.partition, self.wanted_ns(batch), end_ns, False, batch.client_id))
         if not runs:
             return
         if self._expects_writes and now_ns > self._next_write_ns + self._writing.pause_ns:

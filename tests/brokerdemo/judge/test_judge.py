@@ -178,7 +178,8 @@ def test_a_batch_that_the_broker_rewrote_or_compacted_is_not_lost(clients):
     [
         ([NOT_ENOUGH_REPLICAS], "retries"),
         ([NOT_ENOUGH_REPLICAS] * 3, "delivery.timeout.ms"),
-        ([None], "delivery.timeout.ms"),
+        ([None], ""),
+        ([None, None], "delivery.timeout.ms"),
         ([MESSAGE_TOO_LARGE], ""),
     ],
 )
@@ -186,6 +187,18 @@ def test_a_record_that_was_given_up(clients, errors, setting):
     for error in errors:
         clients.write("invoices", "a", made_ms=1, error=error)
     assert (clients.findings().lost_records, clients.settings) == (1, [setting])
+
+
+def test_a_lost_response_without_a_retry_is_not_blamed_on_a_timeout(clients):
+    clients.write("invoices", "a", error=None)
+    clients.write("invoices", "b")
+    assert (clients.findings().lost_records, clients.settings) == (1, ["retries"])
+
+
+def test_a_late_error_from_a_paused_broker_is_not_blamed_on_retries(clients):
+    clients.now_ms += 9000
+    clients.write("invoices", "a", made_ms=1, error=NOT_LEADER)
+    assert (clients.findings().lost_records, clients.settings) == (1, [""])
 
 
 def test_a_record_that_was_given_up_in_several_batches_counts_once(clients):
@@ -281,6 +294,22 @@ def test_a_lost_output_and_its_input_count_once(billing):
     assert (billing.findings().lost_records, billing.settings) == (10, ["acks=all"])
 
 
+def test_outputs_without_acknowledgements_are_not_taken_for_a_swapped_expectation(billing):
+    billing.write("invoices", *invoices(range(10)), acks=0)
+    billing.commit(10)
+    assert billing.findings().lost_records == 0
+
+
+def test_a_missing_output_that_is_only_counted_does_not_make_the_later_ones_early(billing):
+    billing.commit(1)
+    for offset in range(2, 11):
+        billing.write("invoices", "paid")
+        billing.commit(min(offset, 9))
+    findings = billing.findings()
+    assert (findings.lost_records, billing.advice) == (1, "")
+    assert "missing or late" in findings.lines()[0]
+
+
 def test_missing_outputs_without_a_visible_cause_get_no_advice(billing):
     billing.write("invoices", *invoices([0, 2]))
     billing.commit(3)
@@ -354,16 +383,17 @@ def test_another_group_neither_fails_nor_excuses_the_service(billing, billed, go
     assert "the group billing, and not audit" in str(findings.comparisons[0])
 
 
-@pytest.mark.parametrize(("start", "gone", "settings"), [(7, [4, 5, 6], ["group.id"]), (0, [], [])])
-def test_a_service_that_restarts_in_a_new_group_loses_what_it_skips(billing, start, gone, settings):
-    billing.write("invoices", *invoices(range(4)))
-    billing.commit(4)
+@pytest.mark.parametrize("before", [1, 4])
+@pytest.mark.parametrize(("start", "settings"), [(7, ["group.id"]), (0, [])])
+def test_a_service_that_restarts_in_a_new_group_loses_what_it_skips(billing, before, start, settings):
+    billing.write("invoices", *invoices(range(before)))
+    billing.commit(before)
     billing.now_ms += 1
     billing.join("random")
     billing.read(start, 10, "restarted")
     billing.write("invoices", *invoices([7, 8]))
-    billing.commit(0, "random")
-    assert (offsets(billing.findings().gone), billing.settings) == (gone, settings)
+    billing.commit(start and 9, "random")
+    assert (offsets(billing.findings().gone), billing.settings) == (list(range(before, start)), settings)
 
 
 def test_a_reader_that_comes_after_the_outputs_is_not_the_service(billing):
