@@ -67,7 +67,7 @@ class Operation:
 
     def __str__(self) -> str:
         flags = [name for name in ("ephemeral", "sequence", "watch") if getattr(self, name)]
-        return f"{self.verb} {self.path}" + f" ({', '.join(flags)})" * bool(flags)
+        return f"{self.verb} {self.path} ({', '.join(flags)})" if flags else f"{self.verb} {self.path}"
 
 
 @dataclass(eq=False)

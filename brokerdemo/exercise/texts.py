@@ -91,7 +91,7 @@ class Exercise:
                 heading = match[1].lower()
                 sections.setdefault(heading, "")
             else:
-                sections[heading] += f"{'    ' * is_fenced}{line}\n"
+                sections[heading] += f"    {line}\n" if is_fenced else f"{line}\n"
         return sections
 
     def text(self, section: str) -> str:

@@ -48,7 +48,8 @@ async def check(trial: Trial) -> dict[str, Any]:
 
 def judge(znode: str, stays: bool, before: Collection[str], after: Collection[str], numbered: Collection[str]) -> None:
     is_sequential = znode.endswith("-")
-    paths = [path for path in before if re.fullmatch(znode + "[^/]*" * is_sequential, path)]
+    pattern = f"{znode}[^/]*" if is_sequential else znode
+    paths = [path for path in before if re.fullmatch(pattern, path)]
     if not paths:
         raise Failed("missing", znode=znode, before=", ".join(before) or "nothing")
     for path in paths:

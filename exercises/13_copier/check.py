@@ -107,7 +107,7 @@ class Copier:
 
     async def kill_at(self, cluster: Cluster, request: str, *, after: bool) -> bool:
         """Let the program copy a batch, and kill it at this request. Return False if it does not send one."""
-        selected = cluster.on(request, topic="out" * (request == "Produce"))
+        selected = cluster.on(request, topic="out" if request == "Produce" else "")
         with suppress(NotStruck):
             async with selected.kill_client(self.process.pid, after=after) as fault:
                 await self.write_batch()
