@@ -208,6 +208,9 @@ class History:
     def begin_excerpt(self, victim: str = "") -> None:
         """Start the excerpt at the next step or, if `victim` is given, at the last few steps of that program."""
         own = [index for index, step in enumerate(self.steps) if step.sender == victim][-STEPS_BEFORE_FAULT:]
+        # An earlier fault in the excerpt would displace the steps that lead to this one.
+        previous_fault = max((index for index, step in enumerate(self.steps) if step.is_fault), default=-1)
+        own = [index for index in own if index > previous_fault] or own
         self._excerpt_start = own[0] if own else len(self.steps)
 
     def excerpt(self, steps_max: int, programs: Collection[str] = ()) -> list[Message]:
