@@ -1,8 +1,8 @@
-"""Everything that programs may use: commands with their options, Python names with their parameters, settings, fields.
+"""Lists what programs may rely on: commands and options, Python names and parameters, settings, and event fields.
 
-    python tests/upgrade/surface.py > tests/upgrade/surface.txt
+    python tests/upgrade/surface.py
 
-writes down what this version offers. That belongs in each release, so that the next one is compared with it.
+adds the current public names to surface.txt. Run it for each release, so that later versions are compared with it.
 """
 
 import dataclasses
@@ -12,14 +12,19 @@ import inspect
 import io
 import pkgutil
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import redirect_stdout, suppress
+from pathlib import Path
 from typing import Any
 
-MODULES = (
-    "coordination",
-    "coordination.discovery",
-    "coordination.recipes",
+RELEASED = Path(__file__).with_name("surface.txt")
+REQUIRED = "required "
+
+# The public Python API, as docs/reference.md describes it.
+PUBLIC_MODULES = ("coordination", "coordination.discovery", "coordination.recipes", "brokerdemo.scenario")
+
+# Internal modules that earlier releases listed. Their names in surface.txt stay checked, and no new ones are added.
+INTERNAL_MODULES = (
     "coordination.testing.apache",
     "coordination.testing.ephemeral_owner",
     "coordination.testing.process",
@@ -30,15 +35,14 @@ MODULES = (
     "brokerdemo.cluster.targets",
     "brokerdemo.durations",
     "brokerdemo.observe.events",
-    "brokerdemo.scenario",
     "brokerdemo.scenario.brokers_fixture",
     "brokerdemo.scenario.view",
     "brokerdemo.znodes",
 )
-# Programs import the modules of these by name, or list them.
+# The same holds for the names of the submodules of these packages.
 PACKAGES = ("coordination.discovery", "coordination.recipes", "brokerdemo.kafka.api")
 
-# Programs are given these, and do not make them.
+# Programs receive instances of these classes and never construct them, so their constructors may change.
 GIVEN = {
     "Brokers",
     "Change",
@@ -54,21 +58,28 @@ GIVEN = {
 }
 
 
+def public_surface() -> set[str]:
+    """Return one line for each public name. A required parameter has a second line, which begins with `required`."""
+    return {*_brokerdemo_commands(), *_coordination_commands(), *_settings(), *_events(), *_modules(PUBLIC_MODULES)}
+
+
 def surface() -> set[str]:
-    """One line for each name. A required parameter has a second line, which later releases must not add."""
-    lines = {*_brokerdemo_commands(), *_coordination_commands(), *_settings(), *_events()}
-    for name in MODULES:
-        try:
-            module = importlib.import_module(name)
-        except ModuleNotFoundError:
-            continue  # in a release that did not have it yet
-        lines |= set(_module(module, name))
+    """Return the lines for the public names and for the internal modules that earlier releases listed."""
+    lines = public_surface() | set(_modules(INTERNAL_MODULES))
     for name in PACKAGES:
-        with suppress(ModuleNotFoundError):
-            for inner in pkgutil.iter_modules(importlib.import_module(name).__path__, f"{name}."):
-                importlib.import_module(inner.name)
-                lines.add(f"module {inner.name}")
+        for inner in pkgutil.iter_modules(importlib.import_module(name).__path__, f"{name}."):
+            importlib.import_module(inner.name)
+            lines.add(f"module {inner.name}")
     return lines
+
+
+def next_release(released: set[str]) -> set[str]:
+    """Return the new content of surface.txt: the released names, and the current public ones.
+
+    A parameter that has become optional loses its `required` line, so that it cannot become required again.
+    """
+    current = surface()
+    return public_surface() | {line for line in released if line in current or not line.startswith(REQUIRED)}
 
 
 # --- commands
@@ -95,7 +106,7 @@ def _click(command: Any, path: str) -> Iterator[str]:
 
 
 def _coordination_commands() -> Iterator[str]:
-    """The tools build their parsers when they run, so their help is read."""
+    """Yield the `coordination` commands and options from their help texts, because the parsers are built lazily."""
     from coordination.tools.commands import COMMANDS
 
     for name in ("serve", *COMMANDS):
@@ -122,6 +133,11 @@ def _options(text: str, path: str) -> Iterator[str]:
 # --- Python
 
 
+def _modules(names: Iterable[str]) -> Iterator[str]:
+    for name in names:
+        yield from _module(importlib.import_module(name), name)
+
+
 def _module(module: Any, path: str) -> Iterator[str]:
     own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
     for name in getattr(module, "__all__", own):
@@ -140,7 +156,7 @@ def _object(value: Any, path: str) -> Iterator[str]:
     if issubclass(value, enum.Enum):
         yield from (f"python {path}.{member.name} = {member.value!r}" for member in value)
         return
-    if dataclasses.is_dataclass(value):  # programs read them, and the fixture makes them
+    if dataclasses.is_dataclass(value):  # programs read their fields and do not construct them
         yield from (f"python {path}.{field.name}" for field in dataclasses.fields(value))
     elif value.__name__ not in GIVEN:
         yield from _parameters(value, path)
@@ -179,7 +195,7 @@ def _settings() -> Iterator[str]:
 
 
 def _events() -> Iterator[str]:
-    """The fields in the lines of `brokerdemo events --json`."""
+    """Yield a line for each event of `brokerdemo events --json`, and for each of its fields."""
     from brokerdemo.observe.events import CATALOGUE
 
     for name, kind in CATALOGUE.items():
@@ -187,4 +203,5 @@ def _events() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print("\n".join(sorted(surface())))
+    lines = next_release(set(RELEASED.read_text().splitlines()))
+    RELEASED.write_text("".join(f"{line}\n" for line in sorted(lines)))
