@@ -1,37 +1,37 @@
 # brokerdemo: `make up` and `make test` need Python >= 3.11 and make, nothing else.
 PYTHON ?= python3
 N ?= 5
-# Test processes. Two more than there are cores: many tests wait for other processes. Each collects every test, so more
-# than eight cost more than they bring.
+# The number of pytest workers: two more than there are cores, because many tests wait for subprocesses. Each worker
+# collects all tests, so more than eight do not pay off.
 WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(8, (os.cpu_count() or 1) + 2))')
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/installed
 PRODUCT := $(VENV)/product
 
-# Bytecode beforehand, so that a start never compiles: also where PYTHONDONTWRITEBYTECODE is set.
+# Compile in advance, so that no process has to when it starts, even if PYTHONDONTWRITEBYTECODE is set.
 COMPILE := $(BIN)/python -m compileall -q brokerdemo coordination
 
-# The tests' own bytecode is kept: without it every worker compiles every file.
+# Let pytest cache the bytecode of the tests. Otherwise every worker would compile every file.
 PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 
-.PHONY: up test unit check format examples bench pictures peers dist clean
+.PHONY: up test unit check format examples bench reference pictures peers dist clean
 
-up: $(PRODUCT)  ## five brokers in the foreground; Ctrl-C stops them
+up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
-	@trap : INT; $(BIN)/brokerdemo up -n $(N) || [ $$? -eq 130 ]  # Ctrl-C is no error
+	@trap : INT; $(BIN)/brokerdemo up -n $(N) || [ $$? -eq 130 ]  # Ctrl-C is not an error
 
-test: $(STAMP)  ## the whole suite: units, real processes, scenarios
+test: $(STAMP)  ## run the whole suite; the scenarios come last, with less load, because they assert times
 	@$(COMPILE)
 	$(PYTEST) -n $(WORKERS) --dist worksteal
 	$(PYTEST) scenarios/ -n 2
 
-unit: $(STAMP)  ## the cores, which do no I/O, without their long random histories: half a minute
+unit: $(STAMP)  ## test the sans-IO cores only, without their long simulations
 	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
 	  $(addprefix tests/coordination/,wire processors tree zab storage) \
 	  $(addprefix tests/brokerdemo/,kafka client storage replication controller coordinator judge)
 
-check: $(STAMP)  ## the one gate: lint, format, types
+check: $(STAMP)  ## check lint, formatting and types
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
@@ -42,22 +42,25 @@ format: $(STAMP)
 
 RUN_EXAMPLE := $(abspath $(BIN))/brokerdemo run -n 3 --topic orders:1:3 --
 
-examples: $(PRODUCT)  ## the tests of docs/other-languages.md (needs Maven with Java 17, Go and Node 20)
+examples: $(PRODUCT)  ## run the tests of docs/other-languages.md (needs Maven with Java 17, Go and Node 20)
 	cd examples/junit && $(RUN_EXAMPLE) mvn -q -B test
 	cd examples/go && go mod tidy && $(RUN_EXAMPLE) go test -count=1 -p 1 ./...
 	cd examples/node && npm install --no-package-lock --no-audit --no-fund && $(RUN_EXAMPLE) node --test --test-concurrency=1
 
-bench: $(STAMP)  ## every budget in the README, ours and the peer in turn
+bench: $(STAMP)  ## measure the README's figures, and compare with Apache's servers if Java and Maven are installed
 	@$(COMPILE)
 	$(BIN)/python -m bench
 
-pictures: $(STAMP)  ## the pictures of the dashboard in docs/ (needs Chromium)
+reference: $(STAMP)  ## regenerate docs/reference.md and the generated tables of other pages
+	$(BIN)/python -m docs.reference
+
+pictures: $(STAMP)  ## regenerate the screenshots of the dashboard in docs/ (needs Chromium)
 	$(BIN)/python -m docs.pictures
 
-peers: $(STAMP)  ## the same tests against the real Apache ZooKeeper (Java and Maven; skipped with the reason without)
+peers: $(STAMP)  ## run the tests against Apache ZooKeeper (skipped without Java and Maven)
 	$(PYTEST) -m peers tests/
 
-dist: $(STAMP)  ## a wheel and an sdist in dist/; each must install and survive a kill in an empty environment
+dist: $(STAMP)  ## build a wheel and an sdist in dist/, and run a scenario with each in a new virtual environment
 	@rm -rf dist
 	$(BIN)/python -m build --outdir dist
 	@set -e; trial=$$(mktemp -d); trap 'rm -rf "$$trial"' EXIT; \
@@ -68,14 +71,14 @@ dist: $(STAMP)  ## a wheel and an sdist in dist/; each must install and survive 
 	  echo "$$file installs and works"; \
 	done
 
-# Marker files, so that a changed dependency list installs again and nothing else does. `make up` needs the product
-# only; everything else needs the tools of a developer, too.
+# Stamp files: the environment is reinstalled only when the dependencies change. `make up` and `make examples` need
+# only the product; the other targets also need the development tools.
 $(PRODUCT): EXTRAS := [dashboard]
 $(STAMP): EXTRAS := [dev]
 $(PRODUCT) $(STAMP): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(0 if v >= (3, 11) else "brokerdemo needs Python >= 3.11, and $(PYTHON) is %d.%d. Try: make PYTHON=python3.12 $(MAKECMDGOALS)" % v[:2])'
 	@echo "installing into $(VENV), which takes up to a minute:"
-	@# Repairs an environment without pip, as a try without Debian's package python3-venv leaves it.
+	@# Recreate an environment that lacks pip, as left behind by an attempt without Debian's package python3-venv.
 	@$(BIN)/python -m pip --version > /dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@{ $(BIN)/python -m pip install --disable-pip-version-check -c constraints.txt -e '.$(EXTRAS)'; echo "exit $$?"; } | \
 	while read -r line; do case $$line in \
