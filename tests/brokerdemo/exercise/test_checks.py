@@ -117,20 +117,21 @@ async def test_an_error_of_the_program_is_named(program: str, sentence: str, tmp
 
 
 @pytest.mark.parametrize(
-    ("body", "verdict", "sentence"),
+    ("number", "body", "verdict", "sentence"),
     [
-        ("while True: pass", "stuck", "stuck at line 2: while True: pass"),
-        ("await zk.exists('/lock')", "stuck", "sold anything for 10 s."),  # it is not stuck at that line
-        ("while True: print('x' * 999)", "crashed", "printed more than 4 MB"),
+        ("14", "while True: pass", "stuck", "stuck at line 2: while True: pass"),
+        ("7", "await zk.exists('/lock')", "stuck", "sold anything for 10 s."),  # it is not stuck at that line
+        ("14", "while True: print('x' * 999)", "crashed", "printed more than 4 MB"),
     ],
 )
 def test_a_program_that_never_finishes_is_stopped(
-    body: str, verdict: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    number: str, body: str, verdict: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 1)
-    file = tmp_path / "lock.py"
-    file.write_text(f"async def exclusively(zk, buy):\n    {body}\n")
-    found = judge.check(LOCK, 1, file=file, output=tmp_path / "output")
+    monkeypatch.setattr("brokerdemo.exercise.referee.WITHIN_S", 2)
+    definition = {"7": "async def exclusively(zk, buy)", "14": "def choose(replicas, isr, live)"}[number]
+    file = tmp_path / "program.py"
+    file.write_text(f"{definition}:\n    {body}\n")
+    found = judge.check(find(number), 1, file=file, output=tmp_path / "output")
     assert (found.name, found.sentence[-len(sentence) :]) == (verdict, sentence)
 
 

@@ -13,7 +13,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "teaching.md"
 
 @pytest.mark.timeout(300)
 def test_the_plan_runs_as_written(tmp_path):
-    plan = PAGE.read_text().partition("\n## 90 minutes\n")[2].partition("\n## ")[0]
+    plan = PAGE.read_text().partition("\n## A 90-minute class\n")[2].partition("\n## ")[0]
     (tmp_path / "brokerdemo.toml").write_text('[up]\nbase-port = "auto"\nbrokers = 3\n')
     environment = {name: value for name, value in os.environ.items() if "DISPLAY" not in name}  # no browser opens
     environment |= {
