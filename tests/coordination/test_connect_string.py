@@ -1,4 +1,4 @@
-"""Connect strings."""
+"""Tests for parsing connect strings and applying their chroot."""
 
 import pytest
 from hypothesis import given
@@ -23,20 +23,20 @@ BAD = ["", "/app", ",", "a:b", "a:0", "a:65536", ":2181", "::1", "[::1", "[::1]x
 
 
 @pytest.mark.parametrize(("text", "addresses", "chroot"), GOOD)
-def test_good_ones(text: str, addresses: tuple[tuple[str, int], ...], chroot: str) -> None:
+def test_valid_connect_strings(text: str, addresses: tuple[tuple[str, int], ...], chroot: str) -> None:
     found = parse(text)
     assert (found.addresses, found.chroot) == (addresses, chroot)
 
 
 @pytest.mark.parametrize("text", BAD)
-def test_bad_ones_say_why(text: str) -> None:
+def test_invalid_connect_strings_give_a_reason(text: str) -> None:
     with pytest.raises(LocalProtocolError) as raised:
         parse(text)
     assert len(str(raised.value)) > 20
 
 
 @given(st.lists(st.text("abc", min_size=1), max_size=4).map(lambda names: "/" + "/".join(names)))
-def test_a_chroot_comes_off_again(path: str) -> None:
+def test_client_path_reverses_server_path(path: str) -> None:
     for text in ("h", "h/app", "h/app/a"):
         where = parse(text)
         assert where.client_path(where.server_path(path)) == path

@@ -1,4 +1,4 @@
-"""A file is replaced as a whole or stays as it was."""
+"""Tests that a file is either replaced completely or left unchanged."""
 
 import os
 from pathlib import Path
@@ -31,7 +31,7 @@ def test_a_failure_leaves_the_old_content_and_nothing_else(
 
     if fails == "fsync":
         monkeypatch.setattr(os, "fsync", full)
-    content = "new" if fails == "fsync" else "\ud800"  # which cannot be encoded
+    content = "new" if fails == "fsync" else "\ud800"  # a lone surrogate cannot be encoded
     with pytest.raises((OSError, UnicodeEncodeError)):
         replace_file(path, content)
     assert path.read_text() == "old"

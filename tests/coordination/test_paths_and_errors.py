@@ -1,4 +1,4 @@
-"""Valid and invalid znode paths (with the cases of ZooKeeper's PathUtilsTest), and the table of error codes."""
+"""Tests for znode paths (with the cases of ZooKeeper's PathUtilsTest) and for the table of error codes."""
 
 import pytest
 
@@ -10,13 +10,13 @@ BAD += ["/a\0b", "/a\x01", "/a\x1f", "/a\x7f", "/a\x9f", "/\ud800", "/\uf8ff", "
 
 
 @pytest.mark.parametrize("path", GOOD)
-def test_good(path: str) -> None:
+def test_valid_paths(path: str) -> None:
     assert paths.validate(path) == path
     assert paths.why_invalid(path) == ""
 
 
 @pytest.mark.parametrize("path", BAD)
-def test_bad(path: str) -> None:
+def test_invalid_paths(path: str) -> None:
     with pytest.raises(errors.BadArgumentsError):
         paths.validate(path)
     assert paths.why_invalid(path)
@@ -38,7 +38,7 @@ def test_sequence_numbers_as_java_prints_them() -> None:
 
 
 def test_one_class_per_code() -> None:
-    # Errors without a code of their own are never made from one.
+    # `from_code` never returns an error class that has no code of its own.
     classes = [each for each in errors.KeeperError.__subclasses__() if "code" in vars(each)]
     assert len({each.code for each in classes}) == len(classes)
     for each in classes:

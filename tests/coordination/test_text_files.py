@@ -1,4 +1,4 @@
-"""Users' text in the forms that editors and shells save it."""
+"""Tests for reading and rewriting text in the encodings and line endings that editors and shells produce."""
 
 import codecs
 import io
@@ -80,7 +80,7 @@ def test_rewriting_keeps_encoding_line_ends_mode_and_links(file, form, mode):
 
 
 @pytest.mark.parametrize("old", [None, "é".encode(), "é".encode("utf-16"), "é\r\n".encode("cp1252")])
-def test_an_appended_line_is_a_line_of_its_own(file, old):
+def test_append_line_adds_a_missing_final_newline(file, old):
     if old is not None:
         file.write_bytes(old)
     text_files.append_line(file, "日本")
@@ -135,11 +135,11 @@ def test_a_line_is_delivered_while_its_pipe_is_open():
     ],
     ids=lambda value: repr(value)[:12],
 )
-def test_json_that_could_not_be_written_again_is_refused(text, message):
+def test_json_that_cannot_be_reserialized_is_rejected(text, message):
     with pytest.raises(TextFileError, match=message):
         text_files.parse_json(text, "plan")
 
 
-def test_the_deepest_json_can_be_written_again():
+def test_json_at_the_depth_limit_can_be_reserialized():
     text = "[" * 400 + "1.5" + "]" * 400
     assert "".join(json.dumps(text_files.parse_json(text, "plan"), indent=1).split()) == text

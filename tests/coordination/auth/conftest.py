@@ -1,4 +1,4 @@
-"""A server's pipeline with its authentication settings, and clients that talk to it without a socket."""
+"""A server's request pipeline with authentication settings, and test clients that drive it without sockets."""
 
 from coordination.auth.acl import generate_digest
 from coordination.auth.authentication import read
@@ -15,7 +15,7 @@ ALICE = Acl(PERM_ALL, "digest", generate_digest("alice:a"))
 
 
 class Machine:
-    """A pipeline whose log is durable at once, unless the test holds it back."""
+    """A request pipeline whose log writes complete immediately, unless the test delays them."""
 
     def __init__(self, properties: dict[str, str] | None = None, jaas: str | None = None) -> None:
         auth = read(properties or {}, jaas_text=jaas)
@@ -37,7 +37,7 @@ class Machine:
 
 
 class Client:
-    """A client whose connection ends in the pipeline, without a socket."""
+    """A test client that is connected directly to the pipeline, without a socket."""
 
     def __init__(self, machine: Machine, connection: Connection) -> None:
         self.machine = machine
@@ -45,7 +45,7 @@ class Client:
         self.protocol = ClientConnection()
 
     def receive(self, data: bytes) -> None:
-        """Give the server these bytes."""
+        """Feed bytes to the server, as if this client had sent them."""
         self.machine.pipeline.receive(self.connection, data)
         self.machine.process_outputs()
 
@@ -53,13 +53,13 @@ class Client:
         self.receive(b"".join(map(self.protocol.request, wanted)))
 
     def heard(self) -> list[Event]:
-        """Every reply and watch event that the server has sent since the last call."""
+        """Return the replies and watch events that the server has sent since the last call."""
         data = b"".join(self.connection.out)
         self.connection.out.clear()
         return self.protocol.receive_data(data)
 
     def ask(self, *wanted: requests.Request) -> Reply:
-        """The reply to the last request."""
+        """Send the requests and return the reply to the last one."""
         self.send(*wanted)
         last = self.heard()[-1]
         assert isinstance(last, Reply)

@@ -1,11 +1,11 @@
-"""The permissions that each operation requires, as the tests expect them."""
+"""The table of the permissions that the tests expect each operation to require."""
 
 from typing import NamedTuple
 
 from coordination.wire import opcodes
 from coordination.wire.opcodes import PERM_ADMIN, PERM_CREATE, PERM_DELETE, PERM_READ, PERM_WRITE
 
-# Whose ACL the server checks for an operation.
+# The znode whose ACL the server checks for an operation.
 NODE, PARENT, PART, EACH_PART, EACH_EVENT, CONFIG, NONE, REJECTED = (
     "the znode",
     "the parent",
@@ -30,7 +30,7 @@ REQUIRED: dict[int, Required] = {
     opcodes.CREATE_CONTAINER: Required(PARENT, PERM_CREATE),
     opcodes.CREATE_TTL: Required(PARENT, PERM_CREATE),
     opcodes.DELETE: Required(PARENT, PERM_DELETE),
-    opcodes.EXISTS: Required(NODE, PERM_READ),  # a missing znode has no ACL, so every client may ask for it
+    opcodes.EXISTS: Required(NODE, PERM_READ),  # a missing znode has no ACL, so any client may check for it
     opcodes.GET_DATA: Required(NODE, PERM_READ),
     opcodes.SET_DATA: Required(NODE, PERM_WRITE),
     opcodes.GET_ACL: Required(NODE, PERM_READ | PERM_ADMIN),
@@ -49,7 +49,7 @@ REQUIRED: dict[int, Required] = {
     opcodes.SET_WATCHES2: Required(EACH_EVENT, PERM_READ),
     opcodes.CHECK_WATCHES: Required(NONE),
     opcodes.REMOVE_WATCHES: Required(NONE),
-    opcodes.GET_EPHEMERALS: Required(NONE),  # only those of the client's own session
+    opcodes.GET_EPHEMERALS: Required(NONE),  # returns only the client's own ephemerals
     opcodes.SYNC: Required(NONE),
     opcodes.PING: Required(NONE),
     opcodes.AUTH: Required(NONE),

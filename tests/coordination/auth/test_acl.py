@@ -1,4 +1,4 @@
-"""ACLs: every opcode has its need; checks, the making of an ACL, masking (ZooKeeperServer.checkACL, fixupACL)."""
+"""Tests for ACL checks, expansion and masking (ZooKeeperServer.checkACL, fixupACL), and for the schemes."""
 
 import ipaddress
 import itertools
@@ -69,9 +69,9 @@ def test_no_entry_without_an_opcode() -> None:
         ((Acl(PERM_ALL, "ip", "10.0.0.0/8"),), PERM_READ, (IP,), True),
         ((Acl(PERM_ALL, "ip", "11.0.0.0/8"),), PERM_READ, (IP,), False),
         ((Acl(PERM_ALL, "sasl", "bob"),), PERM_READ, (SASL,), True),
-        ((Acl(PERM_ALL, "x509", "CN=a"),), PERM_READ, (Identity("x509", "CN=a"),), False),  # no such scheme here
+        ((Acl(PERM_ALL, "x509", "CN=a"),), PERM_READ, (Identity("x509", "CN=a"),), False),  # the scheme is not enabled
         ((Acl(PERM_ALL, "world", "everyone"),), PERM_READ, (IP, ALICE), False),
-        ((Acl(PERM_ALL, "auth", ""),), PERM_READ, (IP, ALICE), False),  # only ever stored expanded
+        ((Acl(PERM_ALL, "auth", ""),), PERM_READ, (IP, ALICE), False),  # `auth` is expanded before storing
         ((Acl(PERM_ALL, "super", ""),), PERM_READ, (IP, ALICE), False),
         ((Acl(0, "world", "anyone"),), PERM_READ, (), False),
         ((Acl(PERM_WRITE, "world", "anyone"), Acl(PERM_READ, "digest", "alice:hash")), PERM_READ, (ALICE,), True),
@@ -106,26 +106,24 @@ def test_checks(acl: tuple[Acl, ...], perms: int, identities: tuple[Identity, ..
         ([Acl(31, "world", "everyone")], (), None),
         ([Acl(31, "super", "")], (SUPER,), None),
         ([Acl(31, "", "")], (), None),
-        ([Acl(31, "x509", "CN=a")], (), None),  # not switched on here
+        ([Acl(31, "x509", "CN=a")], (), None),  # the scheme is not enabled
         ([Acl(31, "ip", "10.0.0.0/99")], (), None),
         ([Acl(31, "digest", "alice")], (), None),
         ([*OPEN_ACL, Acl(31, "nonsense", "x")], (), None),
     ],
 )
-def test_the_acl_that_is_stored(
-    given_acl: list[Acl], identities: tuple[Identity, ...], stored: tuple[Acl, ...] | None
-) -> None:
+def test_expand(given_acl: list[Acl], identities: tuple[Identity, ...], stored: tuple[Acl, ...] | None) -> None:
     if stored is None:
         with pytest.raises(InvalidACLError):
             ACCESS.expand(given_acl, identities, "/x")
         return
     assert ACCESS.expand(given_acl, identities) == stored
     if stored == OPEN_ACL:
-        assert ACCESS.expand(given_acl, identities) is OPEN_ACL  # what makes the hot path one comparison
+        assert ACCESS.expand(given_acl, identities) is OPEN_ACL  # keeps the hot path to one comparison
 
 
 @pytest.mark.parametrize("scheme", ["world", "digest", "ip"])
-def test_no_id_at_all_is_told_as_the_real_one_does(scheme: str) -> None:
+def test_a_null_id_gives_the_same_error_as_zookeeper(scheme: str) -> None:
     with pytest.raises(MarshallingError):
         ACCESS.expand([Acl(PERM_ALL, scheme, NO_ID)], (ALICE,))
     with pytest.raises(InvalidACLError):
@@ -142,7 +140,7 @@ IDENTITIES = st.lists(st.sampled_from([IP, ALICE, SASL, SUPER]), unique=True).ma
 
 
 @given(st.lists(ENTRIES, max_size=5), IDENTITIES)
-def test_what_is_stored_can_be_stored_again(acl: list[Acl], identities: tuple[Identity, ...]) -> None:
+def test_expand_is_idempotent(acl: list[Acl], identities: tuple[Identity, ...]) -> None:
     try:
         stored = ACCESS.expand(acl, identities)
     except InvalidACLError:
@@ -167,12 +165,12 @@ def test_identities_that_no_acl_names_change_nothing(
     assert ACCESS.allows(acl, perms, many + identities) == ACCESS.allows(acl, perms, identities)
 
 
-def test_a_check_costs_the_lengths_of_the_acl_and_of_what_is_proven_and_not_their_product() -> None:
+def test_check_time_is_linear_in_entries_plus_identities() -> None:
     acl = tuple(Acl(PERM_ALL, "digest", f"a{number}:x") for number in range(ENTRIES_MAX))
     many = tuple(Identity("digest", f"b{number}:x") for number in range(IDENTITIES_MAX))
     begin = time.process_time()
     assert not any(ACCESS.allows(acl, PERM_READ, many) for _ in range(20))
-    assert time.process_time() - begin < 1  # it was 5 s and is 0.01
+    assert time.process_time() - begin < 1  # a quadratic check took 5 s, a linear one 0.01 s
 
 
 @pytest.mark.parametrize(
@@ -182,14 +180,14 @@ def test_a_check_costs_the_lengths_of_the_acl_and_of_what_is_proven_and_not_thei
         [Acl(perms, "digest", "a:b") for perms in range(ENTRIES_MAX + 1)],
     ],
 )
-def test_an_acl_has_a_largest_length(acl: list[Acl]) -> None:
+def test_acl_length_is_limited(acl: list[Acl]) -> None:
     with pytest.raises(InvalidACLError):
         ACCESS.expand(acl, (ALICE, SASL))
     assert len(ACCESS.expand(acl[: ENTRIES_MAX // 2], (ALICE, SASL))) in (ENTRIES_MAX, ENTRIES_MAX // 2)
 
 
-def test_who_may_not_administer_sees_no_digest() -> None:
-    """CVE-2019-0201."""
+def test_digests_are_masked_without_admin_permission() -> None:
+    """Regression test for CVE-2019-0201."""
     acl = (Acl(PERM_READ, "digest", "alice:hash"), Acl(PERM_ALL, "digest", "root:secret"), *READ_ACL)
     assert ACCESS.shown(acl, (ALICE,)) == (
         Acl(PERM_READ, "digest", "alice:x"),
@@ -208,11 +206,11 @@ def test_masks(id_: str, shown: str) -> None:
     assert masked(id_) == shown
 
 
-def test_who_am_i_tells_no_digest() -> None:
+def test_who_am_i_reveals_no_digest() -> None:
     assert ACCESS.client_infos((IP, ALICE, SUPER)) == [("ip", "10.0.0.1"), ("digest", "alice"), ("super", "")]
 
 
-# The schemes: which credentials prove an identity, which ids are valid, and which ACLs match.
+# --- schemes: which credentials authenticate, which ids are valid, and which ACLs match
 
 PEER = Peer("10.1.2.3")
 
@@ -226,7 +224,7 @@ def test_the_digest_of_zookeepers_own_documentation() -> None:
 @pytest.mark.parametrize(
     ("text", "user"), [("a:b", "a"), ("a:b:c", "a"), ("alone", "alone"), (":b", ""), ("", ""), ("ü:ö", "ü")]
 )
-def test_the_user_is_what_stands_before_the_first_colon(text: str, user: str) -> None:
+def test_the_user_name_ends_at_the_first_colon(text: str, user: str) -> None:
     assert generate_digest(text).startswith(user + ":")
 
 
@@ -235,13 +233,13 @@ def test_other_digests_than_sha1() -> None:
     assert generate_digest("a:b", "sha-1") == generate_digest("a:b")
 
 
-def test_digest_proves_any_credential() -> None:
+def test_digest_accepts_any_credential() -> None:
     assert DigestScheme().prove(PEER, b"a:b") == (Identity("digest", generate_digest("a:b")),)
-    # Not UTF-8: Java replaces what it cannot read, and so the proof is still the same each time.
+    # Like Java, replace invalid UTF-8, so that the same bytes always give the same identity.
     assert DigestScheme().prove(PEER, b"a:\xff") == DigestScheme().prove(PEER, b"a:\xff")
 
 
-def test_super_digest_makes_the_super_user() -> None:
+def test_super_digest_grants_super_user() -> None:
     scheme = DigestScheme(Secret(generate_digest("super:secret").encode()))
     assert scheme.prove(PEER, b"super:secret")[0] == Identity("super", "")
     assert scheme.prove(PEER, b"super:wrong") == (Identity("digest", generate_digest("super:wrong")),)
@@ -324,14 +322,14 @@ def test_networks(address: str, network: str, inside: bool) -> None:
 def test_networks_agree_with_the_standard_library(address: ipaddress.IPv4Address, data: st.DataObject) -> None:
     other = data.draw(st.ip_addresses(v=address.version))
     for one in (address, other):
-        assume(getattr(one, "ipv4_mapped", None) is None)  # those are IPv4 to Java, and to us
+        assume(getattr(one, "ipv4_mapped", None) is None)  # Java and this server treat those as IPv4
     bits = data.draw(st.integers(0, address.max_prefixlen))
     network = ipaddress.ip_network((other, bits), strict=False)
     assert acl.in_network(acl.java_text(str(address)), f"{other}/{bits}") is (address in network)
 
 
 @given(st.text(alphabet="0123456789abcdef:./%", max_size=40))
-def test_no_text_upsets_the_address_parser(text: str) -> None:
+def test_the_address_parser_never_raises(text: str) -> None:
     parsed = acl.parse_address(text)
     assert parsed is None or len(parsed) in (4, 16)
     if parsed is not None and ":" in text:
@@ -351,16 +349,16 @@ def test_no_text_upsets_the_address_parser(text: str) -> None:
         ("fe80::1%eth0", "fe80:0:0:0:0:0:0:1"),
     ],
 )
-def test_addresses_are_spelt_as_java_does(text: str, shown: str) -> None:
+def test_addresses_are_formatted_like_java(text: str, shown: str) -> None:
     assert acl.java_text(text) == shown
 
 
-def test_an_address_is_nobody() -> None:
+def test_an_ip_identity_is_not_a_user() -> None:
     assert not IpScheme.proves_someone
-    assert IpScheme().prove(PEER, b"1.2.3.4") == (Identity("ip", "10.1.2.3"),)  # what the credential claims is ignored
+    assert IpScheme().prove(PEER, b"1.2.3.4") == (Identity("ip", "10.1.2.3"),)  # the credential is ignored
 
 
-def test_sasl_is_not_proven_by_an_auth_request() -> None:
+def test_an_auth_request_cannot_grant_a_sasl_identity() -> None:
     assert SaslScheme().prove(PEER, b"user:password") == ()
 
 
@@ -389,7 +387,7 @@ def test_sasl_matches() -> None:
     assert not SaslScheme().matches("alice", "readers")
 
 
-def test_x509_without_a_certificate_or_with_a_broken_one_proves_nobody() -> None:
+def test_x509_fails_with_a_missing_or_broken_certificate() -> None:
     assert X509Scheme().prove(PEER, b"") == ()
     assert X509Scheme().prove(Peer("::1", b"\x30\x82garbage"), b"") == ()
 

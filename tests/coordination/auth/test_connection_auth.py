@@ -1,4 +1,4 @@
-"""The identities of a connection: what adds one, and what ends the connection."""
+"""Tests for `ConnectionAuth`: which requests add an identity, and which close the connection."""
 
 import pytest
 
@@ -23,18 +23,18 @@ def exchange(auth: ConnectionAuth, user: str, password: bytes) -> Verdict:
     return auth.sasl(client_response(first.token, user=user, password=Secret(password), cnonce="c" * 16)[0])
 
 
-def test_the_address_comes_first_and_digests_after_it_once_each() -> None:
+def test_identities_start_with_the_address_and_have_no_duplicates() -> None:
     auth = connection()
     before = auth.identities
     assert auth.auth("digest", b"a:b") == Verdict()
     assert auth.auth("digest", b"a:b") == Verdict()
     assert auth.auth("ip", b"") == Verdict()
     assert auth.identities == (Identity("ip", "0:0:0:0:0:0:0:1"), Identity("digest", generate_digest("a:b")))
-    assert before == (Identity("ip", "0:0:0:0:0:0:0:1"),)  # what a request under way holds did not change
+    assert before == (Identity("ip", "0:0:0:0:0:0:0:1"),)  # an in-flight request keeps its identities
 
 
 @pytest.mark.parametrize(("scheme", "credential"), [("x" * 100_000, b""), ("digest", b"a" * 100_000 + b":b")])
-def test_what_is_too_long_is_rejected_and_not_written_to_the_log(scheme: str, credential: bytes) -> None:
+def test_overlong_input_is_rejected_and_not_logged(scheme: str, credential: bytes) -> None:
     verdict = connection().auth(scheme, credential)
     assert (verdict.code, verdict.close) == (AUTH_FAILED, True)
     assert len(verdict.why) < 200

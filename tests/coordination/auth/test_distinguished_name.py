@@ -1,4 +1,4 @@
-"""Distinguished names in the form of RFC 2253, as x509 ACLs contain them."""
+"""Tests for the RFC 2253 distinguished names that x509 ACLs use."""
 
 import datetime
 import time
@@ -25,7 +25,7 @@ CN, ORG, OU, C = (
 
 
 def certificate(*names: tuple[x509.ObjectIdentifier, str], together: bool = False) -> bytes:
-    """A certificate in DER with this subject. `together`: in a single relative name."""
+    """Return a DER certificate with this subject. With `together`, all attributes form one relative name."""
     attributes = [
         x509.NameAttribute(oid, value, _type=_ASN1Type.UTF8String if oid is not C else None) for oid, value in names
     ]
@@ -68,7 +68,7 @@ def test_a_relative_name_of_two_parts() -> None:
 
 
 @given(st.text(',+=;"\\<># \nOCNaé漢', min_size=1, max_size=20))
-def test_a_common_name_cannot_write_another_part(value: str) -> None:
+def test_a_common_name_cannot_inject_another_attribute(value: str) -> None:
     text = subject(certificate((ORG, "Acme"), (CN, value)))
     assert text.endswith(",O=Acme")
     inside = text.removeprefix("CN=").removesuffix(",O=Acme").replace("\\\\", "").replace("\\,", "").replace("\\+", "")
@@ -77,7 +77,7 @@ def test_a_common_name_cannot_write_another_part(value: str) -> None:
 
 
 @given(st.data())
-def test_cut_or_changed_der_is_an_error_or_a_name(data: st.DataObject) -> None:
+def test_corrupt_der_raises_only_value_error(data: st.DataObject) -> None:
     der = bytearray(certificate((CN, "alice")))
     at = data.draw(st.integers(0, 200))
     der[at] = data.draw(st.integers(0, 255))
@@ -91,19 +91,19 @@ def test_cut_or_changed_der_is_an_error_or_a_name(data: st.DataObject) -> None:
 @pytest.mark.parametrize(
     "text", ["CN=a", "cn=a, O = b", "CN=a+OU=b,O=c", 'CN="a, b"', "1.2.3=#0c0137", "oid.1.2=x", "CN=", "CN==", "CN= =a"]
 )
-def test_names(text: str) -> None:
+def test_valid_names(text: str) -> None:
     assert is_name(text)
 
 
 @pytest.mark.parametrize(
     "text", ["alice", "XX=a", "CN=a,", "CN=a,,O=b", "=a", "CN=a,b", "CN=#xyz", "CN=#0c0137 ", "CN= #0", 'CN="a', "1=a"]
 )
-def test_what_is_no_name(text: str) -> None:
+def test_invalid_names(text: str) -> None:
     assert not is_name(text)
 
 
-def test_a_text_as_long_as_a_request_is_judged_in_one_go() -> None:
-    """An earlier pattern started again at each blank, and would have taken a day for a megabyte."""
+def test_a_megabyte_name_is_checked_in_linear_time() -> None:
+    """A backtracking pattern would restart at each space, and take quadratic time."""
     begin = time.process_time()
     assert not is_name("CN=" + " " * 1_000_000 + "<")
     assert is_name("CN=" + " " * 1_000_000 + "a")

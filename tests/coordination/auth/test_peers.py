@@ -1,7 +1,7 @@
-"""Authentication and ACLs on our server and on Apache ZooKeeper: the replies must be equal.
+"""Tests that this server and Apache ZooKeeper give the same replies for authentication and ACLs.
 
-A story is a list of steps, and the results of the steps are compared. Session ids, times and zxids are left out; only
-whether a zxid is 0 counts.
+Each test runs a list of steps against both servers and compares the results. Session ids and times are ignored, and
+zxids are compared only for being zero or not.
 """
 
 from collections.abc import Iterator
@@ -71,10 +71,10 @@ def both(tmp_path: Path, extra: dict[str, str]) -> Iterator[list[int]]:
 
 
 class Client(RawClient):
-    """A client that returns what it receives as comparable data."""
+    """A raw client that converts replies to values that can be compared between servers."""
 
     def ask(self, request: requests.Request) -> list[Any]:
-        """Return the watch events up to the reply, and the reply; or "closed" at the end of the connection."""
+        """Send a request, and return the watch events before its reply and the reply, or "closed" on disconnect."""
         try:
             self.send(request)
         except OSError:
@@ -105,7 +105,7 @@ def _body(request: requests.Request, err: int, data: bytes, pos: int) -> Any:
     if isinstance(request, requests.GetAcl):
         return get_acls(data, pos, len(data))[0]
     if isinstance(request, requests.WhoAmI):
-        return sorted(get_vector(data, pos, len(data), _info)[0])  # the real one keeps no order
+        return sorted(get_vector(data, pos, len(data), _info)[0])  # Apache ZooKeeper's order is arbitrary
     if isinstance(request, requests.GetData):
         return get_buffer(data, pos, len(data))[0]
     if isinstance(request, (requests.Multi, requests.MultiRead)):
@@ -176,7 +176,7 @@ ACLS: list[tuple[Acl, ...]] = [
 
 
 def acl_story(client: Any) -> Iterator[tuple[str, Any]]:
-    """Create every ACL as a digest user and unauthenticated; then read and use it as its owner and as others."""
+    """Create every ACL with and without digest authentication, then read and use it as its owner and as others."""
     alice, nobody, root = client(), client(), client()
     yield "nobody asks who it is", nobody.ask(requests.WhoAmI(1))
     yield "alice", alice.ask(auth("digest", b"alice:a"))
@@ -194,7 +194,7 @@ def acl_story(client: Any) -> Iterator[tuple[str, Any]]:
             for other_name, other in (("a", alice), ("n", nobody), ("r", root)):
                 yield f"{other_name} reads {said}", other.ask(requests.GetData(2, path, False))
                 got = other.ask(requests.GetAcl(3, path))
-                # `auth` stands for several identities, and the real one keeps no order among them
+                # `auth` expands to several identities, which Apache ZooKeeper lists in arbitrary order
                 yield f"{other_name} acl {said}", [sorted(got[0][3]) if got[0][2] == 0 else got]
                 yield f"{other_name} writes {said}", other.ask(requests.SetData(4, path, b"x", -1))
                 yield f"{other_name} creates {said}", other.ask(create(f"{path}/{other_name}", *OPEN_ACL))

@@ -1,4 +1,4 @@
-"""DIGEST-MD5: the examples of RFC 2831, rejections, and malformed tokens."""
+"""Tests for DIGEST-MD5 (the RFC 2831 examples, rejections and malformed tokens) and for JAAS files."""
 
 import pytest
 from hypothesis import given
@@ -73,7 +73,7 @@ def answer_to(challenge: bytes, user: str = "jaasuser", password: bytes = b"jaas
     return client_response(challenge, user=user, password=Secret(password), cnonce="c" * 16)[0]
 
 
-def test_an_authorization_id_proves_nobody() -> None:
+def test_an_authorization_id_does_not_change_the_identity() -> None:
     server = DigestMd5Server(USERS, NONCE)
     fields = {"user": "jaasuser", "realm": REALM, "password": b"jaas_password", "nonce": NONCE.encode(), "uri": URI}
     (plain, _), (hashed, proof) = (proofs(**fields, cnonce=b"c" * 16, authzid=each) for each in (None, b"super"))
@@ -102,7 +102,7 @@ def test_an_authorization_id_proves_nobody() -> None:
         (b"response=", b"response=0"),
     ],
 )
-def test_one_thing_wrong_ends_it(old: bytes, new: bytes) -> None:
+def test_any_wrong_directive_fails_the_exchange(old: bytes, new: bytes) -> None:
     server = DigestMd5Server(USERS, NONCE)
     token = answer_to(server.step(b""))
     assert old in token
@@ -112,7 +112,7 @@ def test_one_thing_wrong_ends_it(old: bytes, new: bytes) -> None:
     assert server.user is None
     assert NONCE not in str(refused.value)
     with pytest.raises(SaslError):
-        server.step(token)  # the right answer comes too late
+        server.step(token)  # even a correct response is now rejected
 
 
 def test_unknown_users_and_wrong_passwords_look_alike() -> None:
@@ -125,7 +125,7 @@ def test_unknown_users_and_wrong_passwords_look_alike() -> None:
     assert len(set(errors)) == 1
 
 
-def test_a_recorded_exchange_is_worth_nothing() -> None:
+def test_a_replayed_exchange_is_rejected() -> None:
     first, second = DigestMd5Server(USERS, NONCE), DigestMd5Server(USERS, NONCE[::-1])
     recorded = answer_to(first.step(b""))
     first.step(recorded)
@@ -139,7 +139,7 @@ def test_the_client_may_not_begin_with_a_response() -> None:
         DigestMd5Server(USERS, NONCE).step(b"x=y")
 
 
-def test_a_server_shows_no_secret() -> None:
+def test_repr_hides_secrets() -> None:
     assert repr(DigestMd5Server(USERS, NONCE)) == "DigestMd5Server(start)"
     assert "jaas_password" not in repr(USERS)
 
@@ -161,18 +161,18 @@ def test_directives(token: bytes, found: dict[bytes, list[bytes]]) -> None:
 
 
 @pytest.mark.parametrize("token", [b"a", b"=b", b"a=", b'a="b', b'a="b"c', b"a=b c", b"nc=1,nc=1", b'a="\\', b"\x00=1"])
-def test_what_is_no_list_of_directives(token: bytes) -> None:
+def test_malformed_directives(token: bytes) -> None:
     with pytest.raises(SaslError):
         parse_directives(token)
 
 
-def test_a_token_has_a_limit() -> None:
+def test_token_size_is_limited() -> None:
     with pytest.raises(SaslError):
         parse_directives(b"a" * (TOKEN_BYTES_MAX + 1))
 
 
 @given(st.binary(max_size=300) | st.text(alphabet='a=",\\ \t', max_size=40).map(str.encode))
-def test_no_token_upsets_the_server(token: bytes) -> None:
+def test_arbitrary_tokens_raise_only_sasl_error(token: bytes) -> None:
     server = DigestMd5Server(USERS, NONCE)
     server.step(b"")
     with pytest.raises(SaslError):
@@ -180,16 +180,16 @@ def test_no_token_upsets_the_server(token: bytes) -> None:
 
 
 @given(st.dictionaries(st.sampled_from([b"realm", b"x", b"y"]), st.binary(max_size=20), min_size=1))
-def test_quoted_values_come_back(values: dict[bytes, bytes]) -> None:
+def test_quoted_values_round_trip(values: dict[bytes, bytes]) -> None:
     token = b",".join(
         name + b'="' + value.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"' for name, value in values.items()
     )
     assert parse_directives(token) == {name: [value] for name, value in values.items()}
 
 
-# JAAS files with users of DIGEST-MD5. Any other content is rejected with its line number.
+# --- JAAS files
 
-# What kazoo's own test suite writes.
+# The file that kazoo's own test suite writes.
 KAZOO = """
 Server {
     org.apache.zookeeper.server.auth.DigestLoginModule required
@@ -247,20 +247,20 @@ def test_no_password_is_shown() -> None:
         ("/* open", "unterminated comment"),
     ],
 )
-def test_errors_say_where(text: str, said: str) -> None:
+def test_errors_name_the_line(text: str, said: str) -> None:
     with pytest.raises(JaasError) as error:
         digest_users(text)
     assert said in str(error.value)
 
 
-def test_errors_hold_no_password() -> None:
+def test_errors_contain_no_password() -> None:
     with pytest.raises(JaasError) as error:
         digest_users(KAZOO.replace("};", ""))
     assert "secret" not in str(error.value)
 
 
 @given(st.text(alphabet='Server{};="\\ab\n/*#', max_size=60))
-def test_no_text_upsets_the_parser(text: str) -> None:
+def test_arbitrary_text_raises_only_jaas_error(text: str) -> None:
     try:
         parse_jaas(text)
     except JaasError:
@@ -268,7 +268,7 @@ def test_no_text_upsets_the_parser(text: str) -> None:
 
 
 @given(st.dictionaries(st.from_regex(r"[a-z0-9.@-]{1,8}", fullmatch=True), st.text(max_size=12), max_size=4))
-def test_every_password_comes_back(users: dict[str, str]) -> None:
+def test_any_password_round_trips(users: dict[str, str]) -> None:
     def quoted(password: str) -> str:
         return '"' + password.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
 

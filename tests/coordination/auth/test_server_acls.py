@@ -1,4 +1,4 @@
-"""ACLs in the server's machine: every opcode's need enforced, also in a multi, what is hidden, what no watch tells."""
+"""Tests that the request pipeline enforces ACLs for every opcode, inside multis, in getACL and in watch events."""
 
 from collections.abc import Callable
 
@@ -20,10 +20,10 @@ def granting(perms: int) -> tuple[Acl, ...]:
     return (ALICE, Acl(perms, "world", "anyone"))
 
 
-# --- every need
+# --- required permissions
 
 
-# One request per opcode that asks for a znode's or its parent's ACL; /p/node is the znode, /p its parent.
+# One request for each opcode that checks the ACL of a znode (/p/node) or of its parent (/p).
 REQUESTS: dict[int, Callable[[], requests.Request]] = {
     opcodes.CREATE: lambda: requests.Create(9, opcodes.CREATE, "/p/new", b"", OPEN_ACL, 0),
     opcodes.CREATE2: lambda: requests.Create(9, opcodes.CREATE2, "/p/new", b"", OPEN_ACL, 0),
@@ -43,13 +43,13 @@ REQUESTS: dict[int, Callable[[], requests.Request]] = {
 }
 
 
-def test_every_need_of_a_znode_has_a_request_here() -> None:
+def test_every_acl_checked_opcode_has_a_request_here() -> None:
     assert set(REQUESTS) == {opcode for opcode, required in REQUIRED.items() if required.whose in (NODE, PARENT)}
 
 
 @pytest.mark.parametrize("opcode", REQUESTS)
 @pytest.mark.parametrize("perm", [1, 2, 4, 8, 16])
-def test_each_permission_opens_what_the_table_says_and_nothing_else(opcode: int, perm: int) -> None:
+def test_each_permission_allows_exactly_the_listed_operations(opcode: int, perm: int) -> None:
     machine = Machine()
     owner, stranger = machine.client(), machine.client()
     owner.authenticate(b"alice:a")
@@ -57,7 +57,7 @@ def test_each_permission_opens_what_the_table_says_and_nothing_else(opcode: int,
     assert owner.create("/p", granting(perm) if required.whose == PARENT else (ALICE,)) == OK
     assert owner.create("/p/node", granting(perm) if required.whose == NODE else (ALICE,)) == OK
     assert stranger.ask(REQUESTS[opcode]()).err == (OK if perm & required.perms else NO_AUTH)
-    assert owner.ask(REQUESTS[opcode]()).err in (OK, -101, -110)  # the owner may: at most the stranger did it already
+    assert owner.ask(REQUESTS[opcode]()).err in (OK, -101, -110)  # the other client may already have done it
 
 
 PARTS = (
@@ -67,7 +67,7 @@ PARTS = (
 
 
 @pytest.mark.parametrize("opcode", PARTS)
-def test_a_multi_asks_for_each_part(opcode: int) -> None:
+def test_a_multi_checks_each_operation(opcode: int) -> None:
     machine = Machine()
     owner, stranger = machine.client(), machine.client()
     owner.authenticate(b"alice:a")
@@ -86,10 +86,10 @@ def test_a_multi_asks_for_each_part(opcode: int) -> None:
     assert NO_AUTH.to_bytes(4, "big", signed=True) in answer.body
 
 
-# --- who else may, and what is hidden
+# --- other ways to gain access, and masking
 
 
-def test_the_super_user_may_everything() -> None:
+def test_the_super_user_passes_every_check() -> None:
     machine = Machine(SUPER)
     owner, root = machine.client(), machine.client()
     owner.authenticate(b"alice:a")
@@ -100,14 +100,14 @@ def test_the_super_user_may_everything() -> None:
     assert root.ask(requests.SetAcl(1, "/p", OPEN_ACL, -1)).err == OK
 
 
-def test_skip_acl_lets_everybody_in() -> None:
+def test_skip_acl_allows_everything() -> None:
     machine = Machine({"zookeeper.skipACL": "yes"})
     client = machine.client()
     assert client.create("/p", (ALICE,)) == OK
     assert client.ask(requests.GetData(1, "/p", False)).err == OK
 
 
-def test_an_address_may_be_the_key() -> None:
+def test_an_ip_acl_grants_access() -> None:
     machine = Machine()
     inside, outside = machine.client("10.9.9.9"), machine.client("192.168.0.1")
     assert inside.create("/net", (Acl(PERM_ALL, "ip", "10.0.0.0/8"),)) == OK
@@ -115,7 +115,7 @@ def test_an_address_may_be_the_key() -> None:
     assert outside.ask(requests.GetData(1, "/net", False)).err == NO_AUTH
 
 
-def test_get_acl_hides_digests_from_those_who_may_only_read() -> None:
+def test_get_acl_masks_digests_for_read_only_clients() -> None:
     machine = Machine()
     owner, reader = machine.client(), machine.client()
     owner.authenticate(b"alice:a")
@@ -136,8 +136,8 @@ def events(client: Client) -> list[tuple[int, str]]:
     return [(each.type, each.path) for each in client.heard() if isinstance(each, WatcherEvent)]
 
 
-def test_a_recursive_watch_tells_nothing_about_what_may_not_be_read() -> None:
-    """CVE-2024-23944."""
+def test_a_recursive_watch_hides_unreadable_znodes() -> None:
+    """Regression test for CVE-2024-23944."""
     machine = Machine()
     owner, watcher = machine.client(), machine.client()
     owner.authenticate(b"alice:a")
@@ -151,7 +151,7 @@ def test_a_recursive_watch_tells_nothing_about_what_may_not_be_read() -> None:
     assert events(watcher) == [(opcodes.EVENT_CREATED, "/p/open"), (opcodes.EVENT_DELETED, "/p/open")]
 
 
-def test_a_watch_tells_nothing_once_the_znode_is_closed_to_the_watcher() -> None:
+def test_a_watch_is_silent_after_read_permission_is_revoked() -> None:
     machine = Machine()
     owner, watcher = machine.client(), machine.client()
     owner.authenticate(b"alice:a")
@@ -163,11 +163,11 @@ def test_a_watch_tells_nothing_once_the_znode_is_closed_to_the_watcher() -> None
     owner.ask(requests.Delete(1, "/p/c", -1))
     assert events(watcher) == [
         (opcodes.EVENT_DELETED, "/p/c")
-    ]  # its own ACL is open; /p's children are not news for it
+    ]  # its own ACL is open, and it gets no event about /p's children
 
 
-def test_set_watches_replays_nothing_about_what_may_not_be_read_and_keeps_the_watches() -> None:
-    """CVE-2026-59739."""
+def test_set_watches_keeps_watches_but_replays_no_unreadable_events() -> None:
+    """Regression test for CVE-2026-59739."""
     machine = Machine()
     owner, watcher = machine.client(), machine.client()
     owner.authenticate(b"alice:a")

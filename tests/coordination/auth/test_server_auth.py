@@ -1,4 +1,4 @@
-"""Authentication in a server's pipeline: auth requests, SASL exchanges, enforced schemes."""
+"""Tests for authentication in the request pipeline: auth requests, SASL exchanges and enforced schemes."""
 
 import pytest
 
@@ -20,7 +20,7 @@ ENSEMBLE = {"zookeeper.authProvider.7": "org.apache.zookeeper.server.auth.Ensemb
 # --- auth
 
 
-def test_auth_is_answered_with_zxid_0_and_counts_from_the_next_request_on() -> None:
+def test_auth_replies_with_zxid_0_and_applies_from_the_next_request() -> None:
     machine = Machine()
     client = machine.client()
     assert client.create("/mine", (Acl(PERM_ALL, "auth", ""),)) == INVALID_ACL
@@ -46,7 +46,7 @@ def test_a_failed_auth_is_answered_and_ends_the_connection(scheme: str) -> None:
     assert client.connection.closing
 
 
-def test_a_failed_auth_behind_a_write_waits_its_turn_and_nothing_behind_it_is_done() -> None:
+def test_a_failed_auth_waits_for_earlier_writes_and_drops_later_requests() -> None:
     machine = Machine()
     client = machine.client()
     machine.held = True
@@ -78,8 +78,8 @@ def test_a_failed_auth_behind_a_write_waits_its_turn_and_nothing_behind_it_is_do
         ("foo", b"\xff", False),
     ],
 )
-def test_a_client_of_another_ensemble_is_sent_away_without_a_word(names: str, said: bytes, welcome: bool) -> None:
-    """The client would take an error for a final rejection, and would not try its next server."""
+def test_a_client_of_another_ensemble_is_disconnected_without_a_reply(names: str, said: bytes, welcome: bool) -> None:
+    """The client would treat an error reply as fatal, and would not try its next server."""
     client = Machine({**ENSEMBLE, "zookeeper.ensembleAuthName": names}).client()
     client.send(requests.Auth(opcodes.XID_AUTH, "ensemble", said))
     assert [each.err for each in client.heard() if isinstance(each, Reply)] == ([OK] if welcome else [])
@@ -88,7 +88,7 @@ def test_a_client_of_another_ensemble_is_sent_away_without_a_word(names: str, sa
         assert client.create("/ensemble", (Acl(PERM_ALL, "ensemble", "foo"),)) == INVALID_ACL
 
 
-def test_ensemble_is_unknown_where_it_is_not_provided() -> None:
+def test_the_ensemble_scheme_is_unknown_without_its_provider() -> None:
     assert Machine({"zookeeper.ensembleAuthName": "foo"}).client().authenticate(b"foo", "ensemble").err == AUTH_FAILED
 
 
@@ -111,7 +111,7 @@ def exchange(client: Client, password: bytes) -> Reply:
     return answer
 
 
-def test_sasl_proves_a_user() -> None:
+def test_sasl_authenticates_a_user() -> None:
     machine = Machine(SASL, JAAS)
     client, other = machine.client(), machine.client()
     assert exchange(client, b"b").err == OK
@@ -134,7 +134,7 @@ def test_without_a_jaas_file_sasl_is_answered_with_no_token() -> None:
 
 
 @pytest.mark.parametrize("request_", [requests.Ping(-2), requests.GetData(5, "/", False), requests.WhoAmI(5)])
-def test_where_sasl_is_required_nothing_else_is_served_before_it(request_: requests.Request) -> None:
+def test_required_sasl_blocks_all_other_requests(request_: requests.Request) -> None:
     machine = Machine({**SASL, "zookeeper.sessionRequireClientSASLAuth": "true"}, JAAS)
     stranger, bob = machine.client(), machine.client()
     answer = stranger.ask(request_)
@@ -144,7 +144,7 @@ def test_where_sasl_is_required_nothing_else_is_served_before_it(request_: reque
     assert bob.ask(request_).err == OK
 
 
-def test_where_a_scheme_is_required_a_write_does_nothing_before_it() -> None:
+def test_an_enforced_scheme_blocks_writes_until_authenticated() -> None:
     machine = Machine({"zookeeper.enforce.auth.enabled": "true", "zookeeper.enforce.auth.schemes": "digest"})
     stranger, alice = machine.client(), machine.client()
     alice.authenticate(b"alice:a")

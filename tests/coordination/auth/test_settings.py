@@ -1,4 +1,4 @@
-"""The settings of authentication. A setting that cannot be used is rejected by name."""
+"""Tests for the authentication settings. An invalid setting must be rejected by name."""
 
 import pytest
 
@@ -23,7 +23,7 @@ def test_providers() -> None:
     assert sorted(read({"zookeeper.DigestAuthenticationProvider.enabled": "false"}).schemes) == ["ip"]
 
 
-def test_an_ensemble_has_names_and_is_no_scheme() -> None:
+def test_the_ensemble_provider_sets_names_but_adds_no_scheme() -> None:
     provider = {"zookeeper.authProvider.1": "org.apache.zookeeper.server.auth.EnsembleAuthenticationProvider"}
     assert read({"zookeeper.ensembleAuthName": "a"}).ensemble_names is None
     assert read(provider).ensemble_names == frozenset()
@@ -48,7 +48,7 @@ def test_super_digest_and_algorithm() -> None:
 
 
 @pytest.mark.parametrize(("value", "skips"), [("yes", True), ("no", False), ("true", False)])
-def test_skip_acl_wants_the_word_yes(value: str, skips: bool) -> None:
+def test_skip_acl_requires_the_value_yes(value: str, skips: bool) -> None:
     assert read({"zookeeper.skipACL": value}).skip_acl is skips
 
 
@@ -89,7 +89,7 @@ def test_enforcement(properties: dict[str, str], enforced: set[str]) -> None:
         ({"zookeeper.sessionRequireClientSASLAuth": "true"}, "scheme sasl is enforced"),
     ],
 )
-def test_what_cannot_be_served_is_rejected(properties: dict[str, str], said: str) -> None:
+def test_invalid_settings_are_rejected(properties: dict[str, str], said: str) -> None:
     with pytest.raises(AuthSettingsError) as error:
         read(properties)
     assert said in str(error.value)

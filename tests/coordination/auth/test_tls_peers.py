@@ -1,4 +1,4 @@
-"""TLS and x509 on our server and on Apache ZooKeeper: which clients may connect, and how their names are spelled."""
+"""Compares TLS and x509 on this server and Apache ZooKeeper: which clients may connect, and with which identities."""
 
 import datetime
 import ssl
@@ -67,9 +67,7 @@ class Authority:
         )
 
     def issue(self, file: str, *names: tuple[x509.ObjectIdentifier, str]) -> Path:
-        """Write key (PKCS#8) and certificate into one PEM file, and beside it the same as PKCS#12 with the password
-        `sesame`.
-        """
+        """Write a PKCS#8 key and its certificate to one PEM file, and to a PKCS#12 file with the password `sesame`."""
         key = rsa.generate_private_key(65537, 2048)
         certificate = self._sign(x509.Name([x509.NameAttribute(oid, value) for oid, value in names]), key, False)
         encoding, plain = serialization.Encoding.PEM, serialization.NoEncryption()
@@ -117,8 +115,9 @@ def client_context(trust: Path, identity: Path | None, version: ssl.TLSVersion) 
 
 
 def identities(port: int, context: ssl.SSLContext) -> tuple[list[tuple[str, str]], list[int]] | str:
-    """Return the client's identities, and the error codes of: create with its own x509 ACL, read; create with another
-    one, read.
+    """Return the client's identities, and the error codes from creating and reading znodes with x509 ACLs.
+
+    One ACL names the client's own subject, and the other a different one.
     """
     try:
         with RawClient(port, host="localhost", tls=context) as client:
@@ -135,7 +134,7 @@ def identities(port: int, context: ssl.SSLContext) -> tuple[list[tuple[str, str]
 
 
 @pytest.mark.parametrize("client_auth", ["need", "want", "none"])
-def test_who_comes_in_and_as_whom(tmp_path: Path, client_auth: str) -> None:
+def test_both_servers_admit_the_same_clients_with_the_same_identities(tmp_path: Path, client_auth: str) -> None:
     ours, theirs = Authority(tmp_path, "authority"), Authority(tmp_path, "stranger")
     settings = {
         "ssl.keyStore.location": str(ours.issue("server", (CN, "localhost"))),

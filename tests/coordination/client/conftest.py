@@ -20,7 +20,7 @@ SERVERS = ["ours", pytest.param("apache", marks=pytest.mark.peers)]
 
 
 class RunningServer(Protocol):
-    """What the tests need from a server, ours or ZooKeeper's."""
+    """The server methods that the tests use. Both this project's server and Apache's provide them."""
 
     @property
     def connect(self) -> str: ...
@@ -44,7 +44,7 @@ def start(name: str, data_dir: Any) -> AbstractContextManager[RunningServer]:
 def secure_server(
     directory: Path, authority: trustme.CA, client_auth: str = "none"
 ) -> Iterator[forked_server.ForkedServer]:
-    """Our server with TLS, and with a certificate for its address."""
+    """Run this project's server with TLS and a certificate for 127.0.0.1."""
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(directory / "server.pem")
     authority.cert_pem.write_to_path(directory / "authority.pem")
     settings = directory / "zoo.cfg"
@@ -58,14 +58,14 @@ def secure_server(
 
 @pytest.fixture(scope="session", params=SERVERS)
 def shared(request: pytest.FixtureRequest) -> Iterator[RunningServer]:
-    """A server for all tests that leave it running."""
+    """A server shared by all tests that do not stop it."""
     with start(request.param, None) as running:
         yield running
 
 
 @pytest.fixture(params=SERVERS)
 def own(request: pytest.FixtureRequest, tmp_path: Any) -> Iterator[RunningServer]:
-    """A server that the test may kill and restart. It keeps its data."""
+    """A server for one test, which may kill and restart it. Its data survives a restart."""
     with start(request.param, tmp_path / "data") as running:
         yield running
 
@@ -78,13 +78,13 @@ async def zk(shared: RunningServer) -> AsyncIterator[coordination.Client]:
 
 @pytest.fixture
 async def other(shared: RunningServer) -> AsyncIterator[coordination.Client]:
-    """A second client, to see what the first one has done."""
+    """A second client on the shared server, for observing the effects of the first."""
     async with coordination.connect(shared.connect, session_timeout_ms=SESSION_TIMEOUT_MS) as client:
         yield client
 
 
 @pytest.fixture
 async def root(zk: coordination.Client, request: pytest.FixtureRequest) -> str:
-    """A znode for this test alone."""
+    """The path of a new znode that only this test uses."""
     name = re.sub(r"\W+", "-", request.node.name)
     return await zk.create(f"/{name}-{uuid4().hex[:8]}")

@@ -1,4 +1,4 @@
-"""The operations of the client on every kind of server: results, errors, ACLs, and lost connections."""
+"""Tests for the client's operations: results, errors, ACLs and lost connections."""
 
 import base64
 import hashlib
@@ -14,7 +14,7 @@ from coordination import Check, ConnectionState, Create, Delete, Set
 from tests.coordination import forked_server
 
 
-async def test_a_znode_lives_through_its_operations(zk: coordination.Client, root: str) -> None:
+async def test_create_get_set_and_delete(zk: coordination.Client, root: str) -> None:
     path = f"{root}/a"
     assert await zk.exists(path) is None
     assert await zk.create(path, b"one") == path
@@ -27,7 +27,7 @@ async def test_a_znode_lives_through_its_operations(zk: coordination.Client, roo
     assert await zk.exists(path) is None
 
 
-async def test_create2_tells_the_stat_of_its_own_txn(zk: coordination.Client, root: str) -> None:
+async def test_create2_returns_the_stat_of_its_own_txn(zk: coordination.Client, root: str) -> None:
     path, stat = await zk.create2(f"{root}/a", b"x", ephemeral=True)
     assert path == f"{root}/a"
     assert stat.czxid == stat.mzxid == stat.pzxid > 0
@@ -52,7 +52,7 @@ async def test_an_empty_value_is_bytes(zk: coordination.Client, root: str) -> No
     assert (await zk.get(f"{root}/a"))[0] == b""
 
 
-async def test_sequence_numbers_rise_and_are_not_used_again(zk: coordination.Client, root: str) -> None:
+async def test_sequence_numbers_increase_and_are_not_reused(zk: coordination.Client, root: str) -> None:
     first = await zk.create(f"{root}/n-", sequence=True)
     await zk.delete(first)
     second = await zk.create(f"{root}/n-", sequence=True, ephemeral=True)
@@ -71,7 +71,7 @@ async def test_children_are_sorted_and_come_with_their_parents_stat(zk: coordina
     assert (stat.num_children, stat.cversion) == (3, 3)
 
 
-async def test_makepath_and_ensure_path_make_what_is_missing(zk: coordination.Client, root: str) -> None:
+async def test_makepath_and_ensure_path_create_missing_parents(zk: coordination.Client, root: str) -> None:
     assert await zk.create(f"{root}/a/b/c", b"x", makepath=True) == f"{root}/a/b/c"
     await zk.ensure_path(f"{root}/a/b/d/e")
     await zk.ensure_path(f"{root}/a/b/d/e")
@@ -85,7 +85,9 @@ async def test_makepath_from_many_tasks_at_once(zk: coordination.Client, root: s
     assert len(await zk.children(f"{root}/deep/er")) == 10
 
 
-async def test_delete_recursive_takes_everything_and_minds_nothing_missing(zk: coordination.Client, root: str) -> None:
+async def test_recursive_delete_removes_the_subtree_and_ignores_a_missing_one(
+    zk: coordination.Client, root: str
+) -> None:
     await zk.create(f"{root}/a/b/c", makepath=True)
     await zk.delete(f"{root}/a", recursive=True)
     await zk.delete(f"{root}/a", recursive=True)
@@ -94,7 +96,7 @@ async def test_delete_recursive_takes_everything_and_minds_nothing_missing(zk: c
 
 async def test_sync_waits_for_a_reply_of_the_server(zk: coordination.Client, root: str) -> None:
     before = zk.last_heard()
-    for _ in range(2):  # the time of a reply may be noted just after its caller has woken up
+    for _ in range(2):  # `last_heard` may be updated just after the caller wakes up
         await zk.sync(root)
     assert zk.last_heard() > before
 
@@ -132,10 +134,10 @@ async def test_rejections_name_the_error_and_the_path(
         await getattr(zk, operation)(path.format(root=root), *rest)
     assert type(refused.value) is error
     assert refused.value.path == path.format(root=root)
-    assert await zk.exists(root) is not None  # the client is as good as before
+    assert await zk.exists(root) is not None  # the client is still usable
 
 
-async def test_multi_does_all_of_it(zk: coordination.Client, root: str) -> None:
+async def test_multi_applies_all_operations(zk: coordination.Client, root: str) -> None:
     await zk.create(f"{root}/old", b"x")
     created, stat, checked, deleted, numbered = await zk.multi(
         [
@@ -157,7 +159,7 @@ async def test_multi_does_all_of_it(zk: coordination.Client, root: str) -> None:
 
 
 @pytest.mark.parametrize("position", [0, 1, 2])
-async def test_a_rejected_multi_did_nothing_and_says_which_operation(
+async def test_a_rejected_multi_applies_nothing_and_names_the_operation(
     zk: coordination.Client, root: str, position: int
 ) -> None:
     operations: list[Any] = [Create(f"{root}/a"), Set(root, b"changed")]
@@ -171,11 +173,11 @@ async def test_a_rejected_multi_did_nothing_and_says_which_operation(
     assert (await zk.get(root))[0] == b""
 
 
-async def test_an_empty_multi_asks_nobody(zk: coordination.Client) -> None:
+async def test_an_empty_multi_returns_no_results(zk: coordination.Client) -> None:
     assert await zk.multi([]) == []
 
 
-async def test_many_calls_at_once_answer_each_its_own_task(zk: coordination.Client, root: str) -> None:
+async def test_concurrent_calls_get_their_own_replies(zk: coordination.Client, root: str) -> None:
     found: dict[int, bytes] = {}
 
     async def one(i: int) -> None:
@@ -188,13 +190,13 @@ async def test_many_calls_at_once_answer_each_its_own_task(zk: coordination.Clie
     assert found == {i: b"%d" % i for i in range(300)}
 
 
-async def test_a_large_value_comes_back_whole(zk: coordination.Client, root: str) -> None:
+async def test_a_large_value_round_trips(zk: coordination.Client, root: str) -> None:
     value = bytes(range(256)) * 3000
     await zk.set(root, value)
     assert (await zk.get(root))[0] == value
 
 
-async def test_a_connect_string_may_name_a_root_of_its_own(shared: Any, zk: coordination.Client, root: str) -> None:
+async def test_a_chroot_applies_to_operations_and_watches(shared: Any, zk: coordination.Client, root: str) -> None:
     async with coordination.connect(shared.connect + root) as inside:
         assert await inside.create("/a", b"x") == "/a"
         created = await inside.multi([Create("/b")])
@@ -215,12 +217,12 @@ async def test_the_password_is_not_shown(zk: coordination.Client) -> None:
     assert repr(secret.reveal()) not in shown
 
 
-async def test_credentials_are_given_at_every_connection(shared: Any, zk: coordination.Client, root: str) -> None:
-    # What ZooKeeper keeps of user:secret: user, and the base64 of the SHA-1 of both.
+async def test_credentials_are_resent_after_a_reconnect(shared: Any, zk: coordination.Client, root: str) -> None:
+    # The digest id for user:secret is the user name and the base64 SHA-1 of both.
     digest = "user:" + base64.b64encode(hashlib.sha1(b"user:secret").digest()).decode()
     async with coordination.connect(shared.connect, auth=[("digest", "user:secret")]) as user:
         await user.create(f"{root}/mine", b"x", acl=[(31, "digest", digest)])
-        await user.set_session_timeout(20_000)  # attached again
+        await user.set_session_timeout(20_000)  # forces a reconnect
         assert (await user.get(f"{root}/mine"))[0] == b"x"
     with pytest.raises(coordination.NoAuthError):
         await zk.get(f"{root}/mine")
@@ -251,7 +253,7 @@ async def test_a_container_is_created_like_any_znode(zk: coordination.Client, ro
         await zk.create(f"{root}/d", container=True, ephemeral=True)
 
 
-async def test_the_server_deletes_a_container_that_has_no_children_any_more(tmp_path: Path) -> None:
+async def test_the_server_deletes_an_emptied_container(tmp_path: Path) -> None:
     settings = tmp_path / "props"
     settings.write_text("znode.container.checkIntervalMs=50\n")
     with forked_server.serve(options=["--props", str(settings)]) as server, trio.fail_after(20):
@@ -277,7 +279,7 @@ async def test_cancelled_calls_leave_the_client_usable(zk: coordination.Client, 
     for i in range(50):
         with trio.move_on_after(0.0002 * (i % 10)):
             await zk.create(f"{root}/{i}", b"x")
-    # Whatever was sent has been executed by now, in order; the answers to the cancelled calls went nowhere.
+    # The replies to the cancelled calls must be dropped, and not delivered to later calls.
     await zk.create(f"{root}/last")
     assert "last" in await zk.children(root)
     assert await zk.get(root) == (b"", await zk.exists(root))
@@ -291,7 +293,7 @@ async def test_a_call_in_a_cancelled_scope_sends_nothing(zk: coordination.Client
     assert await zk.children(root) == []
 
 
-async def test_a_write_in_flight_is_unknown_and_a_read_is_repeated(own: Any) -> None:
+async def test_connection_loss_fails_a_write_and_retries_a_read(own: Any) -> None:
     process = own.members[0] if hasattr(own, "members") else own
     outcomes: dict[str, object] = {}
     async with coordination.connect(own.connect, session_timeout_ms=20_000) as zk:
@@ -306,7 +308,7 @@ async def test_a_write_in_flight_is_unknown_and_a_read_is_repeated(own: Any) -> 
         async def read() -> None:
             outcomes["read"] = (await zk.get("/there"))[0]
 
-        process.pause()  # both requests are sent and stay unanswered
+        process.pause()  # both requests are sent but get no reply
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(write)
@@ -329,8 +331,8 @@ async def test_a_call_while_suspended_waits_for_the_connection(own: Any) -> None
             assert await zk.exists("/late") is not None
 
 
-async def test_calls_that_wait_when_the_session_ends_all_fail(own: Any) -> None:
-    """The restarted server has lost its data, and does not know the session."""
+async def test_all_calls_fail_after_the_session_ends(own: Any) -> None:
+    """The session is closed on the restarted server."""
     failed = 0
 
     async def call(zk: coordination.Client) -> None:
@@ -351,7 +353,7 @@ async def test_calls_that_wait_when_the_session_ends_all_fail(own: Any) -> None:
 
 
 async def coordination_restart_after_expiry(own: Any, zk: coordination.Client) -> None:
-    """Restart the server, and end the client's session before the client can connect again."""
+    """Restart the server, close the client's session, and wait until the client notices."""
     hosts, session_id, password = own.connect, zk.session_id, zk.session_password
     await trio.to_thread.run_sync(own.restart)
     await coordination.close_session(hosts, session_id, password)

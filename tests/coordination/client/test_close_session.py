@@ -1,4 +1,4 @@
-"""Ending the session of a killed process deletes its ephemeral znodes at once, and no others."""
+"""Tests that `close_session` immediately deletes the ephemeral znodes of a killed process, and no others."""
 
 import socket
 import time
@@ -11,11 +11,13 @@ import coordination
 from coordination import CloseOutcome
 from coordination.testing import ephemeral_owner
 
-# Long, so that whatever goes within a second did not go by the timeout.
+# Long enough that a znode which disappears within a second cannot have expired.
 TIMEOUT_MS = 30_000
 
 
-async def test_the_ephemeral_of_a_killed_process_goes_at_once(shared: Any, zk: coordination.Client, root: str) -> None:
+async def test_the_ephemeral_of_a_killed_process_is_deleted_immediately(
+    shared: Any, zk: coordination.Client, root: str
+) -> None:
     path = f"{root}/mine"
     with ephemeral_owner.start(shared.connect, path, session_timeout_ms=TIMEOUT_MS) as held:
         assert held.session_timeout_ms == TIMEOUT_MS
@@ -37,14 +39,14 @@ async def test_the_ephemeral_of_a_killed_process_goes_at_once(shared: Any, zk: c
     assert zk.state is coordination.ConnectionState.CONNECTED
 
 
-async def test_a_wrong_password_ends_nothing(shared: Any, zk: coordination.Client, root: str) -> None:
+async def test_a_wrong_password_closes_nothing(shared: Any, zk: coordination.Client, root: str) -> None:
     await zk.create(f"{root}/mine", ephemeral=True)
     outcome = await coordination.close_session(shared.connect, zk.session_id, bytes(16))
     assert outcome is CloseOutcome.ALREADY_EXPIRED
     assert await zk.exists(f"{root}/mine") is not None
 
 
-async def test_the_first_server_that_answers_will_do(shared: Any, zk: coordination.Client) -> None:
+async def test_unreachable_servers_are_skipped(shared: Any, zk: coordination.Client) -> None:
     with socket.socket() as rejects, socket.socket() as silent:
         rejects.bind(("127.0.0.1", 0))
         silent.bind(("127.0.0.1", 0))
@@ -56,7 +58,7 @@ async def test_the_first_server_that_answers_will_do(shared: Any, zk: coordinati
 
 
 @pytest.mark.parametrize("answer", [None, b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\x00\x00\x00\x02no"])
-async def test_who_is_no_server_is_unreachable_in_time(answer: bytes | None) -> None:
+async def test_a_non_zookeeper_peer_is_unreachable_within_the_timeout(answer: bytes | None) -> None:
     async def serve(stream: trio.SocketStream) -> None:
         if answer is None:
             await trio.sleep_forever()

@@ -1,4 +1,4 @@
-"""Opening and closing a client takes little time with or without a server, and leaves nothing behind."""
+"""Tests that opening and closing a client is quick, with or without a server, and leaves no thread behind."""
 
 import socket
 import subprocess
@@ -36,7 +36,7 @@ async def test_closing_ends_the_session_and_the_thread(shared: Any, zk: coordina
     assert len(client_threads()) == before
 
 
-async def test_closing_wakes_the_calls_that_wait(shared: Any, zk: coordination.Client, root: str) -> None:
+async def test_closing_wakes_pending_calls(shared: Any, zk: coordination.Client, root: str) -> None:
     async def follow(client: coordination.Client, task_status: trio.TaskStatus[None]) -> None:
         with pytest.raises(coordination.ConnectionClosedError):  # noqa: PT012 - the last anext raises
             async with client.watch_data(root) as changes:
@@ -49,7 +49,7 @@ async def test_closing_wakes_the_calls_that_wait(shared: Any, zk: coordination.C
             await nursery.start(follow, other)
 
 
-async def test_leaving_a_watch_ends_its_iteration_elsewhere(zk: coordination.Client, root: str) -> None:
+async def test_exiting_a_watch_ends_iteration_in_other_tasks(zk: coordination.Client, root: str) -> None:
     with trio.fail_after(10):
         async with trio.open_nursery() as nursery, zk.watch_data(root) as changes:
 
@@ -98,7 +98,7 @@ async def test_closing_is_bounded_when_the_server_hangs(own: Any) -> None:
 
 
 @pytest.mark.parametrize("listens", [False, True])
-async def test_somebody_who_refuses_or_never_answers(listens: bool) -> None:
+async def test_connect_times_out_on_a_refusing_or_silent_port(listens: bool) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         if listens:
@@ -121,7 +121,7 @@ async def test_one_server_of_the_list_is_enough(shared: Any) -> None:
                 assert await zk.exists("/") is not None
 
 
-async def test_a_cancelled_connect_leaves_nothing() -> None:
+async def test_a_cancelled_connect_leaves_no_thread() -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -149,7 +149,7 @@ finally:
 """
 
 
-def test_a_program_says_nothing_on_stderr(shared: Any) -> None:
+def test_the_client_writes_nothing_to_stderr(shared: Any) -> None:
     program = [sys.executable, "-X", "dev", "-c", PROGRAM.format(hosts=shared.connect)]
     ran = subprocess.run(program, capture_output=True, text=True, timeout=30, check=False)
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "connected\nconnected\ntwice\n", "")
@@ -173,7 +173,7 @@ sys.exit(sum(os.waitpid(pid, 0)[1] for pid in children))
 """
 
 
-def test_a_process_that_has_imported_everything_forks_clients(shared: Any) -> None:
+def test_clients_work_in_processes_forked_after_import(shared: Any) -> None:
     program = [sys.executable, "-X", "dev", "-c", FORKS.format(hosts=shared.connect)]
     ran = subprocess.run(program, capture_output=True, text=True, timeout=30, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")

@@ -1,4 +1,4 @@
-"""The states CONNECTED, SUSPENDED and LOST, when the server was last heard, and the session timeout."""
+"""Tests for the connection states, `last_heard`, and changing the session timeout."""
 
 import time
 from typing import Any
@@ -14,7 +14,7 @@ from coordination.testing import ephemeral_owner
 CONNECTED, SUSPENDED, LOST = ConnectionState
 
 
-async def test_a_restart_of_the_server_is_seen_and_survived(own: Any) -> None:
+async def test_the_session_survives_a_server_restart(own: Any) -> None:
     with trio.fail_after(30):
         async with coordination.connect(own.connect, session_timeout_ms=20_000) as zk:
             session = zk.session_id
@@ -30,14 +30,14 @@ async def test_a_restart_of_the_server_is_seen_and_survived(own: Any) -> None:
             await trio.to_thread.run_sync(own.restart)
             served = time.monotonic()
             await zk.wait_for(CONNECTED)
-            # Attempts are at most 200 ms apart (and 20 % of jitter), whatever the server's absence was.
+            # However long the outage, reconnect attempts are at most 200 ms apart, plus 20% jitter.
             assert time.monotonic() - served < 1.0
             assert await anext(states) is CONNECTED
             assert zk.session_id == session
             assert await zk.exists("/mine") is not None
 
 
-async def test_the_end_of_the_session_is_told_everywhere(zk: coordination.Client, root: str) -> None:
+async def test_session_expiry_reaches_scopes_iterators_and_calls(zk: coordination.Client, root: str) -> None:
     states = zk.states()
     await zk.create(f"{root}/mine", ephemeral=True)
     with zk.while_connected(ends_on=LOST) as scope:
@@ -60,7 +60,7 @@ async def test_the_end_of_the_session_is_told_everywhere(zk: coordination.Client
     assert await zk.children(root) == []
 
 
-async def test_an_idle_connection_is_heard_by_its_pings(zk: coordination.Client, shared: Any) -> None:
+async def test_pings_keep_last_heard_recent_on_an_idle_connection(zk: coordination.Client, shared: Any) -> None:
     async with coordination.connect(shared.connect, session_timeout_ms=600) as quick:
         assert quick.session_timeout_ms == 600
         with trio.move_on_after(0.9):  # longer than the session timeout
@@ -69,7 +69,7 @@ async def test_an_idle_connection_is_heard_by_its_pings(zk: coordination.Client,
         assert time.monotonic() - quick.last_heard() < 0.6 * 2 / 3
 
 
-async def test_a_silent_server_is_left_at_two_thirds_of_the_timeout(own: Any) -> None:
+async def test_a_silent_server_is_dropped_after_two_thirds_of_the_timeout(own: Any) -> None:
     async with coordination.connect(own.connect, session_timeout_ms=900, close_timeout_ms=100) as zk:
         process = own.members[0] if hasattr(own, "members") else own
         process.pause()
@@ -99,14 +99,14 @@ def test_lost_is_never_skipped() -> None:
             nursery.start_soon(follow)
             await trio.testing.wait_all_tasks_blocked()
             board.publish(LOST)
-            board.publish(CONNECTED)  # before anybody ran
+            board.publish(CONNECTED)  # before the waiting task has run
 
     import trio.testing
 
     trio.run(main)
 
 
-async def test_a_scope_opened_too_late_ends_at_once() -> None:
+async def test_a_scope_opened_in_its_ending_state_is_cancelled_at_once() -> None:
     board = ConnectionStateManager()
     for ends_on in (SUSPENDED, LOST):
         with board.scope_until(ends_on) as scope:
@@ -118,7 +118,7 @@ async def test_a_scope_opened_too_late_ends_at_once() -> None:
     assert scope.cancelled_caught
 
 
-async def test_a_session_that_cannot_be_asked_about_ends_by_the_clock(own: Any) -> None:
+async def test_a_suspended_session_is_assumed_lost_after_its_timeout(own: Any) -> None:
     """By then the server may have expired the session and given its lock to another client."""
     with trio.fail_after(20):
         async with coordination.connect(own.connect, session_timeout_ms=600, close_timeout_ms=100) as zk:
@@ -130,7 +130,7 @@ async def test_a_session_that_cannot_be_asked_about_ends_by_the_clock(own: Any) 
             assert 0.6 <= time.monotonic() - zk.last_heard() < 3
 
 
-async def test_many_tasks_ask_for_a_new_session_and_get_one(zk: coordination.Client) -> None:
+async def test_concurrent_ensure_session_calls_share_one_new_session(zk: coordination.Client) -> None:
     await zk.ensure_session()
     old = zk.session_id
     await coordination.close_session(zk.hosts, old, zk.session_password)
@@ -151,12 +151,12 @@ async def test_many_tasks_ask_for_a_new_session_and_get_one(zk: coordination.Cli
         await zk.ensure_session()
 
 
-async def test_the_server_has_the_last_word(shared: Any) -> None:
+async def test_the_server_clamps_the_session_timeout(shared: Any) -> None:
     async with coordination.connect(shared.connect, session_timeout_ms=1) as zk:
         assert zk.session_timeout_ms == 100  # the servers' minimum, see coordination.testing
 
 
-async def test_it_changes_on_the_living_session(zk: coordination.Client, root: str) -> None:
+async def test_set_session_timeout_keeps_the_session_and_its_watches(zk: coordination.Client, root: str) -> None:
     await zk.create(f"{root}/mine", ephemeral=True)
     session, states = zk.session_id, zk.states()
     async with zk.watch_data(root) as changes:
@@ -172,7 +172,7 @@ async def test_it_changes_on_the_living_session(zk: coordination.Client, root: s
         raise AssertionError(f"a planned re-attach told {await anext(states)}")
 
 
-async def test_calls_go_on_around_it(zk: coordination.Client, root: str) -> None:
+async def test_calls_succeed_during_set_session_timeout(zk: coordination.Client, root: str) -> None:
     """The reconnect waits for calls in flight, and later calls wait for the reconnect."""
     made = 0
 
@@ -190,7 +190,9 @@ async def test_calls_go_on_around_it(zk: coordination.Client, root: str) -> None
     assert made == len(await zk.children(root)) == 100
 
 
-async def test_the_server_goes_by_the_new_one(shared: Any, zk: coordination.Client, root: str) -> None:
+async def test_the_server_expires_the_session_by_the_new_timeout(
+    shared: Any, zk: coordination.Client, root: str
+) -> None:
     path = f"{root}/mine"
     with ephemeral_owner.start(shared.connect, path, session_timeout_ms=30_000, then_timeout_ms=800) as held:
         assert held.session_timeout_ms == 800
@@ -200,7 +202,7 @@ async def test_the_server_goes_by_the_new_one(shared: Any, zk: coordination.Clie
             paused = time.monotonic()
             with trio.fail_after(10):
                 assert await anext(changes) is None
-            # From its last ping, which may be up to 2/3 of the timeout before the pause.
+            # The timeout counts from the last ping, which may be up to 2/3 of the timeout before the pause.
             assert 0.2 < time.monotonic() - paused < 2.5
 
 
@@ -209,9 +211,7 @@ TASKS = 20
 
 
 async def test_writes_while_the_server_is_killed(own: Any) -> None:
-    """Many tasks write while the server is killed and restarted: acknowledged writes survive, and every task
-    gets its own answers.
-    """
+    """Acknowledged writes survive repeated kills, and each of many concurrent tasks gets its own replies."""
     acknowledged: set[str] = set()
     unknown: set[str] = set()
     told: set[str] = set()
@@ -261,5 +261,5 @@ async def test_writes_while_the_server_is_killed(own: Any) -> None:
                 assert value in (name.encode(), b"")
                 assert stat.version == 0
     assert acknowledged <= present
-    # What is there without having been acknowledged was in flight when the server died.
+    # Any unacknowledged znode that exists must have been in flight when the server died.
     assert present - acknowledged <= unknown

@@ -1,4 +1,4 @@
-"""The pace of pings, and servers that do not speak the protocol."""
+"""Tests for the ping rate, `last_heard`, and servers that violate the protocol."""
 
 import socket
 import struct
@@ -41,10 +41,10 @@ async def grant(stream: trio.SocketStream, timeout_ms: int) -> None:
 
 
 async def test_pings_keep_a_session_alive_and_do_not_flood() -> None:
-    """With such a short timeout, kazoo alone would answer every ping reply with another ping.
+    """With such a short timeout, plain kazoo would answer every ping reply with another ping.
 
-    On a busy machine the process may not run for so long that it loses its session. So the session has to survive only
-    one of several tries, whereas a flood fails the test in any of them.
+    A busy machine may stall this process long enough to lose the session. So the session has to survive only one of
+    several attempts, whereas a ping flood in any attempt fails the test.
     """
     timeout_ms = 300
     heard_s: list[float] = []
@@ -85,7 +85,9 @@ async def test_pings_keep_a_session_alive_and_do_not_flood() -> None:
         b"",
     ],
 )
-async def test_nonsense_after_the_handshake_is_no_traceback(nonsense: bytes, capfd: pytest.CaptureFixture[str]) -> None:
+async def test_garbage_after_the_handshake_prints_no_traceback(
+    nonsense: bytes, capfd: pytest.CaptureFixture[str]
+) -> None:
     async def speak(stream: trio.SocketStream) -> None:
         await grant(stream, 5000)
         await stream.send_all(nonsense)
@@ -93,14 +95,14 @@ async def test_nonsense_after_the_handshake_is_no_traceback(nonsense: bytes, cap
         await stream.receive_some()
 
     async with serving(speak) as hosts:
-        # Either it was a broken frame, and the session may live, or what came cannot be understood at all.
+        # A truncated frame is a lost connection, and anything else is a protocol error.
         with pytest.raises((coordination.RemoteProtocolError, coordination.ConnectionLossError)), trio.fail_after(5):
             async with coordination.connect(hosts, session_timeout_ms=5000, close_timeout_ms=100) as zk:
                 await zk.set("/a", b"")
     assert capfd.readouterr() == ("", "")
 
 
-async def test_nonsense_instead_of_the_handshake_is_not_connected(capfd: pytest.CaptureFixture[str]) -> None:
+async def test_garbage_instead_of_the_handshake_raises_not_connected(capfd: pytest.CaptureFixture[str]) -> None:
     async def speak(stream: trio.SocketStream) -> None:
         await stream.receive_some()
         await stream.send_all(b"\x00\x00\x00\x04nope")
@@ -112,8 +114,8 @@ async def test_nonsense_instead_of_the_handshake_is_not_connected(capfd: pytest.
     assert capfd.readouterr() == ("", "")
 
 
-def test_an_answer_read_after_a_sleep_is_as_old_as_the_sleep(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A paused process finds the reply to its last ping when it continues, which proves nothing about the present."""
+def test_a_reply_read_after_a_pause_is_dated_before_the_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A resumed process finds the reply to its last ping, which does not prove that the server is still alive."""
     clock = [1000.0]
     monkeypatch.setattr(time, "monotonic", lambda: clock[0])
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -123,7 +125,7 @@ def test_an_answer_read_after_a_sleep_is_as_old_as_the_sleep(monkeypatch: pytest
             server.sendall(b"pong")
             clock[0] = 1001.0
             assert under_test.select([connection], [], [], 1.0)[0] == [connection]
-            clock[0] = 1010.0  # stopped here
+            clock[0] = 1010.0  # the process was paused here
             assert connection.recv(4) == b"pong"
             assert under_test.last_heard_s == 1000.0
             under_test.note_answer()
@@ -131,9 +133,7 @@ def test_an_answer_read_after_a_sleep_is_as_old_as_the_sleep(monkeypatch: pytest
 
 
 @pytest.mark.parametrize(("xid", "counts"), [(PING_XID, True), (7, True), (WATCH_XID, False)])
-def test_a_watch_event_is_no_sign_that_the_server_hears_us(
-    xid: int, counts: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_watch_events_do_not_count_as_replies(xid: int, counts: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Over a link that is cut in one direction, events still arrive while the session times out."""
     monkeypatch.setattr(ConnectionHandler, "_read_header", lambda _self, _timeout: (ReplyHeader(xid, 1, 0), b"", 16))
     heard: list[None] = []

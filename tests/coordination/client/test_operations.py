@@ -1,4 +1,4 @@
-"""Requests that cannot be sent or are not wanted any more, missing chroots, and sessions that end."""
+"""Tests for invalid, oversized and cancelled requests, missing chroots, and lost sessions."""
 
 import shutil
 import ssl
@@ -18,7 +18,7 @@ from tests.coordination import forked_server
 from tests.coordination.client.conftest import secure_server
 
 
-async def test_an_impossible_request_harms_nobody_else(zk: coordination.Client, root: str) -> None:
+async def test_an_unencodable_request_does_not_affect_the_session(zk: coordination.Client, root: str) -> None:
     states = zk.states()
     assert isinstance(states, coordination.StateChanges)
     assert await anext(states) is ConnectionState.CONNECTED
@@ -37,7 +37,7 @@ async def test_an_impossible_request_harms_nobody_else(zk: coordination.Client, 
     assert quiet.cancelled_caught
 
 
-async def test_a_request_that_the_server_drops_for_its_size_is_not_repeated(zk: coordination.Client, root: str) -> None:
+async def test_an_oversized_request_is_not_retried(zk: coordination.Client, root: str) -> None:
     session_id = zk.session_id
     for request in (
         lambda: RetryPolicy(tries=1000).call(lambda: zk.set(root, bytes(20 << 20))),
@@ -74,7 +74,7 @@ async def test_a_write_cancelled_during_an_outage_is_never_sent(own: Any) -> Non
         assert await zk.exists("/late") is None
 
 
-async def test_a_missing_chroot_is_named_or_created(zk: coordination.Client, root: str) -> None:
+async def test_a_missing_chroot_is_reported_or_created(zk: coordination.Client, root: str) -> None:
     async with coordination.connect(f"{zk.hosts}{root}/x/y/") as inside:
         with pytest.raises(coordination.NoNodeError, match=f"the chroot {root}/x/y of"):
             await inside.create("/a")
@@ -84,7 +84,7 @@ async def test_a_missing_chroot_is_named_or_created(zk: coordination.Client, roo
     assert await zk.children(f"{root}/x/y") == ["a"]
 
 
-async def test_a_lost_session_is_replaced_once_however_late_a_task_asks(zk: coordination.Client) -> None:
+async def test_a_lost_session_is_replaced_only_once(zk: coordination.Client) -> None:
     sessions = set()
 
     async def follow(later_s: float) -> None:
@@ -105,10 +105,10 @@ async def test_a_lost_session_is_replaced_once_however_late_a_task_asks(zk: coor
     assert len(sessions) == 1
 
 
-async def test_watches_that_are_left_do_not_stay_at_the_server(
+async def test_exited_watches_are_removed_from_the_server(
     zk: coordination.Client, other: coordination.Client, root: str
 ) -> None:
-    """The server tells a session once of each event, so an event that still comes shows a watch that stayed."""
+    """Any event that still arrives reveals a watch that was not removed."""
     for number in range(30):
         with trio.move_on_after(0.0002 * (number % 5)):
             async with zk.watch_tree(f"{root}/{number}") as tree, zk.watch_exists(f"{root}/{number}") as stat:
@@ -123,7 +123,7 @@ async def test_watches_that_are_left_do_not_stay_at_the_server(
     assert fired == []
 
 
-async def test_tls_names_a_certificate_that_it_rejects(tmp_path: Path) -> None:
+async def test_an_untrusted_certificate_is_reported(tmp_path: Path) -> None:
     ours, theirs = trustme.CA(), trustme.CA()
     trusting_ours, trusting_theirs = ssl.create_default_context(), ssl.create_default_context()
     ours.configure_trust(trusting_ours)
@@ -143,7 +143,7 @@ async def test_after_a_long_outage_the_session_ends_only_if_writes_were_lost(tmp
     with forked_server.serve(data) as running:
         async with coordination.connect(running.connect, session_timeout_ms=2000) as zk:
             await zk.create("/early")
-            shutil.copytree(data, backup)  # which has the session
+            shutil.copytree(data, backup)  # the backup includes the session
             for _ in range(10):
                 await zk.set("/early", b"later")
             running.kill()

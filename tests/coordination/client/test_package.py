@@ -1,4 +1,4 @@
-"""Importing `coordination` is quick and starts nothing, and its table of public names is complete."""
+"""Tests that importing `coordination` is cheap and starts no thread, and that all public names resolve."""
 
 import ast
 import subprocess
@@ -30,11 +30,11 @@ HOMES = dict.fromkeys(coordination.__all__, "errors") | coordination._HOME
 
 
 @pytest.mark.parametrize("name", coordination.__all__)
-def test_every_public_name_is_there(name: str) -> None:
+def test_every_public_name_resolves(name: str) -> None:
     assert getattr(coordination, name) is getattr(import_module(f"coordination.{HOMES[name]}"), name)
 
 
-def test_the_names_for_type_checkers_are_the_names_at_run_time() -> None:
+def test_type_checking_imports_match_the_runtime_names() -> None:
     tree = ast.parse(Path(coordination.__file__).read_text())
     checked = {
         alias.name: node.module.removeprefix("coordination.")
@@ -45,6 +45,6 @@ def test_the_names_for_type_checkers_are_the_names_at_run_time() -> None:
     assert checked == HOMES
 
 
-def test_a_wrong_name_is_an_attribute_error() -> None:
+def test_an_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="no attribute 'conect'"):
         coordination.conect  # noqa: B018

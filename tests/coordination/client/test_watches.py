@@ -1,4 +1,4 @@
-"""Watches as async iterators: every change of a znode or a subtree, reconnects, and the end of the session."""
+"""Tests for the watch iterators: changes to a znode or subtree, reconnects, and session expiry."""
 
 import time
 from typing import Any
@@ -11,7 +11,9 @@ import coordination
 from coordination import ConnectionState
 
 
-async def test_data_changes_are_told_in_turn(zk: coordination.Client, other: coordination.Client, root: str) -> None:
+async def test_data_changes_are_delivered_in_order(
+    zk: coordination.Client, other: coordination.Client, root: str
+) -> None:
     path = f"{root}/a"
     async with zk.watch_data(path) as changes:
         assert await anext(changes) is None
@@ -27,7 +29,7 @@ async def test_data_changes_are_told_in_turn(zk: coordination.Client, other: coo
         assert (await anext(changes))[0] == b"3"
 
 
-async def test_children_changes_are_told_in_turn(
+async def test_child_changes_are_delivered_in_order(
     zk: coordination.Client, other: coordination.Client, root: str
 ) -> None:
     parent = f"{root}/p"
@@ -45,7 +47,7 @@ async def test_children_changes_are_told_in_turn(
                 break
 
 
-async def test_existence_is_told_with_its_stat(zk: coordination.Client, other: coordination.Client, root: str) -> None:
+async def test_watch_exists_yields_the_stat(zk: coordination.Client, other: coordination.Client, root: str) -> None:
     path = f"{root}/a"
     async with zk.watch_exists(path) as changes:
         assert await anext(changes) is None
@@ -57,7 +59,7 @@ async def test_existence_is_told_with_its_stat(zk: coordination.Client, other: c
         assert await anext(changes) is None
 
 
-async def test_changes_faster_than_the_reader_are_told_as_one(
+async def test_rapid_changes_are_merged_into_one_item(
     zk: coordination.Client, other: coordination.Client, root: str
 ) -> None:
     async with zk.watch_data(root) as changes:
@@ -71,17 +73,17 @@ async def test_changes_faster_than_the_reader_are_told_as_one(
         assert silence.cancelled_caught  # nothing else changed
 
 
-async def test_a_child_that_was_deleted_and_made_again_is_told(
-    zk: coordination.Client, other: coordination.Client, root: str
-) -> None:
+async def test_a_recreated_child_is_reported(zk: coordination.Client, other: coordination.Client, root: str) -> None:
     await other.create(f"{root}/a")
     async with zk.watch_children(root) as changes:
         assert await anext(changes) == ["a"]
         await other.multi([coordination.Delete(f"{root}/a"), coordination.Create(f"{root}/a")])
-        assert await anext(changes) == ["a"]  # the same names, another znode
+        assert await anext(changes) == ["a"]  # the same name, but a new znode
 
 
-async def test_streams_on_one_path_all_hear(zk: coordination.Client, other: coordination.Client, root: str) -> None:
+async def test_all_streams_on_one_path_are_notified(
+    zk: coordination.Client, other: coordination.Client, root: str
+) -> None:
     async with zk.watch_data(root) as one, zk.watch_data(root) as two:
         async with zk.watch_data(root) as gone:
             await anext(gone)
@@ -97,7 +99,7 @@ async def test_a_cancelled_wait_misses_nothing(zk: coordination.Client, other: c
     async with zk.watch_data(root) as changes:
         await anext(changes)
         for i in range(20):
-            # At once, so that the wait is cut at various points of the read.
+            # Cancel almost immediately, so that the read is interrupted at different points.
             with trio.move_on_after(0.0005 * i):
                 await anext(changes)
         await other.set(root, b"x")
@@ -121,7 +123,7 @@ async def test_a_watch_event_reaches_its_task_quickly(
     assert min(spent_ms) < 20
 
 
-async def test_streams_survive_a_restart_of_the_server_and_tell_what_they_missed(own: Any) -> None:
+async def test_streams_report_changes_missed_during_a_restart(own: Any) -> None:
     hosts = own.connect
     with trio.fail_after(30):
         async with coordination.connect(hosts, session_timeout_ms=20_000) as zk:
@@ -131,7 +133,7 @@ async def test_streams_survive_a_restart_of_the_server_and_tell_what_they_missed
                 await anext(children)
                 assert await anext(exists) is None
                 await trio.to_thread.run_sync(own.restart)
-                # Changed by another client, perhaps before the first has come back.
+                # Another client makes changes, possibly before the first has reconnected.
                 async with coordination.connect(hosts, session_timeout_ms=20_000) as other:
                     await other.multi([coordination.Set("/a", b"after"), coordination.Create("/b")])
                     item = await anext(data)
@@ -141,9 +143,7 @@ async def test_streams_survive_a_restart_of_the_server_and_tell_what_they_missed
             assert zk.state is ConnectionState.CONNECTED
 
 
-async def test_the_end_of_the_session_ends_the_stream(
-    zk: coordination.Client, other: coordination.Client, root: str
-) -> None:
+async def test_session_expiry_ends_the_stream(zk: coordination.Client, other: coordination.Client, root: str) -> None:
     async with zk.watch_data(root) as changes:
         await anext(changes)
         closed = await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)
@@ -157,12 +157,12 @@ async def test_the_end_of_the_session_ends_the_stream(
         assert (await anext(changes))[0] == b"x"
 
 
-async def test_a_stream_outside_its_block_says_so(zk: coordination.Client, root: str) -> None:
+async def test_iterating_outside_the_block_raises(zk: coordination.Client, root: str) -> None:
     with pytest.raises(RuntimeError, match="async with"):
         await anext(zk.watch_data(root))
 
 
-async def test_streams_that_are_left_leave_nothing_behind(zk: coordination.Client, root: str) -> None:
+async def test_exited_streams_leave_no_state_behind(zk: coordination.Client, root: str) -> None:
     for i in range(50):
         async with zk.watch_data(f"{root}/{i}") as changes:
             assert await anext(changes) is None
@@ -170,7 +170,7 @@ async def test_streams_that_are_left_leave_nothing_behind(zk: coordination.Clien
         await anext(changes)
         assert await anext(again) is None
         for i in range(50):
-            await zk.create(f"{root}/{i}")  # fires what was left armed
+            await zk.create(f"{root}/{i}")  # would fire any watch that is still set
         assert await anext(again) is not None
     await zk.create(f"{root}/last")
     await zk.set(f"{root}/0", b"x")
@@ -193,7 +193,7 @@ async def test_waiting_for_a_deletion_leaves_no_watch(
 
 
 async def collect(changes: Any, expected: set[str]) -> None:
-    """Read items until all of `expected` have come, and fail at any other path."""
+    """Read items until all paths in `expected` have been reported. Fail on any other path."""
     told: set[str] = set()
     with trio.fail_after(10):
         while told != expected:
@@ -201,7 +201,7 @@ async def collect(changes: Any, expected: set[str]) -> None:
             assert told <= expected
 
 
-async def test_one_watch_tells_of_a_whole_subtree(
+async def test_watch_tree_reports_the_whole_subtree(
     zk: coordination.Client, other: coordination.Client, root: str
 ) -> None:
     async with zk.watch_tree(f"{root}/a") as changes, zk.watch_tree(f"{root}/a", recursive=False) as flat:
@@ -217,14 +217,14 @@ async def test_one_watch_tells_of_a_whole_subtree(
         await collect(flat, {f"{root}/a"})
 
 
-async def test_under_a_chroot(zk: coordination.Client, root: str) -> None:
+async def test_watch_tree_under_a_chroot(zk: coordination.Client, root: str) -> None:
     async with coordination.connect(zk.hosts + root) as inside, inside.watch_tree("/") as changes:
         assert await anext(changes) is None
         await zk.create(f"{root}/a")
         await collect(changes, {"/a"})
 
 
-async def test_a_reconnection_is_told_as_anything(own: Any) -> None:
+async def test_watch_tree_yields_none_after_a_reconnect(own: Any) -> None:
     async with coordination.connect(own.connect, session_timeout_ms=20_000) as zk:
         await zk.create("/a")
         async with zk.watch_tree("/a") as changes:
@@ -236,7 +236,7 @@ async def test_a_reconnection_is_told_as_anything(own: Any) -> None:
             await collect(changes, {"/a"})
 
 
-async def test_the_end_of_the_session_ends_the_watch(zk: coordination.Client, root: str) -> None:
+async def test_session_expiry_ends_the_tree_watch(zk: coordination.Client, root: str) -> None:
     async with zk.watch_tree(root) as changes:
         assert await anext(changes) is None
         await coordination.close_session(zk.hosts, zk.session_id, zk.session_password)

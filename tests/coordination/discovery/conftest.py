@@ -1,4 +1,4 @@
-"""The server, clients and paths of the recipes' tests."""
+"""Reuses the server, client and path fixtures of the recipe tests."""
 
 from tests.coordination.recipes.conftest import hosts, other, path, quick_reconnects, shared, unlucky, zk
 

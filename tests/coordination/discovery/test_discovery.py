@@ -1,4 +1,4 @@
-"""Programs find each other, and notice a death."""
+"""Tests for registering, finding and choosing service instances."""
 
 from dataclasses import replace
 
@@ -45,7 +45,7 @@ async def test_instances_appear_change_and_vanish(
         assert await theirs.query_for_instances("shop") == await theirs.query_for_instances("none") == []
 
 
-async def test_registered_again_after_the_session_was_lost(
+async def test_instances_are_reregistered_after_session_loss(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     async with ServiceDiscovery(zk, path) as discovery, ServiceCache(ServiceDiscovery(other, path), "shop") as cache:
@@ -69,7 +69,7 @@ async def test_a_registration_with_lost_replies(
     assert await ServiceDiscovery(other, path).query_for_instances("shop") == []
 
 
-async def test_a_provider_leaves_out_what_fails(zk: coordination.Client, path: str) -> None:
+async def test_a_provider_skips_failing_instances(zk: coordination.Client, path: str) -> None:
     async with ServiceDiscovery(zk, path) as discovery:
         for id_ in ("a", "b", "c", "filtered"):
             await discovery.register(ServiceInstance("shop", "x", id=id_))
@@ -89,13 +89,13 @@ async def test_a_provider_leaves_out_what_fails(zk: coordination.Client, path: s
             assert ids() == ["a", "b", "c"]
             provider.note_error(picked[1])
             assert ids() == ["a", "c"]
-            await trio.sleep(0.11)  # the policy's time
+            await trio.sleep(0.11)  # wait for the policy's timeout
             assert ids() == ["a", "b", "c"]
         async with ServiceProvider(discovery, "none") as provider:
             assert provider.get_instance() is None
 
 
-def test_a_sticky_strategy_stays_while_it_can() -> None:
+def test_sticky_strategy_keeps_its_instance_while_available() -> None:
     a, b, c = (ServiceInstance("shop", "x", id=id_) for id_ in "abc")
     sticky = StickyStrategy(RoundRobinStrategy())
     assert [sticky(instances).id for instances in ([a, b], [b, a, c], [b, c], [a, b, c])] == ["a", "a", "c", "c"]

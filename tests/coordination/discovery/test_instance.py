@@ -1,4 +1,4 @@
-"""Service instances and their JSON, which is Curator's byte for byte."""
+"""Tests for `ServiceInstance`, whose JSON must match Curator's byte for byte."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ import pytest
 
 from coordination.discovery.instance import ServiceInstance, ServiceType, decode, encode
 
-# Written by Curator 5.7.1 (JsonInstanceSerializer); tests/peers compares again.
+# Written by Curator 5.7.1 (JsonInstanceSerializer). tests/peers repeats the comparison with a live Curator.
 HEAD = b'{"name":"shop","id":"id-1","address":"10.0.0.1","port":80,"sslPort":null,"payload":'
 TAIL = b',"registrationTimeUTC":1500000000000,"serviceType":"DYNAMIC","uriSpec":'
 PARTS = (
@@ -36,14 +36,14 @@ def test_json(payload: Any, uri_spec: str | None, written: bytes) -> None:
     assert decode(written) == instance
 
 
-def test_a_disabled_instance_says_so() -> None:
+def test_a_disabled_instance_is_encoded_as_disabled() -> None:
     disabled = ServiceInstance("shop", "a", enabled=False, service_type=ServiceType.STATIC)
     assert decode(encode(disabled)) == disabled
     assert encode(disabled).endswith(b',"enabled":false}')
 
 
 @pytest.mark.parametrize("value", [b"", b"[]", b"{}", b'{"name":"a/b","id":"1"}', b'{"name":"a","id":"1","port":"80"}'])
-def test_what_is_no_instance(value: bytes) -> None:
+def test_invalid_instances_are_rejected(value: bytes) -> None:
     with pytest.raises(ValueError, match=r"."):
         decode(value)
 

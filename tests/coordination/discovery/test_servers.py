@@ -1,4 +1,4 @@
-"""Discovery over DNS and HTTP: asked by other people's clients, and with names and values that anybody may register."""
+"""Tests for the DNS and HTTP discovery servers, with third-party clients and with unusual names and values."""
 
 import json
 import math
@@ -66,7 +66,7 @@ def test_dns_answers(name: str, kind: str, code: str, answers: list[str], additi
         assert sorted(record.to_text() for rrset in section for record in rrset) == sorted(expected)
 
 
-def test_dns_messages_that_need_no_answer_or_a_longer_one() -> None:
+def test_dns_ignores_non_queries_and_truncates_long_responses() -> None:
     assert respond(b"nonsense", DOMAIN, {}.get, 1, 512) is None
     query = dns.message.make_query("shop.services.test.", "SRV")
     assert respond(dns.message.make_response(query).to_wire(), DOMAIN, {}.get, 1, 512) is None
@@ -83,7 +83,7 @@ async def test_a_resolver_finds_a_service(zk: coordination.Client, path: str) ->
         port = await nursery.start(partial(dns_server.serve, zk, domain="services.test", port=0, base_path=path))
         resolver = dns.asyncresolver.Resolver(configure=False)
         resolver.nameservers, resolver.port = ["127.0.0.1"], port
-        assert len(await resolver.resolve("shop.services.test.", "A")) == 40  # over TCP, because it is long
+        assert len(await resolver.resolve("shop.services.test.", "A")) == 40  # the long response forces TCP
         nursery.cancel_scope.cancel()
 
 
@@ -125,7 +125,7 @@ async def test_the_routes_of_curators_server(zk: coordination.Client, path: str)
         assert (await call("GET", "/v1/service/shop/1"))[0] == (await call("GET", "/v1/anyservice/shop"))[0] == 404
         assert (await call("GET", "/v1/service", None, "evil.example"))[0] == 400
         assert "/v1/service/{name}/{id}" in (await call("GET", "/openapi.json"))[1]["paths"]
-        # What another program has stored does not hide the other instances.
+        # Bad data from another client must not hide the other instances.
         for id_, payload in {"a": {"mean": math.nan}, "b": DEEP, "c": "\ud800"}.items():
             await zk.create(f"{path}/odd/{id_}", json.dumps(shop | {"payload": payload}).encode(), makepath=True)
         await zk.create(f"{path}/odd/private", acl=[(31, "digest", "java:x")])
@@ -133,7 +133,7 @@ async def test_the_routes_of_curators_server(zk: coordination.Client, path: str)
         nursery.cancel_scope.cancel()
 
 
-async def test_a_static_instance_is_as_old_as_its_last_registration(zk: coordination.Client, path: str) -> None:
+async def test_a_static_instance_ages_from_its_last_registration(zk: coordination.Client, path: str) -> None:
     discovery = ServiceDiscovery(zk, path)
     for id_, time_ms in (("past", 1), ("future", 1 << 42)):
         static = ServiceInstance("shop", "a", id=id_, service_type=ServiceType.STATIC, registration_time_utc=time_ms)
@@ -157,7 +157,7 @@ def is_instance(value: bytes) -> bool:
     return True
 
 
-def test_other_values_are_no_instances() -> None:
+def test_malformed_values_are_not_instances() -> None:
     fields = [b"", b',"uriSpec":{}', b',"uriSpec":"http://x"', b',"address":5', b',"port":"80"', b',"payload":[']
     values = [b'{"name":"s","id":"x"%s}' % field for field in fields]
     assert [is_instance(value) for value in values] == [True, False, False, False, False, False]
@@ -168,7 +168,7 @@ def test_other_values_are_no_instances() -> None:
     ("service", "asked"),
     [("OrderService", "orderservice"), ("com.acme.shop", "COM.acme.shop"), ("käse", "xn--kse-qla"), ("shop", "shop")],
 )
-def test_dns_finds_every_name_and_gets_over_every_instance(service: str, asked: str) -> None:
+def test_dns_handles_unusual_names_and_instances(service: str, asked: str) -> None:
     instances = [
         ServiceInstance(service, "10.0.0.1", 80, id="i" * 100),
         ServiceInstance(service, "10.0.0.2", 70000, id="a.b"),
@@ -193,7 +193,7 @@ def test_dns_finds_every_name_and_gets_over_every_instance(service: str, asked: 
     assert ask("none", "A").rcode() == dns.rcode.NXDOMAIN
 
 
-async def test_registrations_belong_to_their_program(
+async def test_registrations_belong_to_their_client(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     reader = ServiceDiscovery(other, path)
@@ -203,7 +203,7 @@ async def test_registrations_belong_to_their_program(
 
     async with reader:
         async with ServiceDiscovery(zk, path) as discovery:
-            for port in (80, 81):  # again, with another port
+            for port in (80, 81):  # register again with another port
                 for kind in (ServiceType.DYNAMIC, ServiceType.DYNAMIC_SEQUENTIAL):
                     name = kind.value.lower()
                     await discovery.register(ServiceInstance(name, "10.0.0.1", port, id="host1", service_type=kind))
@@ -215,7 +215,7 @@ async def test_registrations_belong_to_their_program(
         assert (await ports("dynamic"), await ports("dynamic_sequential")) == ([82], [])
 
 
-async def test_a_restarted_instance_has_no_errors(
+async def test_a_restarted_instance_starts_without_errors(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     discovery = ServiceDiscovery(other, path)

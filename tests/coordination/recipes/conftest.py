@@ -1,4 +1,4 @@
-"""One server for all recipes, ours or (with `-m peers`) Apache ZooKeeper, and a proxy that loses replies."""
+"""Fixtures for the recipe tests: a shared server (Apache's with `-m peers`), clients, and a proxy that drops frames."""
 
 import re
 import struct
@@ -18,7 +18,7 @@ from tests.coordination.client.conftest import RunningServer, shared
 __all__ = ["shared"]
 
 
-# Everything that one client holds at a time.
+# Factories for all recipes that have one holder at a time.
 GRANTS: dict[str, Callable[[coordination.Client, str], Any]] = {
     "lock": Lock,
     "simple-lock": SimpleLock,
@@ -48,7 +48,7 @@ async def other(hosts: str) -> AsyncIterator[coordination.Client]:
 
 @pytest.fixture
 def path(request: pytest.FixtureRequest) -> str:
-    """A path of the test's own; nothing is there."""
+    """A path that does not exist yet and that only this test uses."""
     return "/" + re.sub(r"\W+", "-", request.node.name) + uuid4().hex[:8]
 
 
@@ -56,15 +56,15 @@ MayPass = Callable[[bytes], bool]
 
 
 class FrameProxy:
-    """Forwards a client's connections. A frame that may not pass is lost, and the connection with it."""
+    """A TCP proxy that filters ZooKeeper frames. When a filter rejects a frame, the proxy drops it and disconnects."""
 
     def __init__(self, server_port: int, filters: Callable[[], tuple[MayPass, MayPass]]) -> None:
-        """`filters` gives each connection one for its requests and one for its replies."""
+        """`filters` is called for each connection, and returns its request filter and its reply filter."""
         self._server_port = server_port
         self._filters = filters
 
     async def serve(self, task_status: trio.TaskStatus[str]) -> None:
-        """Starts with the address."""
+        """Run the proxy. `nursery.start` returns its address."""
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         task_status.started(f"127.0.0.1:{listeners[0].socket.getsockname()[1]}")
         await trio.serve_listeners(self._forward, listeners)
@@ -86,7 +86,7 @@ class FrameProxy:
 
 
 async def forward_frames(source: trio.SocketStream, sink: trio.SocketStream, may_pass: MayPass) -> None:
-    """Returns at the end of the stream, or at the first frame that may not pass."""
+    """Forward frames until the stream ends or `may_pass` rejects one."""
     buffer = bytearray()
     async for data in source:
         buffer += data
@@ -98,9 +98,9 @@ async def forward_frames(source: trio.SocketStream, sink: trio.SocketStream, may
 
 
 class FirstReplies:
-    """Loses the first reply to each request. The server has executed the request by then.
+    """Filters for `FrameProxy` that drop the first reply to each distinct request, after the server has executed it.
 
-    What the client sends again, or sends to find out, is a request like any other: the first reply to it is lost, too.
+    This also applies to the requests that the client sends to recover from a lost reply.
     """
 
     def __init__(self) -> None:
@@ -131,7 +131,7 @@ def quick_reconnects(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def unlucky(hosts: str, quick_reconnects: None) -> AsyncIterator[coordination.Client]:
-    """A client that loses the connection between each request and its reply, once for each request."""
+    """A client that loses its connection before the first reply to each distinct request."""
     replies = FirstReplies()
     async with trio.open_nursery() as nursery:
         address = await nursery.start(FrameProxy(int(hosts.rpartition(":")[2]), replies.filters).serve)
@@ -142,7 +142,7 @@ async def unlucky(hosts: str, quick_reconnects: None) -> AsyncIterator[coordinat
 
 
 async def ends_with_the_session(zk: coordination.Client, grant: AbstractAsyncContextManager[object]) -> None:
-    """Closes the session from outside while the grant is held, and sees the block cancelled."""
+    """Close the session from outside while `grant` is held, and check that the block raises SessionExpiredError."""
 
     async def hold() -> None:
         async with grant:
@@ -154,7 +154,7 @@ async def ends_with_the_session(zk: coordination.Client, grant: AbstractAsyncCon
 
 
 async def until_children(zk: coordination.Client, path: str, count: int) -> None:
-    """Returns when the znode has so many children."""
+    """Wait until the znode has exactly `count` children."""
     with trio.fail_after(20):
         async with zk.watch_children(path) as changes:
             async for names in changes:

@@ -1,4 +1,4 @@
-"""A process that takes a lock again and again, and tells it on an inherited pipe: `enter NAME TOKEN`, `leave NAME`."""
+"""A process that takes a lock in a loop, and writes `enter NAME TOKEN` and `leave NAME` to an inherited pipe."""
 
 import os
 import sys

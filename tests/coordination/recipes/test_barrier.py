@@ -1,4 +1,4 @@
-"""Barriers, counters and partitions: clients that meet, count together and share work."""
+"""Tests for `Barrier`, `DoubleBarrier`, `Counter` and `Partitioner`."""
 
 import pytest
 import trio
@@ -10,7 +10,7 @@ from coordination.recipes.counter import Counter
 from coordination.recipes.party import Partitioner, share_of
 
 
-async def test_a_barrier_holds_clients_back(zk: coordination.Client, other: coordination.Client, path: str) -> None:
+async def test_a_barrier_blocks_until_removed(zk: coordination.Client, other: coordination.Client, path: str) -> None:
     barrier = Barrier(zk, f"{path}/a/b")
     await barrier.wait()
     passed = trio.Event()
@@ -30,7 +30,7 @@ async def test_a_barrier_holds_clients_back(zk: coordination.Client, other: coor
     assert not await barrier.remove()
 
 
-def test_rounds_are_closed_in_the_order_of_arrival() -> None:
+def test_rounds_form_in_order_of_arrival() -> None:
     names = [f"member-{number:010d}" for number in (3, 4, 6, 7, 9)]
     assert full_round(names, 6) is None
     assert full_round(names, 2) == "ready-3-4"
@@ -84,7 +84,7 @@ def test_shares_differ_by_one_item_at_most() -> None:
     assert share_of(items, members, "w") == []
 
 
-async def test_every_item_has_one_program(zk: coordination.Client, other: coordination.Client, path: str) -> None:
+async def test_every_item_has_exactly_one_owner(zk: coordination.Client, other: coordination.Client, path: str) -> None:
     items = ["a", "b", "c"]
     held: dict[str, str] = {}
     changed = trio.Event()

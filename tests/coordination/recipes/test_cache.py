@@ -1,4 +1,4 @@
-"""Caches, persistent nodes and parties: local copies that agree with the server in the end, whatever happened."""
+"""Tests for the caches, `PersistentNode` and `Party`, which must converge to the server's state after any fault."""
 
 import json
 from typing import Any
@@ -84,7 +84,7 @@ async def test_a_tree_cache_follows_a_subtree(zk: coordination.Client, other: co
         await anext(changes)
 
 
-async def test_depths(zk: coordination.Client, path: str) -> None:
+async def test_caches_respect_their_depth(zk: coordination.Client, path: str) -> None:
     async with NodeCache(zk, path) as node, ChildrenCache(zk, path) as children:
         assert (node.znode, len(children)) == (None, 0)
         changes = children.changes()
@@ -120,7 +120,7 @@ async def test_no_final_state_is_missed_across_a_lost_session(
         }
 
 
-async def test_an_error_in_the_block_comes_out_as_it_is(zk: coordination.Client, path: str) -> None:
+async def test_an_error_in_the_block_is_raised_unwrapped(zk: coordination.Client, path: str) -> None:
     with pytest.raises(KeyError):
         async with NodeCache(zk, path):
             raise KeyError
@@ -137,7 +137,7 @@ async def test_a_cache_with_lost_replies(other: coordination.Client, unlucky: co
         assert [znode.value for znode in cache] == [b"", b"x", b""]
 
 
-async def test_settings_keep_the_last_good_value(zk: coordination.Client, path: str) -> None:
+async def test_config_watcher_keeps_the_last_valid_value(zk: coordination.Client, path: str) -> None:
     async with ConfigWatcher(zk, path, json.loads, default=0) as config:
         values = config.changes()
         assert await anext(values) == 0
@@ -175,7 +175,7 @@ async def test_a_persistent_node_is_recreated_if_deleted_right_after_its_creatio
                 pass
 
 
-async def test_a_persistent_node_comes_back(zk: coordination.Client, other: coordination.Client, path: str) -> None:
+async def test_a_persistent_node_is_recreated(zk: coordination.Client, other: coordination.Client, path: str) -> None:
     async with other.watch_data(path) as changes:
         assert await anext(changes) is None
         async with PersistentNode(zk, path, b"1") as node:
@@ -195,7 +195,7 @@ async def test_a_persistent_node_comes_back(zk: coordination.Client, other: coor
         assert await other.exists(path) is None
 
 
-async def test_a_persistent_node_replaces_that_of_an_earlier_run(
+async def test_a_persistent_node_replaces_a_leftover_znode(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     await other.create(path, b"old", ephemeral=True)

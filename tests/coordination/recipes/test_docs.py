@@ -1,4 +1,4 @@
-"""The examples of docs/recipes.md and docs/discovery.md run, and print what the pages say."""
+"""Runs the examples in docs/recipes.md and docs/discovery.md, and compares their output with the pages."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""What many clients see while holders are killed and the server restarts: one holder at a time, every item once."""
+"""Tests that locks stay exclusive and queue items arrive once while clients are killed and the server restarts."""
 
 import os
 import subprocess
@@ -20,7 +20,7 @@ WORKER = Path(__file__).with_name("lock_worker.py")
 
 
 def check(history: list[str]) -> None:
-    """Another client may enter when the holder has left, or can do no more: it was killed, or has lost its session."""
+    """Assert that tokens increase, and that a client enters only after the holder left, died or lost its session."""
     holder, last_token, gone = "", 0, {""}
     for line in history:
         what, name, *token = line.split()
@@ -40,7 +40,7 @@ def check(history: list[str]) -> None:
     "history",
     [["enter a 1", "enter b 2"], ["enter a 2", "leave a", "enter b 1"], ["enter a 1", "killed b", "enter b 2"]],
 )
-def test_the_check_finds_what_is_wrong(history: list[str]) -> None:
+def test_the_checker_rejects_bad_histories(history: list[str]) -> None:
     check(["enter a 1", "leave a", "enter b 2", "killed b", "enter a 3"])
     with pytest.raises(AssertionError):
         check(history)

@@ -1,4 +1,4 @@
-"""Locks, elections and leases: who holds what, who comes next, and no orphans."""
+"""Tests for locks, elections and leases: exclusion, ordering, and cleanup of znodes."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ from coordination.recipes.lock import Lock, ReadWriteLock, Semaphore, SimpleLock
 from tests.coordination.recipes.conftest import ends_with_the_session, grants, until_children
 
 
-def test_the_order_is_that_of_the_numbers_whatever_stands_before_them() -> None:
+def test_contenders_are_ordered_by_sequence_number_only() -> None:
     names = ["x-99-0000000002", "x-7-0000000010", "note", "x--5-0000000001", "x-7-00000003"]
     assert in_order(names) == ["x--5-0000000001", "x-99-0000000002", "x-7-0000000010"]
 
@@ -78,7 +78,7 @@ async def test_a_timeout_leaves_nothing_behind(
 
 
 @grants
-async def test_the_block_ends_with_the_session(zk: coordination.Client, path: str, make: Any) -> None:
+async def test_session_expiry_cancels_the_block(zk: coordination.Client, path: str, make: Any) -> None:
     lock = make(zk, path)
     await ends_with_the_session(zk, lock)
     assert not lock.is_owner
@@ -98,7 +98,7 @@ async def test_a_lost_reply_leaves_no_orphan(
 
 
 @grants
-async def test_nobody_waits_in_a_session_that_is_over(
+async def test_a_waiter_raises_when_its_session_ends(
     zk: coordination.Client, other: coordination.Client, path: str, make: Any
 ) -> None:
     async def wait() -> None:
@@ -164,7 +164,7 @@ async def test_a_semaphore_admits_up_to_its_limit(
     assert await zk.children(f"{path}/leases") == await zk.children(f"{path}/locks") == []
 
 
-async def test_an_election_in_its_stages(zk: coordination.Client, other: coordination.Client, path: str) -> None:
+async def test_an_election_reports_its_stages(zk: coordination.Client, other: coordination.Client, path: str) -> None:
     first, second = Election(zk, path, b"one:1"), Election(other, path, b"two:2")
     stages = second.stages()
 
@@ -184,7 +184,7 @@ async def test_an_election_in_its_stages(zk: coordination.Client, other: coordin
     assert first.stage is Stage.FAILED
 
 
-def test_a_lease_is_free_after_its_time_or_for_its_holder() -> None:
+def test_a_lease_is_free_after_expiry_or_for_its_holder() -> None:
     value = lease_value("a", 100)
     assert [free_in_ms(value, 1000, now_ms, "b") for now_ms in (1000, 1099, 1100, 5000)] == [100, 1, 0, 0]
     assert free_in_ms(value, 1000, 1000, "a") == 0
@@ -200,7 +200,7 @@ async def test_a_lease_outlives_its_session(zk: coordination.Client, other: coor
     with trio.fail_after(10), pytest.raises(LeaseExpiredError, match="expired after 50 ms"):  # noqa: PT012
         async with theirs:
             assert theirs.fencing_token > mine.fencing_token
-            await trio.sleep_forever()  # the block ends with the lease
+            await trio.sleep_forever()  # cancelled when the lease expires
 
 
 async def test_a_lease_can_cancel_its_block_without_raising(zk: coordination.Client, path: str) -> None:

@@ -1,4 +1,4 @@
-"""The master-worker pattern: every task has one worker, also after a worker has joined or died."""
+"""Tests that `MasterWorker` assigns every task to one worker, including after workers join or die."""
 
 from typing import Any
 

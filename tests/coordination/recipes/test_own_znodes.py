@@ -1,4 +1,4 @@
-"""What a program holds is its own: it takes nothing away from others, and leaves nothing behind."""
+"""Tests that recipes never modify the znodes of other clients, and leave none of their own behind."""
 
 from contextlib import suppress
 from functools import partial
@@ -32,10 +32,10 @@ __all__ = ["own"]
 
 
 @grants
-async def test_a_late_release_spares_the_next_holder(
+async def test_a_late_release_does_not_delete_the_next_holders_znode(
     zk: coordination.Client, other: coordination.Client, path: str, make: Any
 ) -> None:
-    """The directory is new, so its numbers begin again and names are the same."""
+    """The parent is recreated, so sequence numbers restart and the same names are reused."""
     old, new = make(zk, path), make(other, path)
     await old.acquire()
     await lose_session(zk)
@@ -49,7 +49,7 @@ async def test_a_late_release_spares_the_next_holder(
 
 
 @grants
-async def test_a_free_grant_is_taken_without_waiting(zk: coordination.Client, path: str, make: Any) -> None:
+async def test_a_free_lock_is_acquired_with_timeout_zero(zk: coordination.Client, path: str, make: Any) -> None:
     grant = make(zk, path)
     assert await grant.acquire(timeout_ms=0)
     assert not await make(zk, path).acquire(timeout_ms=0)
@@ -90,7 +90,7 @@ async def test_a_block_ends_when_its_znode_was_deleted(
             await trio.sleep_forever()
 
 
-async def test_the_end_of_a_cache_leaves_other_watches(
+async def test_closing_a_cache_keeps_other_watches(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     await other.create(path)
@@ -111,7 +111,7 @@ async def test_the_end_of_a_cache_leaves_other_watches(
                 pass
 
 
-async def test_a_cancelled_block_opens_its_barrier_and_no_other(
+async def test_a_cancelled_block_removes_only_its_own_barrier(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     with trio.move_on_after(0.05):
@@ -125,16 +125,14 @@ async def test_a_cancelled_block_opens_its_barrier_and_no_other(
     assert await other.exists(path) is not None
 
 
-async def test_what_a_program_ends_with_goes_through_every_block(zk: coordination.Client, path: str) -> None:
+async def test_exit_exceptions_propagate_through_every_recipe(zk: coordination.Client, path: str) -> None:
     for block in (PersistentNode(zk, path), Lock(zk, f"{path}-lock"), NodeCache(zk, path), Counter(zk, f"{path}-n")):
         with pytest.raises(SystemExit, match="3"):
             async with block:
                 raise SystemExit(3)
 
 
-async def test_a_recipe_is_ready_each_time_its_block_begins(
-    zk: coordination.Client, other: coordination.Client, path: str
-) -> None:
+async def test_a_recipe_can_be_entered_again(zk: coordination.Client, other: coordination.Client, path: str) -> None:
     node, cache, counter = PersistentNode(zk, path, b"1"), NodeCache(zk, path), Counter(zk, path)
     for _ in range(2):
         async with node, cache, counter:
@@ -144,7 +142,7 @@ async def test_a_recipe_is_ready_each_time_its_block_begins(
             assert [await anext(changes), await anext(changes)] == [1, 5]
 
 
-async def test_values_of_other_programs_end_no_block(
+async def test_malformed_values_do_not_end_a_block(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     await other.create(path, b"7")
@@ -159,7 +157,7 @@ async def test_values_of_other_programs_end_no_block(
         assert (config.value, type(config.error)) == (7, KeyError)
         for name, value in (("assignments", b"[1]"), ("workers/x", b"\xff"), ("tasks/t", b"")):
             await other.delete(f"{path}-app/{name}", recursive=True)
-            with suppress(coordination.NodeExistsError):  # the app is quicker
+            with suppress(coordination.NodeExistsError):  # the recipe may create it first
                 await other.create(f"{path}-app/{name}", makepath=True)
             await other.set(f"{path}-app/{name}", value)
         with trio.fail_after(10):
@@ -173,7 +171,7 @@ async def test_values_of_other_programs_end_no_block(
     assert await Lease(zk, path, "me", duration_ms=10).obtain()
 
 
-async def test_short_timeouts_lose_no_item_and_no_order(zk: coordination.Client, path: str) -> None:
+async def test_short_timeouts_neither_lose_nor_reorder_items(zk: coordination.Client, path: str) -> None:
     queue, urgent = Queue(zk, path), PriorityQueue(zk, f"{path}-urgent")
     for number in range(30):
         await queue.offer(b"%d" % number)
@@ -215,7 +213,7 @@ async def test_queues_survive_the_deletion_of_their_directory(
     assert got == [b"first", b"second"] * 2
 
 
-async def test_a_new_master_plans_once_for_many_tasks(zk: coordination.Client, path: str) -> None:
+async def test_a_new_master_assigns_many_tasks_in_few_writes(zk: coordination.Client, path: str) -> None:
     await zk.ensure_path(f"{path}/tasks")
     await zk.multi([coordination.Create(f"{path}/tasks/{number}") for number in range(500)])
     async with MasterWorker(zk, path, "a:1") as app:
@@ -245,7 +243,7 @@ async def test_cancelled_calls_leave_nothing_at_the_server(zk: coordination.Clie
     assert len(await zk.children("/exactly_once")) <= before + 10
 
 
-async def test_an_outage_costs_a_second_for_all_locks_together(own: Any) -> None:
+async def test_releasing_many_locks_in_an_outage_shares_one_deadline(own: Any) -> None:
     async with coordination.connect(own.connect, session_timeout_ms=30_000) as zk, trio.open_nursery() as nursery:
         held = 0
 
@@ -262,4 +260,4 @@ async def test_an_outage_costs_a_second_for_all_locks_together(own: Any) -> None
         await trio.to_thread.run_sync(partial(own.kill))
         began_s = trio.current_time()
         nursery.cancel_scope.cancel()
-    assert trio.current_time() - began_s < 8  # ten seconds, if each waited for itself
+    assert trio.current_time() - began_s < 8  # it would take ten seconds if each lock waited separately

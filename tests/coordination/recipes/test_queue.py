@@ -1,4 +1,4 @@
-"""Queues: every item once, in order, and with a locking queue also when a consumer fails."""
+"""Tests that queues deliver each item once and in order, and that `LockingQueue` redelivers after a failure."""
 
 from typing import Any
 
@@ -49,7 +49,7 @@ async def test_every_item_goes_to_one_consumer(zk: coordination.Client, other: c
     assert all([int(item) for item in mine] == sorted(int(item) for item in mine) for mine in taken)
 
 
-async def test_priorities_come_before_arrival(zk: coordination.Client, path: str) -> None:
+async def test_priority_takes_precedence_over_arrival_order(zk: coordination.Client, path: str) -> None:
     queue = PriorityQueue(zk, path)
     for item, priority in ((b"last", 900), (b"second", 5), (b"third", 5)):
         await queue.offer(item, priority)
@@ -75,7 +75,7 @@ def test_free_items() -> None:
     assert free_items(["b", "a", "c"], ["a", "gone"]) == ["b", "c"]
 
 
-async def test_a_locking_queue_keeps_what_is_not_done(
+async def test_a_locking_queue_keeps_unfinished_items(
     zk: coordination.Client, other: coordination.Client, path: str
 ) -> None:
     queue, theirs = LockingQueue(zk, path), LockingQueue(other, path)
@@ -115,7 +115,7 @@ async def test_an_item_survives_its_consumer(zk: coordination.Client, other: coo
 
 
 @pytest.mark.parametrize("kind", [Queue, PriorityQueue, DelayQueue, LockingQueue])
-async def test_no_item_is_lost_or_doubled_with_a_reply(
+async def test_lost_replies_neither_lose_nor_duplicate_items(
     other: coordination.Client, unlucky: coordination.Client, path: str, kind: Any
 ) -> None:
     queue = kind(unlucky, path)

@@ -1,6 +1,6 @@
-"""All recipes at once while requests, replies and sessions are lost and calls are cancelled, decided by a seed.
+"""Runs all recipes concurrently while frames are dropped, sessions are closed and calls are cancelled at random.
 
-`RECIPES_SEED=17 pytest tests/coordination/recipes/test_random_faults.py` repeats one run, as far as the machine allows.
+`RECIPES_SEED=17 pytest tests/coordination/recipes/test_random_faults.py` uses another seed. Timing still varies.
 """
 
 import os
@@ -27,12 +27,12 @@ from coordination.recipes import (
 from tests.coordination.recipes.conftest import GRANTS, FrameProxy
 
 CLIENTS = 4
-STEPS = 30  # of each client
-LOSS = 1 / 120  # of a frame, and with it the connection
+STEPS = 30  # per client
+LOSS = 1 / 120  # the probability of dropping a frame, and with it the connection
 
 
 class History:
-    """What the programs have seen. Each method fails as soon as that is impossible."""
+    """Records what the clients observe, and fails as soon as a recipe's guarantee is violated."""
 
     def __init__(self) -> None:
         self.holders: dict[str, list[Any]] = {}
@@ -40,7 +40,7 @@ class History:
         self.ended: set[int] = set()  # sessions that the test has closed from outside
         self.offered: Tally[bytes] = Tally()
         self.taken: Tally[bytes] = Tally()
-        self.unknown = 0  # calls that ended with the session, or were cancelled without a connection
+        self.unknown = 0  # calls whose outcome is unknown because the session ended
         self.sum, self.unsure = 0, 0
 
     def enter(self, path: str, grant: Any, session_id: int) -> None:
@@ -55,7 +55,7 @@ class History:
 
 
 async def program(zk: coordination.Client, top: str, history: History, chance: Random, number: int) -> None:
-    """One client, whose calls may be cancelled at any moment."""
+    """Run random recipe operations on one client, cancelling them at random moments."""
 
     async def hold(kind: str) -> None:
         path = f"{top}/{kind}"
@@ -115,7 +115,9 @@ async def program(zk: coordination.Client, top: str, history: History, chance: R
 
 @pytest.mark.usefixtures("quick_reconnects")
 @pytest.mark.parametrize("seed", [int(os.environ.get("RECIPES_SEED", "1"))])
-async def test_histories_stay_possible(hosts: str, other: coordination.Client, path: str, seed: int) -> None:
+async def test_guarantees_hold_under_random_faults(
+    hosts: str, other: coordination.Client, path: str, seed: int
+) -> None:
     history = History()
     port = int(hosts.rpartition(":")[2])
     await other.create(path)
@@ -126,7 +128,7 @@ async def test_histories_stay_possible(hosts: str, other: coordination.Client, p
                 luck = Random(seed * 100 + number)
 
                 def may_pass(frame: bytes) -> bool:
-                    is_handshake = struct.unpack_from(">i", frame, 4)[0] == 0  # a session whose id is lost would stay
+                    is_handshake = struct.unpack_from(">i", frame, 4)[0] == 0  # dropping it would leak a session
                     return is_handshake or luck.random() > LOSS
 
                 line = await lines.start(FrameProxy(port, lambda: (may_pass, may_pass)).serve)

@@ -1,4 +1,4 @@
-"""Retry policies: how long, how often, and after which failures."""
+"""Tests for `RetryPolicy`: its delays, its number of attempts, and the errors that it retries."""
 
 import pytest
 
@@ -6,7 +6,7 @@ import coordination
 from coordination.recipes import RetryPolicy
 
 
-def test_pauses_grow_up_to_a_limit() -> None:
+def test_backoff_grows_up_to_a_limit() -> None:
     policy = RetryPolicy(tries=5, first_ms=10, growth=3, max_ms=100, jitter=0.5)
     assert list(policy.pauses_ms(lambda: 0)) == [10, 30, 90, 100]
     assert list(policy.pauses_ms(lambda: 1)) == [5, 15, 45, 50]
@@ -20,7 +20,9 @@ def test_pauses_grow_up_to_a_limit() -> None:
         (9, coordination.NoNodeError, 1),
     ],
 )
-async def test_what_is_tried_again(failures: int, error: type[coordination.KeeperError], tries: int) -> None:
+async def test_only_transient_errors_are_retried(
+    failures: int, error: type[coordination.KeeperError], tries: int
+) -> None:
     tried = 0
 
     async def operation() -> str:

@@ -1,4 +1,4 @@
-"""The test servers: why one cannot run, interrupted downloads, and the end of the parent process."""
+"""Tests for the test servers: missing prerequisites, failed downloads, and cleanup when the parent process dies."""
 
 import os
 import signal
@@ -15,7 +15,7 @@ from coordination.testing.process import Process, ServerDied
 
 @pytest.fixture
 def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A machine with an empty cache, and only the programs that the test puts into this directory."""
+    """Simulate a machine with an empty cache, whose PATH has only the programs that the test creates."""
     programs = tmp_path / "bin"
     programs.mkdir()
     monkeypatch.setenv("PATH", str(programs))
@@ -31,11 +31,11 @@ def program(directory: Path, name: str, script: str) -> None:
     path.chmod(0o755)
 
 
-def test_without_java_it_says_so(elsewhere: Path) -> None:
+def test_missing_java_is_reported(elsewhere: Path) -> None:
     assert "needs a Java runtime" in (apache.why_unavailable() or "")
 
 
-def test_without_maven_it_says_so(elsewhere: Path) -> None:
+def test_missing_maven_is_reported(elsewhere: Path) -> None:
     program(elsewhere, "java", "exit 0")
     assert "needs Maven" in (apache.why_unavailable() or "")
 
@@ -52,7 +52,7 @@ def test_a_fetch_that_fails_gives_its_reason_and_leaves_nothing(elsewhere: Path)
 def test_a_fetch_is_done_once(elsewhere: Path, tmp_path: Path) -> None:
     program(elsewhere, "java", "exit 0")
     counted = tmp_path / "how often"
-    # Makes the directory named by -DoutputDirectory, as the real one does.
+    # The fake mvn creates the -DoutputDirectory directory, like the real one.
     program(
         elsewhere,
         "mvn",
@@ -64,12 +64,12 @@ def test_a_fetch_is_done_once(elsewhere: Path, tmp_path: Path) -> None:
     assert counted.read_text() == "x\n"
 
 
-def test_a_server_that_does_not_come_up_is_quoted() -> None:
+def test_a_failed_start_includes_the_servers_output() -> None:
     with pytest.raises(ServerDied, match="no-such-option"), server.serve(options=["--no-such-option"]):
         pass
 
 
-def test_a_process_is_stopped_also_while_it_is_paused(tmp_path: Path) -> None:
+def test_stop_works_on_a_paused_process(tmp_path: Path) -> None:
     child = Process([sys.executable, "-c", "import signal; signal.pause()"], tmp_path / "output")
     child.start()
     child.pause()
@@ -98,7 +98,7 @@ def test_a_server_does_not_outlive_a_parent_that_was_killed() -> None:
     except ProcessLookupError:
         return
     try:
-        # Readable once the process is gone.
+        # This becomes readable when the process exits.
         import select
 
         assert select.select([descriptor], [], [], 10)[0]

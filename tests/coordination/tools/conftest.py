@@ -1,4 +1,4 @@
-"""A server, data directories, and the commands as functions, for the tests of the tools."""
+"""Fixtures for the tool tests: a shared server, data directories, and a way to run commands in this process."""
 
 import io
 import os
@@ -41,7 +41,7 @@ def zk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ForkedServer]:
 
 @pytest.fixture
 def top(zk: ForkedServer) -> str:
-    """A znode for this test alone."""
+    """The path of a new znode that only this test uses."""
     path = f"/{uuid4().hex[:8]}"
     with Client(parse(zk.connect)).start() as client:
         client.create(path, b"")
@@ -81,7 +81,7 @@ def write_log(directory: Path, *files: range) -> Path:
 
 
 def without_records(path: Path, first: int, last: int) -> None:
-    """Remove these zxids from a log file without a trace."""
+    """Cut the records with zxids `first` to `last` out of a log file, leaving it otherwise valid."""
     before = path.read_bytes()
     ends = {zxid: stop for zxid, _, stop in records(before, HEADER.size, len(before), [])}
     path.write_bytes(before[: ends[first - 1]] + before[ends[last] :])
@@ -121,7 +121,7 @@ class Ran:
 
     @property
     def words(self) -> str:
-        """stderr without the hints."""
+        """The command's stderr without its `try:` hints."""
         return "".join(line for line in self.err.splitlines(True) if not line.startswith("  try: "))
 
 
@@ -130,7 +130,7 @@ Run = Callable[..., Ran]
 
 @pytest.fixture
 def run(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
-    """`run("cli", "-c", ..., stdin="...")` runs a command in this process."""
+    """A function that runs a tool in this process: `run("cli", "-c", ..., stdin="...")`."""
 
     def running(name: str, *argv: object, stdin: str | bytes = "") -> Ran:
         data = os.fsencode(stdin)
@@ -148,7 +148,7 @@ def run(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> R
 
 @pytest.fixture
 def cli(run: Run, zk: ForkedServer) -> Run:
-    """`cli("ls", "/")` runs one command of the shell against the shared server."""
+    """A function that runs one shell command against the shared server: `cli("ls", "/")`."""
 
     def running(*argv: object, stdin: str = "") -> Ran:
         return run("cli", "-c", zk.connect, *argv, stdin=stdin)

@@ -1,4 +1,4 @@
-"""`coordination cli`: the verbs compared with zkCli.sh, JSON, exit codes, and scripts on stdin."""
+"""Tests for `coordination cli`: output compared with zkCli.sh, JSON, exit codes, and scripts on stdin."""
 
 import json
 import os
@@ -20,13 +20,13 @@ from .conftest import LINES, PROPERTIES, Run
 
 
 def masked(text: str) -> str:
-    """`text` without the parts that differ between runs."""
+    """Return `text` with the parts that differ between runs masked."""
     text = re.sub(r"0x[0-9a-f]+", "0xN", text)
     text = re.sub(r"time = .*", "time = T", text)
     return re.sub(r"zxid: \d+", "zxid: N", text)
 
 
-def test_a_long_conversation_is_word_for_word_zookeepers(tmp_path: Path, run: Run) -> None:
+def test_a_long_script_gives_the_same_output_as_zkcli(tmp_path: Path, run: Run) -> None:
     """The expected output is that of Apache ZooKeeper 3.9.5, which test_real_zookeeper checks."""
     properties = tmp_path / "props"
     properties.write_text(PROPERTIES)
@@ -77,7 +77,7 @@ def test_exit_codes(cli: Run, top: str, command: str, code: int) -> None:
 
 
 @pytest.mark.parametrize(("command", "code"), [each for each in EXITS if each[0] != "quit"])
-def test_json_is_one_object_whatever_happens(cli: Run, top: str, command: str, code: int) -> None:
+def test_json_output_is_one_object_even_on_errors(cli: Run, top: str, command: str, code: int) -> None:
     ran = cli("--json", *command.format(top=top).split())
     assert ran.code == code
     found = json.loads(ran.out)
@@ -86,7 +86,7 @@ def test_json_is_one_object_whatever_happens(cli: Run, top: str, command: str, c
         assert found["error"]["exit_code"] == code
 
 
-def test_json_holds_more_than_the_text(cli: Run, top: str) -> None:
+def test_json_output_has_more_fields_than_the_text(cli: Run, top: str) -> None:
     cli("create", f"{top}/a", "text", "world:anyone:cr")
     found = json.loads(cli("get", "--json", f"{top}/a").out)
     assert found["path"] == f"{top}/a"
@@ -102,7 +102,7 @@ def test_json_holds_more_than_the_text(cli: Run, top: str) -> None:
     assert json.loads(cli("--json", "whoami").out)["identities"][0]["scheme"] == "ip"
 
 
-def test_a_session_closed_and_opened_as_json(run: Run, zk: ForkedServer) -> None:
+def test_close_and_connect_as_json(run: Run, zk: ForkedServer) -> None:
     ran = run("cli", "-c", zk.connect, "--json", stdin=f"close\nls /\nconnect {zk.connect}\n")
     found = [json.loads(line) for line in ran.out.splitlines()]
     assert [each for each in found if "connected" in each] == [
@@ -121,12 +121,12 @@ def test_values_that_are_not_text(cli: Run, client: Client, top: str) -> None:
     assert client.get(top)[0] == b"\x80"
 
 
-def test_a_word_that_is_json_behind_two_dashes_is_data(cli: Run, client: Client, top: str) -> None:
+def test_json_option_after_double_dash_is_data(cli: Run, client: Client, top: str) -> None:
     assert cli("set", top, "--", "--json").code == 0
     assert client.get(top)[0] == b"--json"
 
 
-def test_nobody_there_says_what_to_do(run: Run) -> None:
+def test_an_unreachable_server_gives_a_hint(run: Run) -> None:
     ran = run("cli", "-c", "127.0.0.1:1", "--connect-timeout", "200ms", "ls", "/")
     assert ran.code == 5
     assert "connection refused" in ran.err
@@ -144,12 +144,12 @@ def test_a_bad_command_line(run: Run, arguments: list[str]) -> None:
     assert ran.err.splitlines()[-1].startswith("  try: ")
 
 
-def test_zkclis_own_options_are_taken(run: Run, zk: ForkedServer) -> None:
+def test_zkcli_options_are_accepted(run: Run, zk: ForkedServer) -> None:
     ran = run("cli", "-server", zk.connect, "-timeout", "5000", "-waitforconnection", "-r", "ls", "/zookeeper")
     assert ran.out == "[config, quota]\n"
 
 
-def test_identities_on_the_command_line(cli: Run) -> None:
+def test_auth_option(cli: Run) -> None:
     ran = cli("--auth", "digest:alice:secret", "--auth", "digest:bob:secret", "whoami")
     assert "digest: alice\ndigest: bob\n" in ran.out
     assert "secret" not in ran.out + ran.err
@@ -171,7 +171,7 @@ def test_deleteall_in_batches(cli: Run, client: Client, top: str) -> None:
     assert client.exists(top) is None
 
 
-def test_deleteall_says_what_stands_in_the_way(cli: Run, client: Client, top: str) -> None:
+def test_deleteall_names_the_znode_that_failed(cli: Run, client: Client, top: str) -> None:
     client.create(f"{top}/a", b"")
     client.create(f"{top}/a/b", b"")
     cli("setAcl", f"{top}/a", "world:anyone:r")
@@ -181,26 +181,26 @@ def test_deleteall_says_what_stands_in_the_way(cli: Run, client: Client, top: st
     assert f"{top}/a/b" in ran.err
 
 
-def test_setacl_under_a_tree(cli: Run, client: Client, top: str) -> None:
+def test_recursive_setacl(cli: Run, client: Client, top: str) -> None:
     client.create(f"{top}/a", b"")
     assert json.loads(cli("setAcl", "-R", top, "world:anyone:cdra", "--json").out)["changed"] == 2
     assert client.get_acl(f"{top}/a")[0][0].perms == opcodes.PERM_ALL - opcodes.PERM_WRITE
 
 
-def test_events_come_as_they_happen(cli: Run, top: str) -> None:
+def test_watch_events_are_printed_unless_printwatches_is_off(cli: Run, top: str) -> None:
     lines = f"get -w {top}\nset {top} x\nprintwatches off\nget -w {top}\nset {top} y\n"
     ran = cli(stdin=lines)
     assert ran.out.count(f"type:NodeDataChanged path:{top}") == 1
 
 
-def test_watch_stays_until_it_has_seen_enough(cli: Run, zk: ForkedServer, top: str) -> None:
+def test_watch_exits_after_the_given_number_of_events(cli: Run, zk: ForkedServer, top: str) -> None:
     lines = f"addWatch {top}\ncreate {top}/a\nset {top}/a x\nwatch -n 0x {top}\n"
     ran = cli(stdin=lines)
     assert ran.code == 2
     assert "type:NodeCreated" in ran.out
 
 
-def test_the_exit_code_is_the_last_lines(cli: Run, top: str) -> None:
+def test_a_script_exits_with_the_code_of_its_last_line(cli: Run, top: str) -> None:
     assert cli(stdin=f"ls {top}/no\nls {top}\n").code == 0
     assert cli(stdin=f"ls {top}\nls {top}/no\n").code == 3
     assert cli(stdin=f"ls {top}/no\nquit\nls /").code in (0, 3)
@@ -221,7 +221,7 @@ def test_history_and_redo(cli: Run, top: str) -> None:
     assert "Command index out of range" in ran.err
 
 
-def test_lines_that_are_no_command(cli: Run, top: str) -> None:
+def test_lines_that_are_not_commands(cli: Run, top: str) -> None:
     ran = cli(stdin=f'"\nls -z /\nredo 0\nredo 1\nget {top}\n')
     assert ran.err.count("No command entered") == 1
     assert ran.err.count("Unrecognized option: -z\n  try: ls ") == 2
@@ -235,7 +235,7 @@ def test_the_history_shows_no_credential(cli: Run) -> None:
     assert "digest: alice" in ran.out
 
 
-def test_bytes_are_kept_as_they_were_given(cli: Run, client: Client, top: str) -> None:
+def test_values_keep_their_original_bytes(cli: Run, client: Client, top: str) -> None:
     cli("create", f"{top}/a", os.fsdecode(b"\xff\xfe"))
     cli("set", top, "gr\u00fc\u00df")
     assert client.get(f"{top}/a")[0] == b"\xff\xfe"
@@ -243,7 +243,7 @@ def test_bytes_are_kept_as_they_were_given(cli: Run, client: Client, top: str) -
 
 
 def test_words_that_are_not_utf8(cli: Run, zk: ForkedServer, top: str) -> None:
-    """A value and a credential are bytes in any encoding. Everything else is text."""
+    """Values and credentials may contain any bytes. All other arguments must be valid text."""
     odd = os.fsdecode(b"u:\xff")
     assert cli("addauth", "digest", odd).code == 0
     assert cli("--auth", f"digest:{odd}", "whoami").out.endswith("digest: u\n")
@@ -256,7 +256,7 @@ def test_words_that_are_not_utf8(cli: Run, zk: ForkedServer, top: str) -> None:
     assert b"\n/w==\n" in ran.stdout, ran.stderr
 
 
-def test_an_unknown_verb_is_guessed(cli: Run) -> None:
+def test_an_unknown_verb_suggests_the_closest_one(cli: Run) -> None:
     assert "try: getAcl" in cli("getacl", "/").err
     assert "try: deleteall" in cli("deletall", "/").err
     assert "try: help" in cli("qqqqqq", "/").err

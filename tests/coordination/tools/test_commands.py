@@ -1,4 +1,4 @@
-"""Four letter words, digests, and the time that a command takes to start."""
+"""Tests for `coordination 4lw` and `digest`, and for the help, startup imports and error handling of all tools."""
 
 import json
 import subprocess
@@ -15,34 +15,34 @@ from tests.coordination.forked_server import ForkedServer
 from .conftest import Run
 
 
-def test_a_word_and_its_answer(run: Run, zk: ForkedServer) -> None:
+def test_4lw_prints_the_reply(run: Run, zk: ForkedServer) -> None:
     assert run("4lw", "ruok", zk.connect).out == "imok\n"
     assert "Mode: standalone" in run("4lw", "srvr", zk.connect).out
 
 
 @pytest.mark.parametrize("arguments", [("mntr", "--json", "{}"), ("--json", "mntr", "{}"), ("mntr", "{}", "--json")])
-def test_the_fields_of_an_answer(run: Run, zk: ForkedServer, arguments: tuple[str, ...]) -> None:
+def test_4lw_parses_the_reply_into_fields(run: Run, zk: ForkedServer, arguments: tuple[str, ...]) -> None:
     found = json.loads(run("4lw", *(each.format(zk.connect) for each in arguments)).out)
     assert found["word"] == "mntr"
     assert found["fields"]["zk_server_state"] == "standalone"
     assert found["fields"]["zk_znode_count"] >= 4
 
 
-def test_a_word_that_is_not_allowed(run: Run, zk: ForkedServer) -> None:
+def test_4lw_word_not_in_the_whitelist(run: Run, zk: ForkedServer) -> None:
     ran = run("4lw", "dump", zk.connect)
     assert ran.code == 4
     assert "not in the whitelist" in ran.out
     assert ran.err.splitlines()[-1].startswith("  try: ")
 
 
-def test_nobody_to_ask(run: Run) -> None:
+def test_4lw_unreachable_server(run: Run) -> None:
     ran = run("4lw", "ruok", "127.0.0.1:1", "--timeout", "1s")
     assert (ran.code, ran.out) == (5, "")
     assert "connection refused" in ran.err
 
 
 @pytest.mark.parametrize("host", ["a..b", "a" * 64])
-def test_a_name_no_host_has(run: Run, host: str) -> None:
+def test_an_invalid_host_name(run: Run, host: str) -> None:
     ran = run("4lw", "ruok", f"{host}:2181")
     assert (ran.code, "that is not a host name" in ran.err) == (5, True)
     ran = run("cli", "-c", f"{host}:2181", "--connect-timeout", "200ms", "ls", "/")
@@ -50,7 +50,7 @@ def test_a_name_no_host_has(run: Run, host: str) -> None:
 
 
 @pytest.mark.parametrize("duration", ["9" * 400 + "s", "2147484s"])
-def test_a_time_longer_than_javas(run: Run, duration: str) -> None:
+def test_a_duration_beyond_a_java_int_is_rejected(run: Run, duration: str) -> None:
     assert run("4lw", "ruok", "--timeout", duration).code == 2
     assert run("cli", "--session-timeout", duration, "ls", "/").code == 2
 
@@ -61,7 +61,7 @@ def test_several_servers(run: Run, zk: ForkedServer) -> None:
     assert ran.out == f"== {zk.connect}\nimok\n"
 
 
-def test_a_word_no_server_knows(run: Run, zk: ForkedServer) -> None:
+def test_4lw_unknown_word(run: Run, zk: ForkedServer) -> None:
     ran = run("4lw", "xxxx", zk.connect)
     assert (ran.code, ran.out) == (4, "")
     assert "the server does not know the word" in ran.err
@@ -86,11 +86,11 @@ def test_a_usage_error_as_json(run: Run, name: str) -> None:
 
 
 @pytest.mark.parametrize("word", ["RUOK", "ru", "ruokk", "../a"])
-def test_what_is_no_word(run: Run, word: str) -> None:
+def test_4lw_malformed_word(run: Run, word: str) -> None:
     assert run("4lw", word).code == 2
 
 
-def test_fields_of_every_form() -> None:
+def test_fields_are_parsed_in_every_reply_format() -> None:
     assert send_four_letter_word.fields("conf", "clientPort=2181\ndataDir=/a=b\n") == {
         "clientPort": 2181,
         "dataDir": "/a=b",
@@ -105,7 +105,7 @@ def test_fields_of_every_form() -> None:
 
 
 DIGEST = [sys.executable, "-m", "coordination", "digest", "alice:secret"]
-# ZooKeeper's own generateDigest gave these.
+# These values come from ZooKeeper's own generateDigest.
 DIGESTS = {"super:x": "super:eXJov8znpQ4dl1Mi6FnyKh1mSgw=", "user:secret": "user:5w9W4eL3797Y4Wq8AcKUPPk8ha4="}
 
 
@@ -116,7 +116,7 @@ def test_digests(run: Run, text: str, digest: str) -> None:
     assert json.loads(run("digest", "--json", "-", stdin=text).out)["acl"] == f"digest:{digest}:cdrwa"
 
 
-def test_what_has_no_digest(run: Run) -> None:
+def test_digest_rejects_bad_input(run: Run) -> None:
     assert run("digest", "nocolon").code == 2
     assert run("digest", "a:b", "--algorithm", "ROT13").code == 2
     assert "nocolon" not in run("digest", "nocolon").err
@@ -140,14 +140,14 @@ STARTS = [
 
 
 @pytest.mark.parametrize(("statement", "unwanted"), STARTS)
-def test_starting_stays_cheap(statement: str, unwanted: tuple[str, ...]) -> None:
+def test_tools_do_not_import_heavy_modules(statement: str, unwanted: tuple[str, ...]) -> None:
     code = f"import sys; {statement}; print([each for each in {unwanted!r} if each in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 
 
 @pytest.mark.parametrize("what", ["log", "snapshot"])
-def test_a_full_disk_is_no_damage(what: str, tmp_path: Path) -> None:
+def test_a_full_disk_is_not_reported_as_corruption(what: str, tmp_path: Path) -> None:
     """Exit code 6 would tell a script that its logs or snapshots are damaged."""
     store = TxnSnapLog.open(tmp_path)
     store.begin_snapshot(0, {}, {}, [("/", b"", -1, (0,) * 9)]).write_all()
@@ -160,7 +160,7 @@ def test_a_full_disk_is_no_damage(what: str, tmp_path: Path) -> None:
 
 
 def test_output_that_cannot_be_written() -> None:
-    """A full disk and a closed stdout are not bugs of the tool."""
+    """A full disk or a closed stdout must not cause a traceback."""
     with open("/dev/full", "w") as full:
         done = subprocess.run(DIGEST, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
     assert done.returncode == 7
@@ -169,14 +169,14 @@ def test_output_that_cannot_be_written() -> None:
     assert (closed.returncode, closed.stderr) == (0, "")
 
 
-def test_the_command_knows_them() -> None:
+def test_top_level_help_lists_every_command() -> None:
     done = subprocess.run([sys.executable, "-m", "coordination", "--help"], capture_output=True, text=True, check=True)
     for name, (_, what) in commands.COMMANDS.items():
         assert name in done.stdout
         assert what.split(":")[0] in " ".join(done.stdout.split())
 
 
-def test_a_port_alone_is_a_server_of_this_machine(run: Run, zk: ForkedServer) -> None:
+def test_a_bare_port_means_localhost(run: Run, zk: ForkedServer) -> None:
     port = zk.connect.rpartition(":")[2]
     assert run("cli", "-c", port, "ls", "/zookeeper").out == "[config, quota]\n"
     assert run("4lw", "ruok", port).out == "imok\n"

@@ -1,4 +1,4 @@
-"""`coordination doctor` on good directories, with each kind of damage, and on other directories."""
+"""Tests for `coordination doctor` on healthy, damaged and misplaced data directories."""
 
 import json
 from collections.abc import Callable
@@ -25,7 +25,7 @@ def levels(run: Run, *arguments: object) -> dict[str, list[str]]:
     return bad
 
 
-# --- healthy, or nearly
+# --- healthy directories and warnings
 
 
 def test_a_healthy_directory(run: Run, data: Path) -> None:
@@ -49,14 +49,14 @@ def test_a_directory_in_use(run: Run, data: Path) -> None:
     assert "lock" not in levels(run, data)
 
 
-def test_the_trap_of_zookeeper_582(run: Run, data: Path) -> None:
+def test_a_log_that_ends_before_the_snapshot_is_a_warning(run: Run, data: Path) -> None:
     write_log(data, range(1, 5))
     write_snapshot(data, 9)
     assert levels(run, data) == {"recovery": ["WARN"]}
     assert "ZOOKEEPER-582" in run("doctor", data).out
 
 
-def test_logs_that_lie_elsewhere(run: Run, data: Path, tmp_path: Path) -> None:
+def test_logs_in_a_separate_directory(run: Run, data: Path, tmp_path: Path) -> None:
     write_snapshot(data, 5)
     write_log(tmp_path / "logs", range(1, 10))
     assert levels(run, data) == {"logs": ["WARN"]}
@@ -64,7 +64,7 @@ def test_logs_that_lie_elsewhere(run: Run, data: Path, tmp_path: Path) -> None:
     assert levels(run, data, "--log-dir", tmp_path / "logs") == {}
 
 
-# --- harmed
+# --- damaged directories
 
 
 def snapshot_damaged(data: Path) -> None:
@@ -137,7 +137,7 @@ def renamed(data: Path) -> None:
         (renamed, {"logs": ["WARN"]}, 0),
     ],
 )
-def test_what_the_doctor_finds(
+def test_each_kind_of_damage_is_found(
     run: Run, data: Path, harm: Callable[[Path], None], found: dict[str, list[str]], code: int
 ) -> None:
     write_log(data, range(1, 10), range(10, 20), range(20, 30))
@@ -146,7 +146,7 @@ def test_what_the_doctor_finds(
     assert run("doctor", data).code == code
 
 
-# --- in the wrong place, or open to strangers
+# --- wrong locations and permissions
 
 
 def test_directories_swapped(run: Run, data: Path, tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_directories_swapped(run: Run, data: Path, tmp_path: Path) -> None:
     assert levels(run, logs, "--log-dir", data)["layout"] == ["FAIL"]
 
 
-def test_files_that_strangers_can_read(run: Run, data: Path) -> None:
+def test_world_readable_files(run: Run, data: Path) -> None:
     def opened(directory: Path) -> None:
         version = write_log(directory, range(1, 5))
         (version / "log.1").chmod(0o644)
@@ -168,7 +168,7 @@ def test_files_that_strangers_can_read(run: Run, data: Path) -> None:
     data.parent.chmod(0o700)
     opened(data)
     assert levels(run, data) == {}, "nobody else gets as far as the files"
-    with TemporaryDirectory() as name:  # a directory of pytest's is within one that is closed to strangers
+    with TemporaryDirectory() as name:  # pytest's directories have a parent that other users cannot enter
         place = Path(name).resolve()
         if not all(each.stat().st_mode & 0o001 for each in place.parents):
             pytest.skip(f"strangers have no way into {place.parent}")
@@ -182,7 +182,7 @@ def test_files_that_strangers_can_read(run: Run, data: Path) -> None:
     ("name", "level"),
     [("log.txt", "WARN"), ("README", "WARN"), ("log.1f", "FAIL"), ("snapshot.0.gz", "FAIL"), ("myid", None)],
 )
-def test_a_directory_of_somebody_else(run: Run, tmp_path: Path, name: str, level: str | None) -> None:
+def test_a_directory_owned_by_another_user(run: Run, tmp_path: Path, name: str, level: str | None) -> None:
     tmp_path.chmod(0o700)
     (tmp_path / name).write_text("1")
     assert levels(run, tmp_path).get("layout") == (level and [level])
@@ -192,7 +192,7 @@ def test_no_directory(run: Run, tmp_path: Path) -> None:
     assert run("doctor", tmp_path / "nowhere").code == 2
 
 
-def test_a_link_that_leads_nowhere(run: Run, data: Path) -> None:
+def test_a_broken_symlink(run: Run, data: Path) -> None:
     version = write_log(data, range(1, 4))
     (version / "log.9").symlink_to(data / "gone")
     ran = run("doctor", data)
@@ -201,13 +201,13 @@ def test_a_link_that_leads_nowhere(run: Run, data: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["\u00b2", "", "1 2"])
-def test_an_epoch_that_is_no_number(run: Run, data: Path, text: str) -> None:
+def test_a_non_numeric_epoch_file(run: Run, data: Path, text: str) -> None:
     version = write_log(data, range(1, 4))
     (version / "currentEpoch").write_text(text)
     assert "not a number" in run("doctor", data).out
 
 
-def test_what_a_server_purges_meanwhile_is_not_missed(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_purged_during_the_check_are_ignored(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write_log(data, range(1, 4), range(4, 8))
     write_snapshot(data, 5)
     scan = log_scan.scan_log

@@ -1,4 +1,4 @@
-"""`coordination log`: what dump and verify say of damaged logs, and what truncate removes, keeps and rejects."""
+"""Tests for `coordination log`: dump and verify on damaged logs, and what truncate removes, keeps and refuses."""
 
 import json
 import os
@@ -58,7 +58,7 @@ def test_every_kind_of_txn_is_shown(run: Run, data: Path) -> None:
     assert found[5]["paths"] == ["/a"]
 
 
-def test_only_what_was_asked_for(run: Run, data: Path) -> None:
+def test_dump_filters(run: Run, data: Path) -> None:
     write_log(data, range(1, 10), range(10, 20))
 
     def zxids(*arguments: str) -> list[int]:
@@ -75,7 +75,7 @@ def test_only_what_was_asked_for(run: Run, data: Path) -> None:
     assert zxids("--session", "1") == []
 
 
-def test_long_values_are_cut_unless_asked_for(run: Run, data: Path) -> None:
+def test_long_values_are_abbreviated_by_default(run: Run, data: Path) -> None:
     log = TxnLog.open(data, prealloc_bytes=PREALLOC_BYTES)
     log.append([payload(1, SetDataTxn("/a", b"y" * 500, 1))])
     log.close()
@@ -94,7 +94,7 @@ def test_ranges(text: str, found: tuple[int, int]) -> None:
 # --- verify
 
 
-def test_a_sound_log(run: Run, data: Path) -> None:
+def test_an_intact_log(run: Run, data: Path) -> None:
     write_log(data, range(1, 10), range(10, 20))
     before = {path: path.read_bytes() for path in log_files(data)}
     ran = run("log", "verify", data)
@@ -154,7 +154,7 @@ def test_a_torn_newest_file_is_only_a_warning(run: Run, data: Path) -> None:
     assert scan_log(path).end == TORN
 
 
-def test_records_cut_out_of_a_file_are_a_warning_unless_a_snapshot_holds_them(run: Run, data: Path) -> None:
+def test_missing_records_are_a_warning_unless_a_snapshot_covers_them(run: Run, data: Path) -> None:
     path = write_log(data, range(1, 10)) / "log.1"
     without_records(path, 4, 5)
     ran = run("log", "verify", data)
@@ -175,7 +175,7 @@ def test_a_large_preallocated_file_is_quick(data: Path) -> None:
     log.close()
 
 
-def test_a_record_behind_the_zeros_is_damage(data: Path) -> None:
+def test_a_record_after_the_zeros_is_damage(data: Path) -> None:
     path = write_log(data, range(1, 4)) / "log.1"
     whole = path.read_bytes()
     record = (len(whole) - 16) // 3
@@ -184,7 +184,7 @@ def test_a_record_behind_the_zeros_is_damage(data: Path) -> None:
     assert (report.end, report.last_zxid, report.resumes_zxid) == (DAMAGED, 2, 3)
 
 
-# --- any verb
+# --- all actions
 
 
 @pytest.mark.parametrize(
@@ -206,7 +206,9 @@ def test_bad_command_lines(run: Run, arguments: tuple[str, ...], code: int) -> N
     assert ran.err.startswith("error: ")
 
 
-def test_a_log_that_a_server_writes_and_trims_meanwhile_is_sound(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_that_a_server_writes_and_trims_concurrently_is_intact(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     log = TxnLog.open(data, prealloc_bytes=PREALLOC_BYTES)
     log.append([payload(zxid) for zxid in range(1, 10)])
     log.sync()
@@ -215,7 +217,7 @@ def test_a_log_that_a_server_writes_and_trims_meanwhile_is_sound(data: Path, mon
     def read_while_it_is_written(*arguments: Any) -> Iterator[tuple[int, bytes, int]]:
         yield from read(*arguments)
         log.append([payload(zxid) for zxid in range(log.last_zxid + 1, log.last_zxid + 5)])
-        log.roll()  # gives the zeros back: whoever reads them in a mapping dies of SIGBUS
+        log.roll()  # truncates the preallocated zeros; reading them through mmap would raise SIGBUS
 
     monkeypatch.setattr(log_scan, "records", read_while_it_is_written)
     (path,) = log_files(data)
@@ -234,7 +236,7 @@ def test_a_newest_file_whose_header_never_reached_the_disk(run: Run, data: Path,
         assert "log.4 is torn at offset 0" in ran.err
 
 
-def test_the_worst_of_several_files_is_the_exit_code_of_dump(run: Run, data: Path) -> None:
+def test_dump_exits_with_the_worst_result_of_all_files(run: Run, data: Path) -> None:
     version = write_log(data, range(1, 4), range(4, 8))
     damage(version / "log.1", 60)
     (version / "log.8").write_bytes(b"")
@@ -244,7 +246,7 @@ def test_the_worst_of_several_files_is_the_exit_code_of_dump(run: Run, data: Pat
 # --- truncate
 
 
-def test_truncating_forgets_what_is_behind_and_keeps_a_copy(run: Run, data: Path) -> None:
+def test_truncate_removes_later_txns_and_keeps_a_backup(run: Run, data: Path) -> None:
     version = write_log(data, range(1, 10), range(10, 20), range(20, 30))
     before = {path.name: path.read_bytes() for path in version.iterdir()}
     assert run("log", "truncate", "--after", "0xc", "--dry-run", data).code == 0
@@ -273,10 +275,10 @@ def test_truncating_at_every_zxid(run: Run, data: Path, after: int) -> None:
     log.close()
 
 
-# --- as the server's rejection advises
+# --- the truncate command that the server suggests
 
 
-def test_damage_can_be_cut_off_as_the_server_advises(run: Run, data: Path) -> None:
+def test_the_suggested_truncation_removes_damage(run: Run, data: Path) -> None:
     version = write_log(data, range(1, 10), range(10, 20))
     damage(version / "log.a", 16 + 13 + 30)
     with pytest.raises(LogDamagedError, match="coordination log truncate --after 0x9 "):
@@ -293,8 +295,8 @@ def test_damage_can_be_cut_off_as_the_server_advises(run: Run, data: Path) -> No
     log.close()
 
 
-def test_what_stands_twice_can_be_cut_off_as_the_server_advises(run: Run, data: Path) -> None:
-    """A good record behind the damage is older than the last one before it."""
+def test_the_suggested_truncation_removes_duplicate_records(run: Run, data: Path) -> None:
+    """A valid record after the damage has a lower zxid than the last one before it."""
     (path,) = write_log(data, range(1, 4)).iterdir()
     content = path.read_bytes()
     path.write_bytes(content + content[16:])
@@ -305,8 +307,8 @@ def test_what_stands_twice_can_be_cut_off_as_the_server_advises(run: Run, data: 
     assert path.read_bytes() == content
 
 
-def test_logs_and_snapshots_apart_are_cut_together(run: Run, tmp_path: Path) -> None:
-    """The logs begin late, as after a purge, so they need the snapshots in the other directory."""
+def test_truncate_with_a_separate_log_directory(run: Run, tmp_path: Path) -> None:
+    """The early logs have been purged, so recovery needs the snapshots in the other directory."""
     data, logs = tmp_path / "data", tmp_path / "logs"
     version = write_log(logs, range(5, 10), range(10, 20))
     (data / "version-2").mkdir(parents=True)
@@ -331,7 +333,7 @@ def test_logs_and_snapshots_apart_are_cut_together(run: Run, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("more", [(), ("--json",)])
-def test_nothing_is_changed_without_being_asked(run: Run, data: Path, more: tuple[str, ...]) -> None:
+def test_truncate_changes_nothing_without_confirmation(run: Run, data: Path, more: tuple[str, ...]) -> None:
     version = write_log(data, range(1, 10))
     before = (version / "log.1").read_bytes()
     ran = run("log", "truncate", "--after", "5", *more, data)
@@ -343,16 +345,16 @@ def test_nothing_is_changed_without_being_asked(run: Run, data: Path, more: tupl
 
 
 @pytest.mark.parametrize("after", ["-1", "0x8000000000000000"])
-def test_what_is_no_zxid_cuts_nothing(run: Run, data: Path, after: str) -> None:
+def test_an_invalid_zxid_truncates_nothing(run: Run, data: Path, after: str) -> None:
     version = write_log(data, range(1, 10))
     assert run("log", "truncate", "-y", f"--after={after}", data).code == 2
     assert (version / "log.1").exists()
 
 
-# --- snapshots that know of more
+# --- snapshots that contain later txns
 
 
-def test_truncating_takes_newer_snapshots_along(run: Run, data: Path) -> None:
+def test_truncate_removes_newer_snapshots(run: Run, data: Path) -> None:
     write_log(data, range(1, 10))
     write_snapshot(data, 3)
     write_snapshot(data, 8)
@@ -365,7 +367,7 @@ def test_truncating_takes_newer_snapshots_along(run: Run, data: Path) -> None:
     store.close()
 
 
-def test_truncating_takes_a_fuzzy_snapshot_along(run: Run, data: Path) -> None:
+def test_truncate_removes_a_fuzzy_snapshot(run: Run, data: Path) -> None:
     version = write_log(data, range(1, 10))
     later = (1, 7, 5, 5, 1, 0, 0, 0, 1)
     nodes = [("/", b"", -1, (1, 1, 5, 5, 0, 0, 0, 0, 1)), ("/a", b"later", -1, later)]
@@ -378,7 +380,7 @@ def test_truncating_takes_a_fuzzy_snapshot_along(run: Run, data: Path) -> None:
 # --- rejections
 
 
-def test_truncating_what_could_not_start_again_is_rejected(run: Run, data: Path) -> None:
+def test_truncate_refuses_if_no_server_could_start_afterwards(run: Run, data: Path) -> None:
     write_log(data, range(5, 10))
     write_snapshot(data, 8)
     ran = run("log", "truncate", "--after", "6", "-y", data)
@@ -387,7 +389,7 @@ def test_truncating_what_could_not_start_again_is_rejected(run: Run, data: Path)
     assert (data / "version-2" / "snapshot.8").exists()
 
 
-def test_truncating_what_a_server_uses_is_rejected(run: Run, data: Path) -> None:
+def test_truncate_refuses_a_directory_in_use(run: Run, data: Path) -> None:
     write_log(data, range(1, 10))
     lock = DirectoryLock(data)
     for named in (data, data / "version-2"):

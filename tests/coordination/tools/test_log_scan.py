@@ -1,4 +1,4 @@
-"""`log` and `snapshot` show and check the digests of the tree."""
+"""Tests that `coordination log` and `snapshot` show and verify the digests of the data tree."""
 
 import json
 from pathlib import Path
@@ -19,7 +19,7 @@ TXNS = 6
 
 @pytest.fixture
 def data(tmp_path: Path) -> Path:
-    """Two snapshots, of the empty tree and of the last txn, and the log between them."""
+    """Write a snapshot of the empty tree, a log, and a snapshot after its last txn."""
     (tmp_path / "version-2").mkdir()
     pipeline = Pipeline(Settings(digest_enabled=True), 0)
     assert pipeline.digest is not None
@@ -46,7 +46,7 @@ def snapshot(directory: Path, pipeline: Pipeline) -> Path:
     ).write_all()
 
 
-def test_they_are_shown(run: Run, data: Path) -> None:
+def test_digests_are_shown(run: Run, data: Path) -> None:
     lines = run("log", "dump", data).out.splitlines()
     assert all(" digest 2," in line for line in lines[:TXNS])
     shown = [json.loads(line) for line in run("log", "dump", "--json", data).out.splitlines()]
@@ -57,7 +57,7 @@ def test_they_are_shown(run: Run, data: Path) -> None:
     assert f"digest {last} at 0x{TXNS}" in run("snapshot", "verify", data).out
 
 
-def test_right_ones_are_sound(run: Run, data: Path) -> None:
+def test_correct_digests_verify(run: Run, data: Path) -> None:
     ran = run("log", "verify", data)
     assert (ran.code, ran.err) == (0, "")
     assert f"{TXNS} digests compared, from snapshot.0 on" in ran.out
@@ -66,7 +66,7 @@ def test_right_ones_are_sound(run: Run, data: Path) -> None:
     assert run("snapshot", "verify", data).code == 0
 
 
-def test_a_wrong_one_in_the_log_is_found(run: Run, data: Path) -> None:
+def test_a_wrong_digest_in_the_log_is_found(run: Run, data: Path) -> None:
     log = TxnLog.open(data, prealloc_bytes=0)
     payloads = [payload for _, payload in log.read()]
     log.truncate(0)
@@ -79,7 +79,7 @@ def test_a_wrong_one_in_the_log_is_found(run: Run, data: Path) -> None:
     assert json.loads(run("log", "verify", "--json", data).out)["digests"][0]["first_zxid"] == "0x4"
 
 
-def test_a_wrong_one_in_a_snapshot_is_found(run: Run, data: Path) -> None:
+def test_a_wrong_digest_in_a_snapshot_is_found(run: Run, data: Path) -> None:
     tree = Pipeline(Settings(), 0).tree
     path = SnapshotWriter(data / "version-2", 5, {}, tree.acl_table(), tree.dump(), lambda: (5, 1, 2)).write_all()
     ran = run("snapshot", "verify", path)
@@ -87,14 +87,14 @@ def test_a_wrong_one_in_a_snapshot_is_found(run: Run, data: Path) -> None:
     assert "its digest is 1, but its znodes add up to" in ran.out
 
 
-def test_logs_without_a_snapshot_are_not_judged(run: Run, data: Path) -> None:
+def test_digests_are_not_checked_without_a_snapshot(run: Run, data: Path) -> None:
     for path in (data / "version-2").glob("snapshot.*"):
         path.unlink()
     ran = run("log", "verify", data)
     assert (ran.code, "compared" in ran.out) == (0, False)
 
 
-def test_a_newest_file_without_its_header_is_in_nobodys_way(run: Run, data: Path) -> None:
+def test_a_newest_log_without_a_header_does_not_break_the_check(run: Run, data: Path) -> None:
     (data / "version-2" / f"log.{TXNS + 1:x}").write_bytes(b"")
     ran = run("log", "verify", data)
     assert ran.code == 0, ran

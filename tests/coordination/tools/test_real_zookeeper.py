@@ -1,4 +1,4 @@
-"""Our shell compared with zkCli.sh, and our tools on ZooKeeper's files. Needs Java and Maven (`make peers`)."""
+"""Compares the shell with zkCli.sh, and runs the tools on ZooKeeper's files. Needs Java and Maven (`make peers`)."""
 
 import json
 import re
@@ -39,28 +39,28 @@ def java(main: str, *arguments: str, stdin: str = "") -> subprocess.CompletedPro
 
 
 def zookeepers(text: str) -> str:
-    """Return the output of zkCli.sh without its banner, its log, and the Java classes of errors."""
+    """Return the output of zkCli.sh without its banner, log lines and Java exception class names."""
     text = re.sub(r"(?m)^(Connecting to .*|Welcome to ZooKeeper!|JLine support is disabled)\n", "", text)
     text = re.sub(r"(?m)^\d\d:\d\d:\d\d\.\d+ .*\n", "", text)
     return masked(re.sub(r"org\.apache\.commons\.cli\.\w+: ", "", text))
 
 
 def parted(text: str) -> tuple[list[str], str]:
-    """Separate the events, in their order, from the rest."""
+    """Split shell output into the watch events and the remaining lines."""
     event = r"(?m)^\nWATCHER::\n\n(.*)\n"
     return re.findall(event, text), re.sub(event, "", text)
 
 
-def test_the_same_conversation(zoo: apache.Ensemble, run: Run) -> None:
+def test_both_shells_give_the_same_output(zoo: apache.Ensemble, run: Run) -> None:
     theirs = java(
         "org.apache.zookeeper.ZooKeeperMain", "-server", zoo.connect, "-waitforconnection", stdin=LINES.read_text()
     )
-    # Their shell prints events from a thread of its own: where they stand between the other lines is chance.
+    # zkCli prints events from a separate thread, so their position among the other lines varies.
     assert parted(zookeepers(theirs.stdout)) == parted(LINES.with_name("zkcli_stdout.txt").read_text())
     assert zookeepers(theirs.stderr) == LINES.with_name("zkcli_stderr.txt").read_text()
 
 
-def test_our_shell_on_their_server(zoo: apache.Ensemble, run: Run) -> None:
+def test_our_shell_against_apache_zookeeper(zoo: apache.Ensemble, run: Run) -> None:
     ran = run("cli", "-c", zoo.connect, stdin=LINES.read_text())
     assert masked(ran.out) == LINES.with_name("zkcli_stdout.txt").read_text()
     assert masked(ran.words) == LINES.with_name("zkcli_stderr.txt").read_text()
@@ -72,7 +72,7 @@ def data_of(zoo: apache.Ensemble) -> Path:
     return member.data_dir
 
 
-def test_our_tools_on_their_files(zoo: apache.Ensemble, run: Run, tmp_path: Path) -> None:
+def test_our_tools_on_apache_data_files(zoo: apache.Ensemble, run: Run, tmp_path: Path) -> None:
     run("cli", "-c", zoo.connect, stdin=LINES.read_text())
     zoo.kill()
     data = tmp_path / "data"
@@ -83,16 +83,16 @@ def test_our_tools_on_their_files(zoo: apache.Ensemble, run: Run, tmp_path: Path
     theirs = java("org.apache.zookeeper.server.persistence.TxnLogToolkit", str(log)).stdout
     listed = re.findall(r"(?m) session (0x[0-9a-f]+) cxid (0x[0-9a-f]+) zxid (0x[0-9a-f]+) (\w+)", theirs)
     assert [(each["session"], f"0x{each['cxid']:x}", each["zxid"], each["type"]) for each in ours] == listed
-    # What we cut, they start on: the tree is that of the log's beginning.
+    # Apache ZooKeeper must start from the truncated files, with the tree as of the truncation point.
     after = int(ours[9]["zxid"], 16)
     assert run("log", "truncate", "--after", after, "-y", data).code == 0
     done = java("org.apache.zookeeper.server.persistence.TxnLogToolkit", str(log_scan.log_files(data)[0]))
     assert "EOF reached after 10 txns." in done.stdout
 
 
-def test_snapshots_shown_as_they_show_them(zoo: apache.Ensemble, run: Run, tmp_path: Path) -> None:
+def test_snapshot_dump_matches_snapshot_formatter(zoo: apache.Ensemble, run: Run, tmp_path: Path) -> None:
     run("cli", "-c", zoo.connect, stdin=LINES.read_text())
-    zoo.restart()  # a start ends with a snapshot
+    zoo.restart()  # ZooKeeper writes a snapshot at startup
     zoo.kill()
     snapshots = log_scan.snapshots_in(data_of(zoo))
     assert run("snapshot", "verify", data_of(zoo)).code == 0

@@ -1,4 +1,4 @@
-"""Recipes from the shell: what scripts build on, with real processes where a signal or another program matters."""
+"""Tests for the recipe commands, using real processes where signals or child commands matter."""
 
 import json
 import os
@@ -43,7 +43,7 @@ def test_a_command_runs_while_the_lock_is_held(run: Run, zk: ForkedServer, top: 
     assert run("lock", "-c", zk.connect, path, "--", *inner).code == 1
 
 
-def test_who_leads_and_who_is_there(run: Run, zk: ForkedServer, top: str) -> None:
+def test_elect_and_party(run: Run, zk: ForkedServer, top: str) -> None:
     def asks(command: str) -> list[str]:
         return [sys.executable, "-m", "coordination", command, "-c", zk.connect, f"{top}/{command}"]
 
@@ -77,7 +77,7 @@ def test_no_server(run: Run, command: str) -> None:
 
 
 @pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
-def test_no_part_of_a_command_outlives_its_lock(
+def test_a_commands_children_do_not_outlive_its_lock(
     run: Run, zk: ForkedServer, top: str, tmp_path: Path, sent: signal.Signals
 ) -> None:
     """The script's child holds the pipe open for as long as it lives."""
@@ -92,7 +92,7 @@ def test_no_part_of_a_command_outlives_its_lock(
 
 
 def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: ForkedServer, top: str) -> None:
-    """The service echoes a line that it gets after the command has ended."""
+    """The background service echoes a line that is sent after the command has exited."""
     command = [sys.executable, "-m", "coordination", "lock", "-c", zk.connect, top, "--"]
     script = "exec 3<&0; head -n 1 <&3 &"
     with subprocess.Popen([*command, "sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -100,7 +100,7 @@ def test_a_service_that_a_script_starts_outlives_a_normal_exit(zk: ForkedServer,
         assert process.communicate(b"alive\n")[0] == b"alive\n"
 
 
-def test_mistakes_have_messages(run: Run, zk: ForkedServer, top: str) -> None:
+def test_invalid_input_gives_error_messages(run: Run, zk: ForkedServer, top: str) -> None:
     discovery = ("discovery", "-c", zk.connect)
     assert run("cli", "-c", zk.connect, "create", f"{top}/n", "abc").code == 0
     assert "not a whole number" in run("counter", "-c", zk.connect, f"{top}/n").err

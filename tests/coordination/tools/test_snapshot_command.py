@@ -1,4 +1,4 @@
-"""`coordination snapshot`: dump, verify, diff and convert."""
+"""Tests for `coordination snapshot dump`, `verify`, `diff` and `convert`."""
 
 import errno
 import json
@@ -16,7 +16,7 @@ from coordination.tools import snapshot_command
 from .conftest import Run, damage, write_log, write_snapshot
 
 
-def test_a_snapshot_shown(run: Run, data: Path) -> None:
+def test_dump(run: Run, data: Path) -> None:
     write_snapshot(data, 7)
     out = run("snapshot", "dump", data).out
     assert "/a\n  cZxid = 0x1\n" in out
@@ -39,14 +39,14 @@ def test_verifying_snapshots(run: Run, data: Path) -> None:
     assert json.loads(run("snapshot", "verify", "--json", data).out)["sound"] is False
 
 
-def test_an_orphan_is_found_though_the_seal_holds(run: Run, data: Path) -> None:
+def test_an_orphan_znode_is_found_despite_a_valid_checksum(run: Run, data: Path) -> None:
     write_snapshot(data, 7, ("/b/c",))
     ran = run("snapshot", "verify", data)
     assert ran.code == 6
     assert "/b/c has no parent" in ran.out
 
 
-def test_an_acl_that_only_the_log_holds_is_no_damage(run: Run, data: Path) -> None:
+def test_an_acl_that_exists_only_in_the_log_is_not_damage(run: Run, data: Path) -> None:
     """ZooKeeper writes the ACL table before the znodes, and a znode may get a new ACL in between."""
     head, closed = encode_head({}, {1: ((1, "world", "anyone"),)})
     stat = (1, 1, 5, 5, 0, 0, 0, 0, 1)
@@ -59,7 +59,7 @@ def test_an_acl_that_only_the_log_holds_is_no_damage(run: Run, data: Path) -> No
     assert "a server starts from snapshot 0x7" in run("doctor", data).out
 
 
-def test_two_snapshots_compared(run: Run, data: Path) -> None:
+def test_diff(run: Run, data: Path) -> None:
     old = write_snapshot(data, 7, ("/gone",))
     version = data / "version-2"
     stat = (1, 9, 5, 6, 1, 0, 0, 0, 1)
@@ -78,14 +78,14 @@ def test_two_snapshots_compared(run: Run, data: Path) -> None:
     assert run("snapshot", "diff", old, old).code == 0
 
 
-def test_packing_and_unpacking(run: Run, data: Path, tmp_path: Path) -> None:
+def test_convert_compresses_and_decompresses(run: Run, data: Path, tmp_path: Path) -> None:
     plain = write_snapshot(data, 7)
     packed, again = tmp_path / "snapshot.7.gz", tmp_path / "snapshot.7"
     assert run("snapshot", "convert", plain, packed).code == 0
     assert run("snapshot", "verify", packed).code == 0
     assert run("snapshot", "convert", packed, again).code == 0
     assert again.read_bytes() == plain.read_bytes()
-    assert run("snapshot", "convert", packed, again).code == 6  # not written over
+    assert run("snapshot", "convert", packed, again).code == 6  # refuses to overwrite
     ran = run("snapshot", "convert", plain, tmp_path / "snapshot.8")
     assert ran.code == 2
     assert "snapshot.7" in ran.err

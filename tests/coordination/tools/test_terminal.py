@@ -1,4 +1,4 @@
-"""The shell on a pseudo terminal: prompt, Tab, history, and the progress of long commands."""
+"""Tests for the shell on a pseudo-terminal: prompt, completion, history and progress output."""
 
 import io
 import os
@@ -61,7 +61,7 @@ class Terminal:
         self.seen = ""
 
     def expect(self, pattern: str, wait_s: float = WAIT_S) -> str:
-        """Return everything up to the first match, and the match."""
+        """Read output until the pattern matches, and return it up to and including the match."""
         while (match := re.search(pattern, self.seen)) is None:
             ready, _, _ = select.select([self.fd], [], [], wait_s)
             assert ready, f"{pattern!r} did not come, but {self.seen!r}"
@@ -73,10 +73,9 @@ class Terminal:
         os.write(self.fd, text.encode())
 
     def interrupt(self, process: subprocess.Popen[bytes]) -> None:
-        """Send SIGINT until the shell answers with `^C`.
+        """Send SIGINT until the shell responds with `^C`.
 
-        CPython's readline misses a signal that arrives between its last check and its `select`. A person presses Ctrl-C
-        again then, and so does this.
+        CPython's readline misses a signal that arrives between its last check and its `select`, so one may not suffice.
         """
         while True:
             process.send_signal(signal.SIGINT)
@@ -111,7 +110,7 @@ def test_at_a_terminal(zk: ForkedServer, client: Client, top: str, tmp_path: Pat
         terminal.expect(r"\(CONNECTED\) 1\] ")
         terminal.type(f"addWatch {top}\n")
         terminal.expect(r" 2\] ")
-        # An event from elsewhere is shown at once, and the prompt and what was typed so far are drawn again behind it.
+        # A watch event is shown immediately, and the prompt and the partly typed line are redrawn after it.
         terminal.type("get ")
         terminal.expect("get ")
         client.set(top, b"new")
@@ -130,9 +129,7 @@ def test_at_a_terminal(zk: ForkedServer, client: Client, top: str, tmp_path: Pat
     assert (tmp_path / "brokerdemo" / "coordination_cli_history").stat().st_mode & 0o077 == 0
 
 
-def test_control_characters_in_a_value_do_not_drive_the_terminal(
-    zk: ForkedServer, client: Client, top: str, tmp_path: Path
-) -> None:
+def test_control_characters_in_a_value_are_escaped(zk: ForkedServer, client: Client, top: str, tmp_path: Path) -> None:
     client.set(top, b"\x1b[2Jgone")
     with shell(zk.connect, tmp_path) as (terminal, _):
         terminal.expect(r" 0\] ")
@@ -141,7 +138,7 @@ def test_control_characters_in_a_value_do_not_drive_the_terminal(
         terminal.type("\x04")
 
 
-def test_ctrl_c_ends_a_watch_and_nothing_else(zk: ForkedServer, client: Client, top: str) -> None:
+def test_ctrl_c_stops_a_watch_but_not_the_shell(zk: ForkedServer, client: Client, top: str) -> None:
     command = [sys.executable, "-m", "coordination", "cli", "-c", zk.connect, "--json", "watch", "-R", top]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
@@ -152,7 +149,7 @@ def test_ctrl_c_ends_a_watch_and_nothing_else(zk: ForkedServer, client: Client, 
         assert process.wait(WAIT_S) == 130
 
 
-def test_watch_ends_after_as_many_events_as_asked_for(zk: ForkedServer, client: Client, top: str) -> None:
+def test_watch_stops_after_the_given_number_of_events(zk: ForkedServer, client: Client, top: str) -> None:
     command = [sys.executable, "-m", "coordination", "cli", "-c", zk.connect, "watch", "-n", "2", top]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         process.stderr.readline()
@@ -169,7 +166,7 @@ class TerminalText(io.StringIO):
 
 
 class Clock:
-    """Replaces the module `time`, and stands still until the test moves it."""
+    """A fake `time` module whose clock advances only when the test moves it."""
 
     def __init__(self) -> None:
         self.now_s = 100.0
@@ -191,12 +188,12 @@ def work(out: Output, clock: Clock, steps: int) -> None:
         clock.now_s += 0.15
 
 
-def test_long_work_shows_how_far_it_is(monkeypatch: pytest.MonkeyPatch, clock: Clock) -> None:
+def test_long_operations_show_progress(monkeypatch: pytest.MonkeyPatch, clock: Clock) -> None:
     stderr = TerminalText()
     monkeypatch.setattr(sys, "stderr", stderr)
     out = Output()
     work(out, clock, 5)
-    # At 0 ms it begins, at 150 it is too early, then each time 200 ms have passed.
+    # The operation starts at 0 ms. Nothing is shown at 150 ms, and then an update appears every 200 ms.
     assert stderr.getvalue() == "\r\x1b[Kdeleted 3,000 of 10,000\r\x1b[Kdeleted 5,000 of 10,000"
     out.note("Failed")
     assert stderr.getvalue().endswith("of 10,000\r\x1b[KFailed\n")
@@ -204,14 +201,14 @@ def test_long_work_shows_how_far_it_is(monkeypatch: pytest.MonkeyPatch, clock: C
     assert stderr.getvalue().endswith("Failed\n")
 
 
-def test_no_terminal_sees_no_progress(capsys: pytest.CaptureFixture[str], clock: Clock) -> None:
+def test_progress_is_hidden_without_a_terminal(capsys: pytest.CaptureFixture[str], clock: Clock) -> None:
     out = Output()
     work(out, clock, 5)
     out.finish()
     assert capsys.readouterr() == ("", "")
 
 
-def test_short_work_shows_none(monkeypatch: pytest.MonkeyPatch, clock: Clock) -> None:
+def test_short_operations_show_no_progress(monkeypatch: pytest.MonkeyPatch, clock: Clock) -> None:
     stderr = TerminalText()
     monkeypatch.setattr(sys, "stderr", stderr)
     out = Output()

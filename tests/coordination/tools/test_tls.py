@@ -1,4 +1,4 @@
-"""The shell over TLS."""
+"""Tests for the shell and `4lw` over TLS."""
 
 import ssl
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ def authority() -> trustme.CA:
 
 @pytest.fixture
 def secure(authority: trustme.CA, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[str]:
-    """A server with TLS. The parameter says whether clients need a certificate."""
+    """The address of a TLS server. The fixture's optional parameter sets `ssl.clientAuth`."""
     with secure_server(tmp_path, authority, getattr(request, "param", "none")) as server:
         yield server.connect
 
@@ -34,7 +34,7 @@ def trusted(tmp_path: Path) -> Path:
 def test_a_session_over_tls(secure: str, trusted: Path) -> None:
     context = ssl.create_default_context(cafile=str(trusted))
     with Client(parse(secure), tls=context).start() as client:
-        # Longer than a TLS record and than what a socket takes at once, both ways.
+        # The value is larger than a TLS record and than the socket buffer.
         value = bytes(range(256)) * 3000
         client.create("/a", value)
         assert client.get("/a")[0] == value
@@ -56,14 +56,14 @@ def test_a_server_that_is_not_trusted(run: Run, secure: str, tmp_path: Path) -> 
     assert "TLS: CERTIFICATE_VERIFY_FAILED" in ran.err
 
 
-def test_files_that_are_not_there(run: Run) -> None:
+def test_a_missing_ca_file(run: Run) -> None:
     ran = run("cli", "-c", "127.0.0.1:1", "--tls-ca", "/nowhere.pem", "ls", "/")
     assert ran.code == 2
     assert "No such file" in ran.err
 
 
 @pytest.mark.parametrize("secure", ["need"], indirect=True)
-def test_a_server_that_wants_a_certificate(
+def test_a_server_that_requires_a_client_certificate(
     run: Run, secure: str, trusted: Path, authority: trustme.CA, tmp_path: Path
 ) -> None:
     own = tmp_path / "own.pem"

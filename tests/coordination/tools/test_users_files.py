@@ -1,4 +1,4 @@
-"""The tools read scripts, passwords and lists of members in the forms that editors save them."""
+"""Tests that the tools read scripts, passwords and member lists in the encodings that editors produce."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Options are parsed like zkCli's, with the results of zkCli.sh as the expected ones."""
+"""Tests for the shell's option parser. The expected results were taken from zkCli.sh."""
 
 import pytest
 
@@ -45,12 +45,12 @@ BAD = [
 
 
 @pytest.mark.parametrize(("options", "line", "arguments", "found"), GOOD)
-def test_good_ones(options: Options, line: str, arguments: list[str], found: dict[str, str]) -> None:
+def test_valid_options(options: Options, line: str, arguments: list[str], found: dict[str, str]) -> None:
     assert options.parse(line.split()) == Parsed(arguments, found)
 
 
 @pytest.mark.parametrize(("options", "line", "message"), BAD)
-def test_bad_ones(options: Options, line: str, message: str) -> None:
+def test_invalid_options(options: Options, line: str, message: str) -> None:
     with pytest.raises(OptionError) as raised:
         options.parse(line.split())
     assert str(raised.value) == message

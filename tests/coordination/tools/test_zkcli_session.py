@@ -1,6 +1,6 @@
-"""The shell's session: chroots, reconnects, and servers that do not speak the protocol.
+"""Tests for the shell's session: chroots, reconnects, and servers that do not speak the protocol.
 
-Its operations and watches are tested by a long conversation with the shell (test_cli).
+Its operations and watches are covered by the long script in test_cli.
 """
 
 import socket
@@ -28,7 +28,7 @@ WAIT_S = 20.0
 
 
 class Heard:
-    """Collects events, and can wait for one."""
+    """Collects a session's events, and lets a test wait for one."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []
@@ -49,7 +49,7 @@ class Heard:
         return [(each.type, each.path) for each in self.events if each.type != -1]
 
 
-def test_a_rejected_identity_ends_the_client(zk: ForkedServer) -> None:
+def test_failed_auth_makes_the_client_unusable(zk: ForkedServer) -> None:
     heard = Heard()
     client = Client(parse(zk.connect), on_event=heard).start()
     with pytest.raises(errors.AuthFailedError):
@@ -60,7 +60,7 @@ def test_a_rejected_identity_ends_the_client(zk: ForkedServer) -> None:
     client.close()
 
 
-def test_a_chroot_is_seen_nowhere(zk: ForkedServer, top: str) -> None:
+def test_the_chroot_is_hidden_from_results_and_events(zk: ForkedServer, top: str) -> None:
     heard = Heard()
     with Client(parse(f"{zk.connect}{top}"), on_event=heard).start() as client:
         client.add_watch("/", recursive=True)
@@ -109,12 +109,12 @@ def test_a_restart_keeps_session_identities_and_watches(tmp_path: Path) -> None:
         assert client.ephemerals() == ["/e"]
         client.set("/a", b"x")
         changed = [path for kind, path in heard.of_watches if kind == opcodes.EVENT_DATA_CHANGED]
-        # One event per watch or one for both: ZooKeeper sends one. What counts is that it came before the reply.
+        # ZooKeeper sends one event for both watches. What matters is that it arrived before the reply.
         assert changed[:1] == ["/a"]
         client.close()
 
 
-def test_a_session_that_is_gone_is_expired(zk: ForkedServer) -> None:
+def test_an_unknown_session_is_reported_as_expired(zk: ForkedServer) -> None:
     heard = Heard()
     session = Session(parse(zk.connect), on_event=heard)
     session.session_id = 0x1234
@@ -123,14 +123,14 @@ def test_a_session_that_is_gone_is_expired(zk: ForkedServer) -> None:
     assert [event.state for event in heard.events] == ["Expired"]
 
 
-def test_another_server_of_the_list_is_taken(zk: ForkedServer) -> None:
+def test_an_unreachable_server_in_the_list_is_skipped(zk: ForkedServer) -> None:
     with Client(parse(f"127.0.0.1:1,{zk.connect},127.0.0.1:1")).start(WAIT_S) as client:
         assert client.state is State.CONNECTED
 
 
 @contextmanager
 def listener(behave: Callable[[socket.socket], None]) -> Iterator[str]:
-    """A server that calls `behave` with each connection."""
+    """Run a fake server that calls `behave` for each connection."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
 
         def run() -> None:
@@ -161,7 +161,7 @@ STRANGERS = [
 
 
 @pytest.mark.parametrize(("answer", "reason"), STRANGERS)
-def test_a_stranger_is_told_apart(answer: bytes, reason: str) -> None:
+def test_a_non_zookeeper_server_is_diagnosed(answer: bytes, reason: str) -> None:
     def behave(accepted: socket.socket) -> None:
         accepted.recv(4096)
         if answer:
@@ -172,13 +172,13 @@ def test_a_stranger_is_told_apart(answer: bytes, reason: str) -> None:
         Client(parse(where)).start(0.5)
 
 
-def test_nobody_there() -> None:
+def test_an_unreachable_server() -> None:
     with pytest.raises(ConnectionLossError, match="connection refused"):
         Client(parse("127.0.0.1:1")).start(0.3)
 
 
 def speak(answer_pings: bool, pings: list[int], enough: threading.Event) -> Callable[[socket.socket], None]:
-    """A server that grants every session 300 ms, and answers either pings or nothing."""
+    """Run a fake server that grants a 300 ms session timeout, and then answers either only pings or nothing."""
 
     def behave(accepted: socket.socket) -> None:
         frames = FrameBuffer()
@@ -207,12 +207,12 @@ def test_pings_keep_an_idle_session() -> None:
         client.close(timeout_s=0)
 
 
-def test_the_first_request_may_wait_for_the_server_as_long_as_later_ones(zk: ForkedServer) -> None:
+def test_the_first_request_has_the_same_send_timeout_as_later_ones(zk: ForkedServer) -> None:
     with Session(parse(zk.connect), session_timeout_ms=30_000).start() as session:
         assert session._socket.gettimeout() == 20
 
 
-def test_a_server_that_falls_silent_is_left() -> None:
+def test_the_client_disconnects_from_a_silent_server() -> None:
     heard = Heard()
     with listener(speak(False, [], threading.Event())) as where:
         client = Client(parse(where), on_event=heard).start()
@@ -222,7 +222,7 @@ def test_a_server_that_falls_silent_is_left() -> None:
         client.close(timeout_s=0)
 
 
-def test_a_reply_to_no_request_ends_the_connection() -> None:
+def test_an_unsolicited_reply_closes_the_connection() -> None:
     def behave(accepted: socket.socket) -> None:
         accepted.recv(4096)
         accepted.sendall(frame(ConnectResponse(0, 30_000, 7, bytes(16)).encode()))
@@ -239,7 +239,7 @@ def test_a_reply_to_no_request_ends_the_connection() -> None:
         client.close(timeout_s=0)
 
 
-def test_watches_are_set_again_in_one_request() -> None:
+def test_watches_are_restored_in_one_request() -> None:
     watches = WatchesToSetAgain()
     watches.add("data", "/d")
     (request,) = watches.requests(7)
@@ -247,7 +247,7 @@ def test_watches_are_set_again_in_one_request() -> None:
     for kind in ("exist", "child", "persistent", "persistent_recursive"):
         watches.add(kind, f"/{kind}")
     (request,) = watches.requests(7)
-    assert request.opcode == opcodes.SET_WATCHES2  # servers before 3.6 know only the other one
+    assert request.opcode == opcodes.SET_WATCHES2  # servers before 3.6 support only setWatches
     assert (request.data, request.persistent_recursive) == (["/d"], ["/persistent_recursive"])
     assert (request.exist, request.child, request.persistent) == (["/exist"], ["/child"], ["/persistent"])
 

@@ -1,4 +1,4 @@
-"""The texts of the shell, compared with those of Apache ZooKeeper 3.9."""
+"""Compares the shell's output formats with those of Apache ZooKeeper 3.9."""
 
 import pytest
 
@@ -29,12 +29,12 @@ PATHS = {
 
 
 @pytest.mark.parametrize(("path", "fault"), PATHS.items())
-def test_path_faults(path: str, fault: str) -> None:
+def test_invalid_path_messages(path: str, fault: str) -> None:
     assert why_invalid(path) == fault
 
 
 @pytest.mark.parametrize("kind", errors.BY_CODE.values())
-def test_every_error_has_words_and_a_code_for_scripts(kind: type[errors.KeeperError]) -> None:
+def test_every_error_has_a_message_and_an_exit_code(kind: type[errors.KeeperError]) -> None:
     error = kind("/a")
     assert "Unknown error" not in zkcli_texts.keeper_error(error) or kind.code in (-12, -122)
     assert zkcli_texts.exit_code(error) in (Exit.NO_NODE, Exit.REJECTED, Exit.NO_ANSWER)
@@ -48,7 +48,7 @@ def test_advice_names_the_next_command() -> None:
     assert "deleteall /a" in zkcli_texts.advice(errors.NotEmptyError("/a"), "delete")
 
 
-def test_acls_both_ways() -> None:
+def test_acls_are_parsed_and_formatted() -> None:
     acl, complaints = zkcli_texts.parse_acl("world:anyone:cdrwa,digest:u:h=:r,ip:10.0.0.0/8:w")
     assert acl == (Acl(31, "world", "anyone"), Acl(1, "digest", "u:h="), Acl(2, "ip", "10.0.0.0/8"))
     assert complaints == []
@@ -64,7 +64,7 @@ def test_a_stat(monkeypatch: pytest.MonkeyPatch) -> None:
     assert zkcli_texts.stat_json(stat)["mZxid"] == "0x3"
 
 
-def test_a_date_that_no_clock_shows_is_still_printed() -> None:
+def test_an_out_of_range_date_is_still_printed() -> None:
     assert zkcli_texts.java_date(1 << 90) == f"{1 << 90} ms since 1970"
 
 
@@ -93,11 +93,11 @@ LINES = {
 
 
 @pytest.mark.parametrize(("line", "found"), LINES.items())
-def test_lines_are_split_as_zookeepers_shell_splits_them(line: str, found: list[str]) -> None:
+def test_lines_are_split_like_zkcli(line: str, found: list[str]) -> None:
     assert split_line(line) == found
 
 
-def test_what_a_client_needs_of_a_configuration() -> None:
+def test_client_config_string() -> None:
     text = "server.1=a:2888:3888:participant;10.0.0.1:2181\nserver.2=b:2888:3888;2182\nversion=100000003"
     assert client_config(text) == "100000003 10.0.0.1:2181,0.0.0.0:2182"
     assert client_config("server.1=a:1:2:participant\nserver.2=b:1:2:observer\nversion=1") == "1 ,"

@@ -1,4 +1,4 @@
-"""The client's side of a connection, with the server's side and with malformed messages."""
+"""Tests for `ClientConnection`, against `ServerConnection` and with malformed replies."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def test_a_server_reads_what_a_client_writes() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
-def test_events_do_not_depend_on_how_the_bytes_are_cut(size: int) -> None:
+def test_events_do_not_depend_on_how_the_bytes_are_split(size: int) -> None:
     client = ClientConnection()
     client.connect(HELLO)
     exists, sync = Exists(0, "/a", True), Sync(0, "/a")
@@ -79,12 +79,12 @@ def test_a_reply_that_breaks_the_protocol_is_rejected(data: bytes, reason: str) 
         client.receive_data(data)
 
 
-def test_another_protocol_is_recognised_by_the_first_answer() -> None:
+def test_another_protocol_is_recognised_from_the_first_reply() -> None:
     with pytest.raises(RemoteProtocolError, match="b'HTTP', which is not ZooKeeper's protocol"):
         ClientConnection().receive_data(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
 
-def test_a_reply_may_be_longer_than_the_first_answer() -> None:
+def test_replies_may_exceed_the_connect_response_limit() -> None:
     client = ClientConnection()
     client.connect(HELLO)
     client.request(Sync(0, "/"))

@@ -1,4 +1,4 @@
-"""Replies and watch events: the bytes that Apache ZooKeeper has sent, and a client's decoders of their bodies."""
+"""Tests for the reply encoders, compared with bytes captured from Apache ZooKeeper, and for the reply decoders."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -53,13 +53,13 @@ def test_multi_parts() -> None:
     assert (replies.multi_error(-103) + replies.MULTI_END).hex() == "ffffffff00ffffff99ffffff99ffffffff01ffffffff"
 
 
-def test_connect_response_of_a_session_that_is_gone() -> None:
+def test_connect_response_for_an_expired_session() -> None:
     raw = ConnectResponse(0, 0, 0, bytes(16), False).encode()
     assert raw.hex() == "00000000000000000000000000000000000000100000000000000000000000000000000000"
     assert decode_connect_response(raw, 0, len(raw)) == ConnectResponse(0, 0, 0, bytes(16), False)
 
 
-def test_a_cut_header_is_rejected() -> None:
+def test_a_truncated_header_is_rejected() -> None:
     with pytest.raises(RemoteProtocolError):
         decode_header(bytes(15), 0, 15)
 
@@ -102,7 +102,7 @@ DECODERS = sorted({each[0] for each in BODIES}, key=lambda decoder: decoder.__na
 
 
 @pytest.mark.parametrize(("decoder", "body", "value"), BODIES)
-def test_what_a_server_writes_is_read_unless_it_is_cut(
+def test_replies_round_trip_and_truncated_ones_are_rejected(
     decoder: Callable[[bytes, int, int], object], body: bytes, value: object
 ) -> None:
     padded = b"before" + body + b"behind"
@@ -113,7 +113,9 @@ def test_what_a_server_writes_is_read_unless_it_is_cut(
 
 
 @given(st.sampled_from(DECODERS), st.binary(max_size=200))
-def test_any_bytes_give_a_value_or_a_rejection(decoder: Callable[[bytes, int, int], object], body: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_a_protocol_error(
+    decoder: Callable[[bytes, int, int], object], body: bytes
+) -> None:
     with suppress(RemoteProtocolError):
         decoder(body, 0, len(body))
 

@@ -1,4 +1,4 @@
-"""Every request is encoded and decoded as in one table, and malformed records are rejected."""
+"""Tests that every request encodes and decodes as listed in a table, and that malformed records are rejected."""
 
 from typing import Any
 
@@ -26,7 +26,7 @@ from coordination.wire.server_connection import (
 
 OPEN = "000000010000001f00000005776f726c6400000006616e796f6e65"
 
-# (record, its body in hex: what stands behind xid and opcode)
+# (record, the hex encoding of its body after xid and opcode)
 TABLE: list[tuple[Request, str]] = [
     (requests.Create(1, 1, "/a", b"v", OPEN_ACL, 0), "000000022f610000000176" + OPEN + "00000000"),
     (requests.Create(2, 15, "/a", None, OPEN_ACL, 3), "000000022f61ffffffff" + OPEN + "00000003"),
@@ -97,11 +97,11 @@ def test_encodes_and_decodes(record: Request, body: str) -> None:
 
 
 @pytest.mark.parametrize(("record", "body"), TABLE, ids=IDS)
-def test_a_cut_record_is_rejected_at_every_byte(record: Request, body: str) -> None:
+def test_a_record_truncated_at_any_byte_is_rejected(record: Request, body: str) -> None:
     raw = bytes.fromhex(body)
     for cut in range(len(raw)):
         with pytest.raises(RemoteProtocolError):
-            # The rest of the bytes is there, but belongs to the next frame.
+            # The remaining bytes are in the buffer, but belong to the next frame.
             DECODERS[record.opcode](record.xid, raw, 0, cut)
 
 
@@ -117,7 +117,7 @@ def decoded(decode: Decoder, raw: bytes) -> object:
     st.binary(max_size=40)
     | st.builds(lambda path, rest: len(path).to_bytes(4, "big") + path + rest, *[st.binary()] * 2),
 )
-def test_decoders_written_out_give_what_the_layout_gives(record: Any, raw: bytes) -> None:
+def test_inlined_decoders_match_the_generic_ones(record: Any, raw: bytes) -> None:
     assert decoded(DECODERS[record.opcode], raw) == decoded(decoder_of(record), raw)
 
 
@@ -130,20 +130,20 @@ def test_decoders_written_out_give_what_the_layout_gives(record: Any, raw: bytes
         st.binary(),
     )
 )
-def test_the_decoder_of_create_gives_what_the_layout_gives(raw: bytes) -> None:
+def test_inlined_create_decoder_matches_the_generic_one(raw: bytes) -> None:
     opcode = opcodes.CREATE2
     assert decoded(DECODERS[opcode], raw) == decoded(decoder_of(requests.Create, opcode=opcode), raw)
 
 
 @pytest.mark.parametrize("opcode", [opcodes.SET_WATCHES, opcodes.SET_WATCHES2])
-def test_no_list_of_watches_is_null(opcode: int) -> None:
+def test_set_watches_rejects_null_lists(opcode: int) -> None:
     raw = bytes(8) + bytes(4) + b"\xff" * 4 + bytes(12)
     with pytest.raises(RemoteProtocolError, match="null"):
         DECODERS[opcode](1, raw, 0, len(raw))
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 7, 11, 64, 1 << 20])
-def test_the_whole_table_in_pieces_of_any_size(size: int) -> None:
+def test_all_requests_decode_in_chunks_of_any_size(size: int) -> None:
     stream = HELLO + b"".join(encode(record) for record, _ in TABLE)
     connection = ServerConnection()
     events = [event for at in range(0, len(stream), size) for event in connection.receive_data(stream[at : at + size])]
@@ -157,12 +157,12 @@ def test_every_client_opcode_is_in_the_table() -> None:
 @pytest.mark.parametrize(
     "opcode", [opcodes.CREATE_SESSION, opcodes.ERROR, opcodes.DELETE_CONTAINER, opcodes.CHECK, 0, 999]
 )
-def test_what_no_client_may_ask_is_unknown(opcode: int) -> None:
+def test_server_only_opcodes_are_unknown_operations(opcode: int) -> None:
     raw = frame((1).to_bytes(4, "big") + opcode.to_bytes(4, "big", signed=True))
     assert connected().receive_data(raw) == [UnknownOperation(1, opcode)]
 
 
-def test_a_malformed_record_harms_only_itself() -> None:
+def test_a_malformed_record_does_not_affect_later_requests() -> None:
     bad = frame((7).to_bytes(4, "big") + (4).to_bytes(4, "big") + (1000).to_bytes(4, "big") + b"/")
     events = connected().receive_data(bad + encode(requests.Ping(-2)))
     assert isinstance(events[0], Malformed)
@@ -170,7 +170,7 @@ def test_a_malformed_record_harms_only_itself() -> None:
     assert events[1] == requests.Ping(-2)
 
 
-def test_an_acl_without_scheme_and_id_is_read_for_the_server_to_reject() -> None:
+def test_an_acl_with_null_scheme_and_id_still_decodes() -> None:
     """Java's `new Id()` sends this. The ACL is invalid, but the request is not malformed."""
     null = (-1).to_bytes(4, "big", signed=True)
     body = bytes.fromhex("000000022f61" + "00000001" + "0000001f") + null + null + null
@@ -178,7 +178,7 @@ def test_an_acl_without_scheme_and_id_is_read_for_the_server_to_reject() -> None
 
 
 @pytest.mark.parametrize("count", [-2, 0x7FFFFFFF, 1000])
-def test_a_lying_count_is_rejected_before_anything_is_allocated(count: int) -> None:
+def test_an_impossible_vector_count_is_rejected_before_allocating(count: int) -> None:
     body = bytes.fromhex("000000022f61") + count.to_bytes(4, "big", signed=True)
     with pytest.raises(RemoteProtocolError, match="items"):
         DECODERS[opcodes.SET_ACL](1, body, 0, len(body))
@@ -202,7 +202,7 @@ def test_other_protocols_get_a_helpful_reason(start: bytes, said: str) -> None:
     assert said in event.reason
 
 
-def test_a_word_is_a_word_however_large_frames_may_be() -> None:
+def test_four_letter_words_are_recognised_with_any_frame_limit() -> None:
     """Some users set jute.maxbuffer to the largest int."""
     assert min(int.from_bytes(word, "big") for word in WORDS) > FIRST_BYTES_MAX
     assert ServerConnection(2**31 - 1).receive_data(b"ruok") == [FourLetterWord("ruok")]
@@ -216,7 +216,7 @@ def test_a_frame_too_short_for_a_header_ends_the_connection() -> None:
     assert isinstance(event, Violation)
 
 
-def test_byte_by_byte_costs_no_more_than_it_must() -> None:
+def test_receiving_byte_by_byte_takes_linear_time() -> None:
     """A megabyte in single bytes is joined once, and not once for each byte."""
     connection = connected()
     raw = encode(requests.SetData(1, "/a", b"x" * 200_000, -1))
@@ -235,6 +235,6 @@ def test_connect_request_with_and_without_the_read_only_byte(read_only: bool | N
     assert "pppp" not in repr(request)
 
 
-def test_secrets_do_not_show() -> None:
+def test_repr_hides_secrets() -> None:
     assert "hunter2" not in repr(requests.Auth(-4, "digest", b"bob:hunter2"))
     assert "hunter2" not in repr(requests.Sasl(1, b"hunter2"))
