@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         ConnectionClosedError,
         ConnectionLossError,
         CoordinationError,
+        InvalidACLError,
         KeeperError,
         LocalProtocolError,
         MultiError,
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
         OperationTimeoutError,
         RemoteProtocolError,
         SessionExpiredError,
+        ThrottledOpError,
         UnimplementedError,
     )
     from coordination.secret import Secret
@@ -70,6 +72,7 @@ __all__ = [
     "CoordinationError",
     "Create",
     "Delete",
+    "InvalidACLError",
     "KeeperError",
     "LocalProtocolError",
     "MultiError",
@@ -86,6 +89,7 @@ __all__ = [
     "Set",
     "Stat",
     "StateChanges",
+    "ThrottledOpError",
     "UnimplementedError",
     "WatchStream",
     "close_session",

@@ -178,6 +178,8 @@ class InvalidCallbackError(KeeperError):
 
 
 class InvalidACLError(KeeperError):
+    """The ACL is empty, or has an unknown scheme or a malformed id."""
+
     code = -114
     what = "the ACL is empty or has an unknown scheme or id"
 
@@ -230,6 +232,8 @@ class QuotaExceededError(KeeperError):
 
 
 class ThrottledOpError(KeeperError):
+    """The server is overloaded and did not execute the operation. It is safe to retry."""
+
     code = -127
     what = "the server is too busy; the operation was not executed"
 

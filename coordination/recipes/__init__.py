@@ -5,6 +5,7 @@ Each recipe's module keeps its decision logic in plain functions next to the cla
 """
 
 from coordination.client.exactly_once import RetryPolicy
+from coordination.errors import UnreadableError
 from coordination.moved_modules import keep_importable
 from coordination.recipes.barrier import Barrier, DoubleBarrier
 from coordination.recipes.cache import Change, ChildrenCache, ConfigWatcher, Kind, NodeCache, TreeCache, Znode
@@ -46,6 +47,7 @@ __all__ = [
     "SimpleLock",
     "Stage",
     "TreeCache",
+    "UnreadableError",
     "Znode",
 ]
 
