@@ -9,8 +9,8 @@ from kazoo.client import KazooClient
 
 from coordination.testing import apache
 from coordination.testing.raw_client import RawClient
-from coordination.testing.server import Server, serve
 from coordination.wire import opcodes, requests
+from tests.coordination.forked_server import ForkedServer, serve
 
 WORDS = [
     "conf",
@@ -59,13 +59,13 @@ def answers(port: int) -> dict[str, str]:
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ForkedServer]:
     with serve(tmp_path_factory.mktemp("data"), options=["--4lw", "all"]) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def said(server: Server) -> dict[str, str]:
+def said(server: ForkedServer) -> dict[str, str]:
     return answers(server.port)
 
 
@@ -95,7 +95,7 @@ def test_values_match_what_happened(said: dict[str, str]) -> None:
     assert int(found["zk_packets_received"]) == int(found["zk_packets_sent"]) + 1
 
 
-def test_a_reset_sets_the_right_values_to_zero(server: Server, said: dict[str, str]) -> None:
+def test_a_reset_sets_the_right_values_to_zero(server: ForkedServer, said: dict[str, str]) -> None:
     assert said["srst"] == "Server stats reset.\n"
     ask(server.port, b"srst")
     found = figures(ask(server.port, b"mntr"))
@@ -104,7 +104,7 @@ def test_a_reset_sets_the_right_values_to_zero(server: Server, said: dict[str, s
     assert found["zk_znode_count"] != "0"
 
 
-def test_watch_events_are_counted_by_type(server: Server, said: dict[str, str]) -> None:
+def test_watch_events_are_counted_by_type(server: ForkedServer, said: dict[str, str]) -> None:
     client = KazooClient(server.connect, timeout=10)
     client.start(10)
     try:
@@ -123,7 +123,7 @@ def test_watch_events_are_counted_by_type(server: Server, said: dict[str, str]) 
         client.close()
 
 
-def test_quotas_are_reported_by_namespace(server: Server, said: dict[str, str]) -> None:
+def test_quotas_are_reported_by_namespace(server: ForkedServer, said: dict[str, str]) -> None:
     client = KazooClient(server.connect, timeout=10)
     client.start(10)
     try:
@@ -143,7 +143,7 @@ def test_quotas_are_reported_by_namespace(server: Server, said: dict[str, str]) 
         client.close()
 
 
-def test_a_ping_does_not_change_the_last_cxid(server: Server, said: dict[str, str]) -> None:
+def test_a_ping_does_not_change_the_last_cxid(server: ForkedServer, said: dict[str, str]) -> None:
     with RawClient(server.port) as client:
         client.call(requests.Exists(0, "/", False))
         client.call(requests.Ping(opcodes.XID_PING))
@@ -153,7 +153,7 @@ def test_a_ping_does_not_change_the_last_cxid(server: Server, said: dict[str, st
     assert ",lcxid=0x1," in connections
 
 
-def test_stmk_waits_for_its_argument(server: Server) -> None:
+def test_stmk_waits_for_its_argument(server: ForkedServer) -> None:
     with socket.create_connection(("127.0.0.1", server.port), 10) as sock:
         sock.sendall(b"stmk")
         assert ask(server.port, b"ruok") == "imok"  # other clients are not blocked
@@ -163,19 +163,19 @@ def test_stmk_waits_for_its_argument(server: Server) -> None:
 
 
 @pytest.fixture(scope="module")
-def empty() -> Iterator[Server]:
+def empty() -> Iterator[ForkedServer]:
     """An in-memory server without sessions, whose whitelist has only a few words."""
     with serve(options=["--4lw", "ruok,wchc,wchp,wchs,dirs,dump"]) as running:
         yield running
 
 
-def test_a_word_outside_the_whitelist_is_rejected_as_by_zookeeper(empty: Server) -> None:
+def test_a_word_outside_the_whitelist_is_rejected_as_by_zookeeper(empty: ForkedServer) -> None:
     assert ask(empty.port, b"ruok") == "imok"
     for word in (b"mntr", b"cons", b"crst", b"stmk"):  # stmk is rejected without waiting for its argument
         assert ask(empty.port, word) == f"{word.decode()} is not executed because it is not in the whitelist.\n"
 
 
-def test_the_replies_of_an_empty_server(empty: Server) -> None:
+def test_the_replies_of_an_empty_server(empty: ForkedServer) -> None:
     assert ask(empty.port, b"wchc") == ask(empty.port, b"wchp") == "\n"
     assert ask(empty.port, b"wchs") == "0 connections watching 0 paths\nTotal watches:0\n"
     assert ask(empty.port, b"dirs") == "datadir_size: 0\nlogdir_size: 0\n"

@@ -18,23 +18,25 @@ from coordination.testing.raw_client import RawClient
 from coordination.testing.server import Server, serve
 from coordination.wire.records import OPEN_ACL
 from coordination.wire.requests import CloseSession, Create, GetData
+from tests.coordination import forked_server
+from tests.coordination.forked_server import ForkedServer
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with serve(options=["--4lw", "all"]) as running:
+def server() -> Iterator[ForkedServer]:
+    with forked_server.serve() as running:
         yield running
 
 
 @pytest.fixture
-def zk(server: Server) -> Iterator[KazooClient]:
+def zk(server: ForkedServer) -> Iterator[KazooClient]:
     client = connected(server)
     yield client
     client.stop()
     client.close()
 
 
-def connected(server: Server, timeout_s: float = 10.0, **options: object) -> KazooClient:
+def connected(server: Server | ForkedServer, timeout_s: float = 10.0, **options: object) -> KazooClient:
     client = KazooClient(server.connect, timeout=timeout_s, **options)
     client.start(10)
     return client
@@ -108,7 +110,7 @@ def test_a_large_value_and_many_children(zk: KazooClient) -> None:
 # --- sessions
 
 
-def test_a_silent_client_expires_after_its_timeout(server: Server, zk: KazooClient) -> None:
+def test_a_silent_client_expires_after_its_timeout(server: ForkedServer, zk: KazooClient) -> None:
     """Closing the connection does not end the session; only the timeout does."""
     with RawClient(server.port, 300) as raw:
         raw.call(Create(1, 1, "/silent", b"", OPEN_ACL, 1))
@@ -119,7 +121,7 @@ def test_a_silent_client_expires_after_its_timeout(server: Server, zk: KazooClie
         assert late.session.timeout_ms == 0
 
 
-def test_another_client_closes_the_session_of_a_dead_one(server: Server, zk: KazooClient) -> None:
+def test_another_client_closes_the_session_of_a_dead_one(server: ForkedServer, zk: KazooClient) -> None:
     with RawClient(server.port, 60_000) as victim:
         victim.call(Create(1, 1, "/victim", b"", OPEN_ACL, 1))
         gone = threading.Event()
