@@ -1,10 +1,10 @@
-"""The event channel: a broker's events go to the supervisor over an inherited socket, and to its own log.
+"""The event channel, which sends a broker's events to the supervisor over an inherited socket, and to its log.
 
-(1) Lines leave in the order of `emit`. `before_emit` may emit another event first: a broker that was paused reports
-    that it is fenced before anything else.
-(2) `emit` never blocks. `drain` sends what the socket does not take at once.
-(3) End of file on the channel means that the supervisor has died. The broker then exits, so that no orphan remains.
-(4) The session password goes over the channel only, never to the log.
+* Events are sent in the order of the calls to `emit`. The `before_emit` callback may emit another event first, so that
+  a broker that was paused reports that it is fenced before anything else.
+* `emit` never blocks. `drain` sends whatever the socket did not accept at once.
+* End of file on the socket means that the supervisor has died. The broker then exits, so that it is not orphaned.
+* The session password is sent over the socket only, and is never logged.
 """
 
 import json
@@ -19,15 +19,15 @@ import trio
 
 from brokerdemo.observe import logs
 
-# A supervisor that leaves this many events unread is hung. The broker goes on, and drops the oldest events.
+# A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000
 READ_BYTES = 4096
-# A log line costs several times as much as an event. Many events come in a failover, so the log is written after it.
+# Logging an event costs several times as much as sending it, so delay the log until a failover's burst is over.
 LOG_DELAY_S = 0.02
 
 
 class Channel:
-    """One per process. Without `fd`, events go to the log only."""
+    """A broker's connection to its supervisor. Without `fd`, events are only written to the log."""
 
     def __init__(self, broker_id: int, fd: int | None = None) -> None:
         self._broker_id = broker_id
@@ -44,11 +44,11 @@ class Channel:
         self.listeners: list[Callable[[dict[str, object]], None]] = []
 
     def emit(self, event: str, /, **fields: object) -> None:
-        """Send an event, stamped with the monotonic clock."""
+        """Stamp an event with the monotonic time and this broker's id, and send it without blocking."""
         if self.before_emit is not None:
             self.before_emit()
         payload: dict[str, object] = {"event": event, "t_ns": time.monotonic_ns(), "source": self._source}
-        # An event about another broker, such as broker_lost, names that broker itself.
+        # An event about another broker, such as broker_lost, overrides the field `broker`.
         payload.update({"broker": self._broker_id, **fields})
         self._send(payload)
         self._unlogged.append((event, payload))
@@ -57,7 +57,7 @@ class Channel:
             listener(payload)
 
     def certificate(self, session_id: int, password: bytes) -> None:
-        """Give the supervisor the session's id and password, so that it can close the session of a dead process."""
+        """Send the session's id and password to the supervisor, which closes the session if this process dies."""
         self._send({"certificate": {"session_id": session_id, "password": password.hex()}})
 
     def log(self, level: str, event: str, **fields: object) -> None:
@@ -74,16 +74,16 @@ class Channel:
             except BlockingIOError:
                 sent = 0
             except OSError:
-                return  # the supervisor is gone; `listen` ends the process
+                return  # the supervisor has exited; `listen` will exit this process
             data = data[sent:]
         if data:
             self._unsent.append(data)
             while len(self._unsent) > QUEUED_LINES_MAX:
-                del self._unsent[1]  # never the first: part of it may be on its way
+                del self._unsent[1]  # never drop the first line: it may be partly sent
             self._work.set()
 
     async def drain(self) -> None:
-        """Send queued lines and write the log. Runs until cancelled."""
+        """Send the queued events and write them to the log, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._drain_log)
             await self._drain_socket()
@@ -114,7 +114,7 @@ class Channel:
                     self._unsent[0] = self._unsent[0][sent:]
 
     def send_now(self) -> None:
-        """Send the queued lines and write the log, blocking if necessary, because the process is about to be killed."""
+        """Send and log all queued events now, blocking if necessary. Call this just before the process is killed."""
         if self._socket is not None and self._unsent:
             self._socket.setblocking(True)
             with suppress(OSError):
@@ -124,19 +124,22 @@ class Channel:
         self.flush_log()
 
     def close(self) -> None:
-        """No more events go out; nothing else changes."""
+        """Close the socket. Later events are only written to the log."""
         if self._socket is not None:
             self._socket.close()
             self._socket = None
 
     def flush_log(self) -> None:
-        """Write the events told so far to the log."""
+        """Write all pending events to the log."""
         while self._unlogged:
             event, payload = self._unlogged.popleft()
             self._log.info(event, **{k: v for k, v in payload.items() if k not in ("event", "t_ns", "source")})
 
     async def listen(self, stop: trio.Event) -> None:
-        """Sets `stop` when the supervisor asks for it. Ends the whole process when the supervisor is gone."""
+        """Read the supervisor's messages, and set `stop` when it requests a shutdown.
+
+        Exit the process if it has died.
+        """
         if self._socket is None:
             return
         buffer = b""

@@ -74,9 +74,7 @@ class UpOption:
     """The definition of an option of `up`, shared by the command line, brokerdemo.toml and the environment."""
 
     name: str
-    """The option is `--NAME` on the command line, `NAME = ...` in the file, and `BROKERDEMO_NAME` in the
-    environment.
-    """
+    """Written `--NAME` on the command line, `NAME = ...` in the file, and `BROKERDEMO_NAME` in the environment."""
     does: str
     metavar: str
     short: str

@@ -1,5 +1,5 @@
-"""The dashboard: one page that shows a running cluster, and replays its faults in slow motion.
+"""The dashboard: a web page that shows a running cluster and replays its faults in slow motion.
 
-`page_state` and `replay` compute what is shown, `recording` holds it and writes reports, `server` serves it live. The
-live page and a report are made of the same files in `page/`.
+`page_state` and `replay` compute what the page shows, `recording` stores that and writes HTML reports, and `server`
+serves it live. The live page and the reports use the same files in `page/`.
 """

@@ -1,22 +1,23 @@
-"""State of a cluster as the page shows it, computed from events, and the headline about it.
+"""Computes from events the cluster state that the dashboard shows, and the headline that summarises it.
 
-The state is a flat dict, so that a change is a dict, too: the new values by key, None for a key that is gone.
+The state is a flat dict, so a change is a dict too: it has the new value of each changed key, or None if the key was
+deleted.
 
     cluster             {name, state, session_timeout_ms}        state: starting, up, stopping or stopped
     server NAME         {state}                                  a coordination server: starting, live, paused or dead;
                         {role, epoch, leader, vote, zxid}        in an ensemble: looking, leader, follower or observer
-    controller          {broker, epoch}                          broker None: /master does not exist
+    controller          {broker, epoch}                          broker is None if /master does not exist
     broker N            {state, port, session, faults, away}     state: starting, live, paused, stale, fenced or dead
-    partition TOPIC/P   {leader, epoch, serving, isr, replicas}  of the users' topics; leader -1: offline
-    znode PATH          its content in words
+    partition TOPIC/P   {leader, epoch, serving, isr, replicas}  user topics only; leader is -1 if it is offline
+    znode PATH          a description of its value
 
-`session` is None while the broker sends heartbeats. Else it is {until_ms, timeout_ms}: when the session ends at the
-latest, on the monotonic clock. `faults` are those of its network and its disk, in words by their ids. A broker is
-`away` if nobody hears it: it is dead, paused or cut off. It is `stale` when it has just woken up, and believes that it
-still leads what it `led`. `serving` is false while a new leader is written and has not taken over yet.
+A broker's `session` is None while it sends heartbeats. Otherwise it is {until_ms, timeout_ms}, where `until_ms` is the
+latest monotonic time at which the session expires. `faults` has a label for each of its network and disk faults, by
+fault id. A broker is `away` if it is dead, paused or cut off. It is `stale` if it has just been resumed and believes
+that it still leads the partitions in `led`. A partition's `serving` is false while its new leader is elected but has
+not taken over yet.
 
-Znodes are what the events say of them. No session with the coordination service is needed, so a recorded run shows
-them, too.
+Znodes are also derived from events. That needs no session with the coordination service, so it works for recordings.
 """
 
 from collections.abc import Mapping, Sequence
@@ -51,22 +52,22 @@ _NEW_PARTITION: Final[Values] = {"leader": OFFLINE, "epoch": -1, "serving": Fals
 
 
 def ms_of(event: Event) -> float:
-    """The event's time in milliseconds on the monotonic clock."""
+    """Return the event's monotonic time in milliseconds."""
     return round(event["t_ns"] / NS_PER_MS, 3)
 
 
 class PageState:
-    """`values` is the state after the last event."""
+    """The cluster state that the dashboard shows. `values` is the state after the latest event."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self.values: Values = dict(values)
         self._changes: Values = {}
         self._safety_off = SafetyOff()
         self._knows_replicas = False
-        """Whether the controller tells the replicas. In recordings of earlier releases other events show them."""
+        """True once the controller has reported replica assignments. For earlier releases they must be inferred."""
 
     def apply(self, event: Event) -> Values:
-        """Take in one event; the changed values, None for a key that is gone."""
+        """Update the state with an event, and return the changed values. A deleted key has the value None."""
         self._changes = {}
         self._apply_to_processes(event)
         self._apply_to_sessions(event)
@@ -74,13 +75,13 @@ class PageState:
         return self._changes
 
     def _safety(self, event: Event) -> None:
-        """Note which safety mechanisms are off. `unsafe` in the cluster's value is None while all are on."""
+        """Update the cluster's `unsafe` warning, which is None while all safety mechanisms are enabled."""
         self._safety_off.listen(event)
         if self._safety_off.now or self.values.get("cluster", {}).get("unsafe"):
             self._update("cluster", unsafe=" ".join(f"{text}." for text in self._safety_off.now) or None)
 
     def stopped(self) -> bool:
-        """Take in that no process is left; whether that is news."""
+        """Mark the cluster as stopped and all its processes as dead. Return False if that changes nothing."""
         if self.values.get("cluster", {}).get("state") in (None, "stopped"):
             return False
         self._update("cluster", state="stopped")
@@ -90,7 +91,7 @@ class PageState:
 
     def _set(self, key: str, value: Any) -> None:
         if self.values.get(key) == value:
-            return  # also for None and a key that is gone already
+            return  # this includes deleting a key that does not exist
         self._changes[key] = value
         if value is None:
             del self.values[key]
@@ -163,9 +164,9 @@ class PageState:
     def _on_process_exited(self, event: ProcessExited) -> None:
         if "broker" in event:
             if f"broker {event['broker']}" not in self.values:
-                return  # it was removed a moment before
+                return  # the broker has just been removed
             if event.get("expected"):
-                self._forget_session(event["broker"])  # it has closed its session itself
+                self._forget_session(event["broker"])  # the broker has closed its own session
             self._broker(event["broker"], state="dead")
         elif event["process"].startswith("coordination"):
             self._set(f"server {event['process']}", {"state": "dead"})
@@ -234,7 +235,7 @@ class PageState:
                 self._no_controller()
 
     def _forget_session(self, broker: int) -> None:
-        """A session has ended, and with it its ephemeral znodes."""
+        """Record that a broker's session has ended, and delete its ephemeral znodes."""
         if f"broker {broker}" in self.values:
             self._broker(broker, session=None)
         self._set(f"znode /workers/{broker}", None)
@@ -289,7 +290,7 @@ class PageState:
     def _replica_started(self, event: LeaderStarted | FollowerStarted, **fields: Any) -> None:
         name, broker = partition_of(event), event["broker"]
         known = self._known(name)
-        if event["leader_epoch"] == 0 and not self._knows_replicas:  # new, so all replicas are in the ISR
+        if event["leader_epoch"] == 0 and not self._knows_replicas:  # a new partition has all its replicas in the ISR
             fields |= {what: sorted({*known[what], broker}) for what in ("isr", "replicas")}
         self._partition(name, **fields)
 
@@ -297,8 +298,8 @@ class PageState:
         for topic, number, leader, epoch in event.get("changes", ()):
             name = partition_name(topic, number)
             known = self._known(name)
-            if epoch > known["epoch"]:  # else a new leader was quicker to say that it has taken over
-                serving = known["serving"] and known["leader"] == leader  # the same leader never stops
+            if epoch > known["epoch"]:  # otherwise the new leader's own event has arrived first
+                serving = known["serving"] and known["leader"] == leader  # a re-elected leader keeps serving
                 self._partition(name, leader=leader, epoch=epoch, serving=serving)
         self._knows_replicas |= "replicas" in event
         for topic, number, replicas in event.get("replicas", ()):
@@ -309,7 +310,7 @@ class PageState:
     def _on_replica_moves_finished(self, event: ReplicaMovesFinished) -> None:
         for name in () if self._knows_replicas else event["partitions"]:
             if found := self.values.get(f"partition {name}"):
-                self._partition(name, replicas=sorted(found["isr"]))  # the old replicas are removed
+                self._partition(name, replicas=sorted(found["isr"]))  # the old replicas were removed
 
     def _on_topic_deleted(self, event: TopicDeleted) -> None:
         topic = event["topic"]
@@ -331,13 +332,13 @@ def entries(values: Mapping[str, Any], kind: str) -> Values:
 
 
 def is_silenced(injected: FaultInjected) -> bool:
-    """Whether this fault keeps the heartbeats of its target from the coordination service."""
+    """Return True if this fault stops its target's heartbeats from reaching the coordination service."""
     from_service = any(str(peer).startswith("coordination") for peer in injected.get("peers", ()))
     return injected.get("signal") in ("STOP", "KILL") or (injected["kind"] == "cut" and from_service)
 
 
 def fault_label(injected: FaultInjected) -> str | None:
-    """A fault of the network or of a disk in words; None for one of a process."""
+    """Return a short label for a network or disk fault, or None for other faults."""
     if injected["kind"] == "cut" and injected["direction"] != "both":
         return "half cut off"
     if injected["kind"] == "cut" and is_silenced(injected) and "clients" in injected["peers"]:
@@ -349,7 +350,7 @@ def fault_label(injected: FaultInjected) -> str | None:
 
 
 def headline(values: Values) -> dict[str, str]:
-    """One sentence about the present, and what to do next: {title, detail}."""
+    """Return the page's headline: a `title` about the current state, and a `detail` that suggests what to do next."""
     title, detail = _headline(values)
     return {"title": title, "detail": detail}
 
@@ -366,7 +367,7 @@ def _headline(values: Values) -> tuple[str, str]:
     partitions = entries(values, "partition")
     away = [broker for broker, value in sorted(brokers.items()) if value["away"]]
     servers = [server["state"] == "live" for server in entries(values, "server").values()]
-    if servers and 2 * sum(servers) <= len(servers):  # an ensemble needs more than half of its members
+    if servers and 2 * sum(servers) <= len(servers):  # an ensemble needs a majority
         title = "Most coordination servers are away." if len(servers) > 1 else "The coordination server is away."
         if all(value["state"] in ("fenced", "dead", "paused") for value in brokers.values()):
             return title, "Brokers may not lead for long without it: all writes wait."
@@ -392,7 +393,7 @@ def _headline(values: Values) -> tuple[str, str]:
 
 
 def listed(names: Sequence[object]) -> str:
-    """`1, 2 and 3`."""
+    """Join names as in English: `1, 2 and 3`."""
     *first, last = map(str, names) if names else [""]
     return f"{', '.join(first)} and {last}" if first else last
 

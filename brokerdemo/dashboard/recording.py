@@ -1,6 +1,6 @@
-"""Recording of a cluster for the page: the present state, and the replay of each fault.
+"""Accumulates a cluster's events into what the dashboard shows: the current state and a replay of each fault.
 
-A live page and a report are made from the same recording. Feed it every event in the order of `seq`.
+The live page and the HTML reports are built from the same `Recording`. Events must be applied in the order of `seq`.
 """
 
 import html
@@ -27,10 +27,10 @@ VISIBLE_MS: Final = 400
 
 
 class _Replay:
-    """A fault, the state before it, and its events until its records are checked.
+    """The data for replaying one fault: the state before it, and its events until the prober has checked its records.
 
-    A broker that hung or was cut off, and was replaced, has a second act: it returns, and does not know of that yet.
-    The replay then goes on until it has registered again.
+    A replay has up to two parts, called acts. The first is the failover. The second is the return of a broker that was
+    replaced while it was paused or cut off, and lasts until that broker has registered again.
     """
 
     def __init__(self, injected: FaultInjected, before: Values) -> None:
@@ -38,27 +38,30 @@ class _Replay:
         self.before = before
         self.events: list[Event] = [injected]
         self.acts = 0
-        """How many of them can be played."""
+        """The number of acts that are complete and can be played: 0, 1 or 2."""
         self._is_healed = False
         self._end_ns: int | None = None
 
     @property
     def _returns(self) -> bool:
-        """Whether there is a second act."""
+        """True if the target was replaced while it was paused or cut off, so its return will be a second act."""
         injected = self.fault.injected
         is_silenced = isinstance(injected["target"], int) and page_state.is_silenced(injected)
         return is_silenced and injected.get("signal") != "KILL" and self.fault.detected_by is not None
 
     @property
     def is_finished(self) -> bool:
-        """Whether only events that name this fault can still change it, once another fault has followed."""
+        """True if the replay is complete.
+
+        After the next fault, it then needs only the events that name its own fault.
+        """
         return self._end_ns is not None and self.fault.over
 
     def feed(self, event: Event) -> bool:
-        """Take in one event; whether the summary has changed."""
+        """Add an event to the replay, and return True if the replay's summary has changed."""
         changed = self.fault.feed(event)
         if self._end_ns is not None:
-            if event["t_ns"] < self._end_ns:  # it took longer to arrive
+            if event["t_ns"] < self._end_ns:  # it happened before the end, but arrived late
                 self.events.append(event)
             return changed
         self.events.append(event)
@@ -82,7 +85,7 @@ class _Replay:
         return changed or self.acts > acts
 
     def summary(self) -> Values:
-        """What the list of faults shows."""
+        """Return the fault's entry in the page's list of faults."""
         report = self.fault.report()
         chart = chart_of(report)
         return {
@@ -105,7 +108,7 @@ class _Replay:
 
 
 def _verdict(total_ms: float, report: FaultReport) -> dict[str, str]:
-    """The headline between a fault and its replay: {title, detail}."""
+    """Return the headline (`title` and `detail`) that the page shows between a fault and its replay."""
     if not report["recovered"]:
         return {"title": "It is not over.", "detail": "Here is what happened so far."}
     if not total_ms and "strike" in report:
@@ -129,7 +132,10 @@ def _second_verdict(report: FaultReport) -> dict[str, str]:
 
 
 class Recording:
-    """`values` has the state as in `page_state`, and `fault ID` with the summary of each fault."""
+    """The dashboard's data for one cluster: its current state and the replays of its faults.
+
+    `values` has the keys described in `page_state`, and a key `fault ID` with the summary of each fault.
+    """
 
     def __init__(self, events: Iterable[JSON] = ()) -> None:
         self._state = PageState({})
@@ -145,12 +151,12 @@ class Recording:
         return self._state.values | self._summaries
 
     def apply(self, recorded: JSON) -> Values:
-        """Take in one event; the changed values."""
+        """Update the recording with an event, and return the changed values."""
         event = cast("Event", recorded)
         self.last_seq = event.get("seq", self.last_seq)
         before = dict(self._state.values) if event["event"] == "fault_injected" else {}
         changes = dict(self._state.apply(event))
-        # A finished replay gets only its own events. Otherwise the time would grow with faults times events.
+        # Feed a finished replay only its own events. Otherwise the time would grow with faults times events.
         concerned = dict(self._unfinished)
         if (own := self._replays.get(event.get("fault", ""))) is not None:
             concerned[own.fault.fault] = own
@@ -169,17 +175,17 @@ class Recording:
         return changes
 
     def stopped(self) -> bool:
-        """Take in that the cluster has ended, perhaps without an event; whether that is news."""
+        """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""
         return self._state.stopped()
 
     def keep_only(self, fault: str) -> None:
-        """Forget all other faults."""
+        """Drop the replays of all faults except this one."""
         self._replays = {name: replay for name, replay in self._replays.items() if name == fault}
         self._unfinished = {name: replay for name, replay in self._unfinished.items() if name == fault}
         self._summaries = {key: value for key, value in self._summaries.items() if key == f"fault {fault}"}
 
     def replay(self, fault: str) -> dict[str, Any] | None:
-        """The replay of a fault; None if it is not known."""
+        """Return the replay of a fault as JSON for the page, or None if the fault is unknown."""
         replay = self._replays.get(fault)
         if replay is None:
             return None
@@ -193,11 +199,11 @@ class Recording:
         }
 
     def replays(self) -> Mapping[str, Any]:
-        """The replays of all faults, for a report."""
+        """Return the replays of all faults by id, for a report."""
         return {fault: self.replay(fault) for fault in self._replays}
 
 
-# --- questions
+# --- quiz questions
 
 _DETECTED: Final = {
     "certificate": "the operating system",
@@ -210,10 +216,10 @@ _FEW: Final = 100
 
 
 def questions(report: FaultReport, before: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Questions to a class before the replay of a fault: {ask, answers, truth, was} of each.
+    """Return multiple-choice questions for a class to answer before a fault is replayed.
 
-    `truth` is the place of the right answer, None while that is not known, and `was` says what happened. `report` is a
-    `brokerdemo.fault/1` object, `before` the state before the fault, as in `page_state`.
+    Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
+    the actual outcome `was`. `before` is the page's state before the fault.
     """
     found = [_who_leads(report, before) or _who_notices(report), _how_long(report)]
     if report["conditions"] and report["conditions"].get("writes_per_s"):
@@ -222,7 +228,7 @@ def questions(report: FaultReport, before: Mapping[str, Any]) -> list[dict[str, 
 
 
 def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any] | None:
-    """For the leader of an ensemble of coordination servers."""
+    """Return the question about the next ensemble leader, or None if the target did not lead an ensemble."""
     leader = report["coordination_leader_before"]
     if leader is None or leader["process"] != report["target"]:
         return None
@@ -240,7 +246,7 @@ def _who_notices(report: FaultReport) -> dict[str, Any]:
 
 
 def _how_long(report: FaultReport) -> dict[str, Any]:
-    """The limits follow from the session timeout: a wait is much shorter than that, or about as long."""
+    """Return the question about the longest client wait. Its ranges are scaled to the session timeout."""
     limits = [round((report["session_timeout_ms"] or 1500) / 1000 * share, 1) for share in (0.2, 0.6, 2)]
     answers = [f"less than {limits[0]:g} s", *(f"{a:g} to {b:g} s" for a, b in pairwise(limits)), "longer"]
     waited_ms = report["unavailable_ms"]
@@ -261,11 +267,11 @@ def _question(ask: str, answers: list[str], truth: int | None, was: str = "") ->
     return {"ask": ask, "answers": answers, "truth": truth, "was": was or (None if truth is None else answers[truth])}
 
 
-# --- the report: the page with recordings in it, as one HTML file that opens from disk and loads nothing
+# --- the report: the page and its recordings as one self-contained HTML file
 
 PAGE: Final = Path(__file__).parent / "page"
 POLICY: Final = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:"
-"""The page forbids itself every connection."""
+"""The Content-Security-Policy of a report, which forbids all network access."""
 
 
 def page_with(
@@ -280,11 +286,11 @@ def page_with(
     diagram: str = "",
     external: bool = False,
 ) -> str:
-    """Return the HTML of a report. Several recordings are the runs of a scenario.
+    """Return the HTML of a report. Several recordings represent the runs of a scenario.
 
     The page opens with the replay of `fault`, by default the last one. With a `status` it shows the outcome of a test
     or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. `diagram` is
-    the source of an image of the last requests. An `external` cluster has no znodes.
+    the URL of an image of the last requests. For an `external` cluster the page shows no znodes.
     """
     values: dict[str, Any] = {}
     replays: dict[str, Any] = {}
@@ -296,7 +302,7 @@ def page_with(
             else:
                 values[key] = value
         replays |= {f"{run}-{fault}" if several else fault: replay for fault, replay in recording.replays().items()}
-    # The page gets every field, whichever of them the caller has given.
+    # The page expects every field, even if it is empty.
     outcome = {
         "status": status,
         "message": message,
@@ -316,10 +322,10 @@ def _page(title: str, data: Mapping[str, Any]) -> str:
     page = read("index.html").replace("<title>brokerdemo</title>", f"<title>{html.escape(visible_line(title))}</title>")
     page = page.replace("<head>\n", f'<head>\n<meta http-equiv="Content-Security-Policy" content="{POLICY}">\n')
     page = page.replace('<link rel="stylesheet" href="style.css">', f"<style>\n{read('style.css')}</style>")
-    # Inline scripts cannot be deferred, so they stand at the end.
+    # Inline scripts cannot be deferred, so put them at the end of the body.
     tag = r'<script src="(\w+\.js)" defer></script>\n'
     scripts = "".join(f"<script>\n{read(name)}</script>\n" for name in re.findall(tag, page))
-    # "</script>" inside of the data would end it.
+    # Escape "<", because a "</script>" in the data would end the element.
     recorded = json.dumps(data, separators=(",", ":")).replace("<", "\\u003c")
     element = f'<script type="application/json" id="recording">{recorded}</script>\n'
     return re.sub(tag, "", page).replace("</body>", element + scripts + "</body>")

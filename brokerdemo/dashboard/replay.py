@@ -1,11 +1,10 @@
-"""Replay of one fault: its events in the order in which they happened, with a sentence for each that matters.
+"""Builds the replay of one fault: its events in causal order, with a caption for each important one.
 
-The page plays the steps about a hundred times slower than they were. `at_s` is when it comes to a step: a sentence
-stays long enough to be read, and a long wait, such as for the end of a session, is cut short.
+The page plays the steps about a hundred times slower than real time. `at_s` is a step's time in the playback: a caption
+stays long enough to be read, and a long wait, such as for a session to expire, is shortened.
 
-(1) Steps are in the order of their causes. A new leader may take over before the controller hears that its write is
-    committed; the write comes first here.
-(2) Only what belongs to the fault has a sentence. Everything else still changes the picture.
+A new leader may take over before the controller learns that its write was committed, so the write is moved before its
+effects. Only events that belong to the fault get a caption; other events still update the displayed state.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -30,12 +29,12 @@ from brokerdemo.observe.timeline import GRACEFUL, FaultTimeline
 
 SLOWER: Final = 100
 READING_S: Final = 1.6
-"""How long the replay stands still at a sentence."""
+"""How long the replay pauses at a caption."""
 GLANCE_S: Final = 0.35
-"""The same for one more of its kind."""
+"""How long the replay pauses at a caption that is similar to the previous one."""
 VOTE_S: Final = 1.0
 WAIT_MAX_S: Final = 4.0
-"""A longer wait between two steps is shown in this time."""
+"""The maximum playback time between two steps. Longer waits are compressed to it."""
 
 _LABELS: Final = {
     "fault_injected": "fault",
@@ -59,7 +58,7 @@ _LABELS: Final = {
     "broker_registered": "back",
     "records_checked": "check",
 }
-"""A word for the place of each event on the time line."""
+"""The label of each event on the replay's time axis."""
 _OF_TARGET: Final = {
     "process_exited",
     "disk_failed",
@@ -69,13 +68,13 @@ _OF_TARGET: Final = {
     "session_expired",
     "broker_registered",
 }
-"""Events that are told of the target only."""
+"""The events that get a caption only if they are about the fault's target."""
 _OF_FAULT: Final = {"fault_injected", "fault_healed", "records_checked"}
-"""Events that are told of this fault only."""
+"""The events that get a caption only if they name the fault that is being replayed."""
 
 
 class Caption(NamedTuple):
-    """A sentence about an event, and for how long the replay stands still at it."""
+    """The text that a replay shows for an event, and how long the replay pauses there."""
 
     title: str
     detail: str
@@ -89,7 +88,7 @@ class _Vote(NamedTuple):
 
 
 def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Event]) -> list[dict[str, Any]]:
-    """`before` is the state when the fault began, `events` are those since then, up to the check of the records."""
+    """Return the steps of a fault's replay, given the page's state `before` the fault and the events since then."""
     state, story, at_s, last_ms = PageState(before), _Story(fault, before), 0.0, 0.0
     found: list[dict[str, Any]] = []
     for t_ns, event in _in_order(events, fault.t0_ns):
@@ -116,13 +115,16 @@ def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Even
 
 
 def opening(fault: FaultTimeline, before: Mapping[str, Any]) -> str:
-    """Return the first sentence of a replay, such as `Broker 2 is killed.` It tells nothing of the outcome."""
+    """Return the first caption of a replay, such as `Broker 2 is killed.` It does not reveal the outcome."""
     caption = _Story(fault, before).caption_of(fault.injected)
     return caption.title if caption else ""
 
 
 def _in_order(events: Iterable[Event], t0_ns: int) -> Iterator[tuple[int, Event]]:
-    """The events with the times at which they had happened: (1)."""
+    """Yield the events since `t0_ns` in causal order, each with its time.
+
+    A controller's write is dated no later than the first broker that acted on it.
+    """
     known = [event for event in events if event["t_ns"] >= t0_ns]
     acted: dict[tuple[str, int, int], int] = {}
     for event in known:
@@ -137,13 +139,13 @@ def _in_order(events: Iterable[Event], t0_ns: int) -> Iterator[tuple[int, Event]
         written = ((topic, number, epoch) for topic, number, _, epoch in event.get("changes", ()))
         return min([t_ns, *(acted[key] for key in written if key in acted)])
 
-    # A write comes before what it caused at the same instant.
+    # At equal times, a write comes before its effects.
     order = sorted(known, key=lambda event: (happened_ns(event), event["event"] != "assignment_written"))
     return ((happened_ns(event), event) for event in order)
 
 
 class _Story:
-    """Finds the sentences for a fault's events: (2)."""
+    """Chooses the caption for each event in a fault's replay. It must see the events in order."""
 
     def __init__(self, fault: FaultTimeline, before: Mapping[str, Any]) -> None:
         self._fault = fault
@@ -162,10 +164,10 @@ class _Story:
         self._written = False
         self._lost = False
         self._is_over = False
-        """The fault itself; what follows is the second act of a broker that was replaced meanwhile."""
+        """True once the fault is healed. Later captions describe the return of a broker that was replaced meanwhile."""
 
     def caption_of(self, event: Event) -> Caption | None:
-        """What to say about an event; None if it only changes the picture."""
+        """Return the caption for an event, or None if the event only updates the displayed state."""
         name = event["event"]
         if name in ELECTION_EVENTS and isinstance(self._target, int):
             return None
@@ -320,7 +322,7 @@ class _Story:
         ms = self._fault.ms(event["t_ns"])
         waited = f"Clients waited {_duration(ms)}"
         if self._detected_ms is not None:
-            rest_ms = round(ms) - round(self._detected_ms)  # the sum is right in whole milliseconds, too
+            rest_ms = round(ms) - round(self._detected_ms)  # round first, so that the displayed parts add up
             waited += f": {_duration(self._detected_ms)} to notice, {_duration(rest_ms)} to take over"
         return Caption("The first record is acknowledged.", f"{waited}.")
 
@@ -331,7 +333,7 @@ class _Story:
         return Caption(title, "It votes for itself, and tells the others.", stands_s)
 
     def _on_coordination_voted(self, event: CoordinationVoted) -> Caption | None:
-        """The larger vote wins: first by epoch, then by zxid, then by number. As in ZooKeeper's FastLeaderElection."""
+        """Explain a changed vote. As in ZooKeeper's FastLeaderElection, votes compare by epoch, zxid and server id."""
         before = self._votes.get(event["process"])
         self._votes[event["process"]] = now = _Vote(event["epoch"], event["zxid"], event["leader"])
         if event["leader"] == event["process"] or before is None:
@@ -375,7 +377,7 @@ def _why(before: _Vote, now: _Vote) -> str:
 
 
 def _server(name: str) -> str:
-    """A coordination server at the beginning of a sentence."""
+    """Return the name of a coordination server, capitalised for the start of a sentence."""
     return f"Coordination server {_number(name)}" if ":" in name else "The coordination server"
 
 

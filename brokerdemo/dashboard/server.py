@@ -1,15 +1,13 @@
-"""HTTP server of the dashboard: the page, its stream of changes, replays, the report, and the commands of the buttons.
+"""The dashboard's HTTP server: the page, a stream of changes, replays, the report, and the buttons' commands.
 
-Needs the extra `dashboard`.
+It needs the extra `dashboard`. The buttons kill processes, so other web pages in the same browser must not be able to
+trigger them:
 
-Buttons that kill processes must obey the user alone, and not another web page in the same browser:
-
-(1) The server listens on loopback, and answers only requests for a loopback name. So no other site can reach it under
-    a name of its own (DNS rebinding).
-(2) A command needs the token. It is in the link that the command line prints, after the `#` that browsers do not send.
-(3) A command from a page of another origin is rejected. No response permits CORS, and no GET has an effect.
-(4) Commands are a closed list, and name brokers by number.
-(5) An address that is shared with others shows the page, and takes no command, whoever has the token.
+* The server listens on loopback and accepts only loopback names in the Host header, which prevents DNS rebinding.
+* A command needs the token. The token is in the fragment of the printed link, which browsers do not send.
+* A command from another origin is rejected. No response permits CORS, and no GET request has a side effect.
+* Only a fixed list of commands is accepted, and their target must be a broker id or a coordination server.
+* An address that is shared with other hosts is read-only, even with the token.
 """
 
 import fcntl
@@ -55,7 +53,7 @@ COMMANDS: Final = {
     "resume": ControlRequest("resume", {"wait": False}),
     **{name: kind.request for name, kind in KINDS.items() if kind.request},
 }
-"""What the buttons may do beside `heal`: requests of the control socket, and their arguments beside `targets`."""
+"""The commands that the page may send, besides `heal`, and the request on the control socket for each."""
 POLICY: Final = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
     b"frame-ancestors 'none'; base-uri 'none'; form-action 'none'"
@@ -72,14 +70,13 @@ HEARTBEAT_S: Final = 2.0
 ACKS_EVERY_S: Final = 0.25
 ACKS_WINDOW_NS: Final = 20_000_000_000
 RECHECK_S: Final = 0.3
-"""How often the feed looks whether a stopped cluster runs again. Nothing announces that."""
+"""How often the feed checks whether a stopped cluster has been started again. There is no notification for that."""
 
 
 class Viewer:
-    """What one page has not been told yet.
+    """The pending updates for one open page.
 
-    Changes wait here until they are sent, the newest value of each key only: a page that reads slowly gets fewer
-    messages, and never an old state.
+    Only the latest value of each key is kept, so a page that reads slowly gets fewer messages but never a stale state.
     """
 
     def __init__(self) -> None:
@@ -87,7 +84,7 @@ class Viewer:
         self._wake = trio.Event()
 
     def notify(self, **message: Any) -> None:
-        """Add to the next message. Changes are merged, and everything else is replaced."""
+        """Add fields to the next message. `changes` and `causes` are merged; `values` discards all that is pending."""
         if "values" in message:
             self._pending.clear()
         for name in ("changes", "causes"):
@@ -97,7 +94,7 @@ class Viewer:
         self._wake.set()
 
     async def next_message(self) -> dict[str, Any]:
-        """Wait for news; a heartbeat when there is none for two seconds."""
+        """Wait for the next message to the page. After two seconds without an update, return a heartbeat."""
         with trio.move_on_after(HEARTBEAT_S):
             await self._wake.wait()
             await trio.sleep(COALESCE_S)
@@ -107,7 +104,7 @@ class Viewer:
 
 
 class Feed:
-    """Follows one cluster by name, also when it is stopped and started again."""
+    """Follows a cluster's events and forwards the changes to all open pages. It survives restarts of the cluster."""
 
     def __init__(self, cluster: str) -> None:
         self.place = state_dir.layout(cluster)
@@ -118,7 +115,7 @@ class Feed:
 
     @contextmanager
     def viewer(self) -> Iterator[Viewer]:
-        """A viewer for as long as a page is open; it begins with the whole state."""
+        """Register a `Viewer` for an open page during a `with` block. Its first message has the complete state."""
         viewer = Viewer()
         viewer.notify(values=self._values())
         self._viewers.add(viewer)
@@ -140,7 +137,7 @@ class Feed:
             viewer.notify(**message)
 
     async def run(self, *, until_down: bool = False) -> None:
-        """Follow the cluster until cancelled, or until it is stopped."""
+        """Follow the cluster until cancelled. With `until_down`, return once the cluster has stopped."""
         self.recording = Recording(state_dir.recorded_events(self.place))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._count_acks)
@@ -152,12 +149,15 @@ class Feed:
                 if self.recording.stopped():
                     self._notify(values=self._values())
                 if until_down:
-                    await trio.sleep(2 * COALESCE_S)  # so that open pages are told
+                    await trio.sleep(2 * COALESCE_S)  # give open pages time to receive the final state
                     nursery.cancel_scope.cancel()
                 await trio.sleep(RECHECK_S)
 
     async def _is_up(self) -> bool:
-        """Whether the supervisor answers. A look at the cluster's lock could keep `up` from taking it."""
+        """Return True if the supervisor responds.
+
+        Testing the cluster's lock instead could make a concurrent `up` fail.
+        """
         try:
             await self.client.call("ping")
         except ClusterError:
@@ -176,7 +176,7 @@ class Feed:
                     self._notify(changes=changes, causes=causes)
 
     async def _count_acks(self) -> None:
-        """Ask for the acknowledged records of the last seconds, while a page is open."""
+        """Poll the prober's recent acknowledgements and send them to the viewers, while any page is open."""
         while True:
             await self._somebody_looks.wait()
             since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
@@ -188,7 +188,7 @@ class Feed:
 
 
 class _Headers:
-    """Adds the headers that protect the page to every response."""
+    """ASGI middleware that adds the security headers to every response."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
@@ -251,7 +251,7 @@ class _Routes:
         return JSONResponse({})
 
     def _rejection(self, request: Request) -> str:
-        """Return why this request may not change anything, or an empty text if it may."""
+        """Return the reason for rejecting a command request, or an empty string if it is authorised."""
         # The sender chooses the Host header, but not the address of the socket that has accepted the connection.
         address, _port = request.scope.get("server") or ("", 0)
         if address != OWN_ADDRESS or request.url.hostname not in HOSTS:
@@ -272,7 +272,7 @@ def _error(status_code: int, what: str, do: str = "") -> Response:
 
 
 def application(feed: Feed, token: str, share: str = "") -> Starlette:
-    """The routes of the dashboard; `share` is the address at which others may watch."""
+    """Build the dashboard's ASGI application. `share` is an additional, read-only address for other hosts."""
     hosts = [*HOSTS, share] if share else HOSTS
     routes = _Routes(feed, token)
     return Starlette(
@@ -292,8 +292,10 @@ def application(feed: Feed, token: str, share: str = "") -> Starlette:
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """Port and token, which the state directory keeps, so that an open page goes on with the next dashboard.
-    `listener` is None if another process serves it already."""
+    """The dashboard's port and token. They are stored in the state directory, so an open page survives a restart.
+
+    `listener` is None if another process is already serving the dashboard.
+    """
 
     port: int
     token: str
@@ -301,15 +303,15 @@ class Link:
 
     @property
     def url(self) -> str:
-        """The address with the token after `#`, which browsers do not send."""
+        """The dashboard's URL. The token is in the fragment, which browsers do not send."""
         return f"http://127.0.0.1:{self.port}/#t={self.token}"
 
 
 def take_link(place: state_dir.StateDir, port: int | None) -> Link:
-    """Become the dashboard of this cluster, or find the one that serves. The lock is held until this process ends.
+    """Lock the cluster's dashboard file and listen on a port, or return the link of a dashboard that is running.
 
-    `port` None is the last one, or the default, or any free one; 0 is any free one. ClusterError 4 if another program
-    has the port that was asked for.
+    The lock is held until this process exits. Without `port`, it tries the previous port, the default port, and then
+    any free port; 0 means any free port. Raises ClusterError (CONFLICT) if the requested port cannot be used.
     """
     place.prepare()
     fd = os.open(place.dashboard, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -340,7 +342,7 @@ def _listen(port: int | None, usual: int) -> socket.socket:
             return socket.create_server((OWN_ADDRESS, one))
         except OSError as error:
             reason = str(error.strerror)
-        except OverflowError as error:  # there is no such port
+        except OverflowError as error:  # the port number is out of range
             reason = str(error)
     raise ClusterError(Code.CONFLICT, f"port {port} cannot be used", reason, "brokerdemo dashboard --port 0")
 
@@ -357,9 +359,9 @@ def run(
     ready: Callable[[], None],
     shared: socket.socket | None = None,
 ) -> None:
-    """Serve the dashboard of a cluster on a listening socket until SIGINT or SIGTERM, or until the cluster is stopped.
+    """Serve a cluster's dashboard until SIGINT or SIGTERM, or with `until_down` until the cluster stops.
 
-    `ready` is called when requests are answered. At the address of `shared`, others may watch.
+    `ready` is called once requests are being served. `shared` is a second listening socket, for read-only access.
     """
     config = Config()
     share = shared.getsockname()[0] if shared else ""
@@ -367,7 +369,7 @@ def run(
     config.accesslog = config.errorlog = None
     config.include_server_header = False
     config.graceful_timeout = 0.0
-    # Without a trigger of ours hypercorn would take the program's signals.
+    # Without a shutdown trigger, hypercorn would install its own signal handlers.
     forever: Callable[..., Awaitable[None]] = trio.sleep_forever
 
     async def serve() -> None:

@@ -1,4 +1,4 @@
-"""Topics and settings of any Kafka cluster, and what is undone there after a test."""
+"""Manages the topics and settings of any Kafka cluster over Kafka's protocol, and restores them after a test."""
 
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
@@ -39,20 +39,20 @@ _SET_BY_HAND = (ConfigSource.TOPIC, ConfigSource.BROKER, ConfigSource.ALL_BROKER
 
 
 def create_topic_request(name: str, partitions: int, rf: int, config: Mapping[str, str]) -> CreateTopicsRequest:
-    """The request for a new topic."""
+    """Build the CreateTopics request for one topic."""
     configs = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
     topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=rf, assignments=[], configs=configs)
     return CreateTopicsRequest(topics=[topic], timeout_ms=CHANGED_TIMEOUT_MS)
 
 
 def delete_topics_request(names: Collection[str]) -> DeleteTopicsRequest:
-    """The request to delete these topics."""
+    """Build the DeleteTopics request for these topics."""
     states = [DeleteTopicState(name=name) for name in names]
     return DeleteTopicsRequest(topics=states, topic_names=list(names), timeout_ms=CHANGED_TIMEOUT_MS)
 
 
 def change_settings_request(scope: str, settings: Mapping[str, str | None]) -> IncrementalAlterConfigsRequest:
-    """The request to set these, and to remove those that are None."""
+    """Build the IncrementalAlterConfigs request for these settings. A value of None deletes the setting."""
     kind, name = resource_of(scope)
     changes = [
         ConfigChange(
@@ -65,16 +65,16 @@ def change_settings_request(scope: str, settings: Mapping[str, str | None]) -> I
 
 
 def resource_of(scope: str) -> tuple[ConfigResource, str]:
-    """`cluster`, `broker:3` or `topic:orders` in Kafka's terms; the cluster is a broker without a name."""
+    """Convert a scope such as `topic:orders` to Kafka's resource type and name. `cluster` is the broker named ""."""
     kind, _, name = scope.partition(":")
     return {"topic": ConfigResource.TOPIC, "group": ConfigResource.GROUP}.get(kind, ConfigResource.BROKER), name
 
 
 class Administration(AdminClient):
-    """What an administrator changes, beside groups and replicas."""
+    """An admin client that can also create and delete topics, and read and change settings."""
 
     async def create_topic(self, name: str, partitions: int, rf: int, config: Mapping[str, str]) -> bool:
-        """False if there is one of this name already. ClusterError 11 with the reason why not."""
+        """Create a topic. Return False if it exists already; raise ClusterError if the cluster rejects it."""
         request = create_topic_request(name, partitions, rf, config)
 
         async def ask() -> bool:
@@ -87,7 +87,7 @@ class Administration(AdminClient):
         return await self._patiently(ask, CHANGED_WITHIN_S)
 
     async def delete_topics(self, names: Collection[str]) -> None:
-        """Delete these topics, and wait until no broker names them any more."""
+        """Delete these topics, and wait until they have disappeared from the metadata."""
         if not names:
             return
         request = delete_topics_request(names)
@@ -105,7 +105,7 @@ class Administration(AdminClient):
                 await trio.sleep(POLL_S)
 
     async def _of_controller(self, api: Any, request: object) -> Any:
-        """Only the controller of a cluster with ZooKeeper takes such a request; with KRaft every broker does."""
+        """Send a request to the controller. A ZooKeeper-based cluster requires that; with KRaft any broker would do."""
         metadata, _ = await self.cluster()
         return await (await self._connections.to_broker(metadata.controller_id)).request(api, request)
 
@@ -116,7 +116,7 @@ class Administration(AdminClient):
     # --- settings
 
     async def settings(self, scope: str, *, by_hand: bool = True) -> dict[str, str]:
-        """The settings that were set for `cluster`, `broker:3` or `topic:orders`, or all that are in force there."""
+        """Return the settings that were explicitly set for a scope. With `by_hand=False`, return all effective ones."""
         kind, name = resource_of(scope)
         asked = DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=None)
 
@@ -133,12 +133,12 @@ class Administration(AdminClient):
         return await self._patiently(ask)
 
     async def _one_for(self, scope: str) -> Connection:
-        """A broker itself answers for its own settings."""
+        """Return a connection for requests about a scope. A broker's settings must be requested from that broker."""
         kind, _, name = scope.partition(":")
         return await (self._connections.to_broker(int(name)) if kind == "broker" else self._connections.to_any())
 
     async def change_settings(self, scope: str, settings: Mapping[str, str | None]) -> None:
-        """Set these, and remove those that are None. Returns when they can be read again."""
+        """Change settings, and wait until the new values can be read back. A value of None deletes the setting."""
         request = change_settings_request(scope, settings)
 
         async def ask() -> None:
@@ -155,7 +155,7 @@ class Administration(AdminClient):
                 await trio.sleep(POLL_S)
 
     async def restore_settings(self, scope: str, before: Mapping[str, str]) -> None:
-        """Bring the settings of a scope back to what they were."""
+        """Restore the settings of a scope to `before`, deleting any that were added since."""
         now = await self.settings(scope)
         changes: dict[str, str | None] = dict.fromkeys(now.keys() - before.keys())
         changes |= {name: value for name, value in before.items() if now.get(name) != value}
@@ -167,13 +167,13 @@ def _check(answer: Any, what: str) -> None:
     if answer.error_code:
         error = KafkaError(ErrorCode(answer.error_code), answer.error_message or "")  # type: ignore[call-arg]
         if error.retriable and error.code is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-            raise error  # it is asked again
+            raise error  # the caller retries
         raise ClusterError(Code.SCENARIO_BROKEN, what, str(error))
 
 
 @asynccontextmanager
 async def connected(bootstrap: list[Address], login: Login) -> AsyncIterator[Administration]:
-    """For the time of a block."""
+    """Yield an `Administration` whose connections are closed when the block exits."""
     async with trio.open_nursery() as nursery:
         yield Administration(Connections(bootstrap, "brokerdemo", nursery, login))
         nursery.cancel_scope.cancel()
@@ -181,12 +181,12 @@ async def connected(bootstrap: list[Address], login: Login) -> AsyncIterator[Adm
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
-    """Topics, consumer groups and settings at one time."""
+    """A snapshot of a cluster's topics, consumer groups and settings, which can be restored after a test."""
 
     topics: frozenset[str]
     groups: frozenset[str]
     settings: Mapping[str, Mapping[str, str]]
-    """By scope: the cluster's, and those of the topics."""
+    """The explicitly set settings of the cluster and of each topic, by scope."""
 
     @classmethod
     async def read(cls, admin: Administration) -> "Baseline":
@@ -196,8 +196,10 @@ class Baseline:
         return cls(frozenset(topics), groups, {scope: await admin.settings(scope) for scope in scopes})
 
     async def restore(self, admin: Administration) -> None:
-        """Delete the topics and groups that have appeared since, and restore the settings. Topics of Kafka itself
-        (`__consumer_offsets`) stay."""
+        """Delete the topics and groups created since the snapshot, and restore the settings.
+
+        Kafka's internal topics, such as `__consumer_offsets`, are kept.
+        """
         now = await self.read(admin)
         await admin.delete_topics({topic for topic in now.topics - self.topics if not topic.startswith("__")})
         for group in now.groups - self.groups:

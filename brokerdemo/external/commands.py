@@ -1,6 +1,6 @@
-"""How a user names a cluster that runs elsewhere: its address, the way to log in, and shell commands.
+"""The options that describe an external cluster: its address, its login settings, and shell commands.
 
-The commands kill, restart, pause and resume a broker: `docker kill kafka-{broker}`.
+The commands kill, restart, pause and resume a broker, for example `docker kill kafka-{broker}`.
 """
 
 import os
@@ -21,17 +21,19 @@ from brokerdemo.errors import ClusterError, Code
 BROKER = "{broker}"
 COMMAND_WITHIN_S = 60
 PATIENCE_MS = 180_000
-"""Apache Kafka notices a dead broker after 9 s or 18 s, and needs up to a minute or two to start one. No wait
-ends earlier there."""
+"""The minimum timeout for waits on an external cluster.
+
+Apache Kafka takes 9 s or 18 s to notice a dead broker, and up to two minutes to start one.
+"""
 COMMANDS = ("kill", "restart", "pause", "resume")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExternalOptions:
-    """A cluster by the addresses of some brokers, and commands with `{broker}` for the broker's id.
+    """An external cluster: its bootstrap addresses, and shell commands in which `{broker}` stands for a broker id.
 
-    `restart` starts a broker, and stops it first if it runs. Each command returns when it is done. `client_config` is a
-    client.properties for TLS and SASL.
+    `restart` must start a broker, stopping it first if it is running. Each command must exit when its work is done.
+    `client_config` is the path of a client.properties file for TLS and SASL.
     """
 
     bootstrap: str
@@ -64,7 +66,7 @@ class ExternalOptions:
         return ClientConfig.read(self.client_config).login()
 
     def need(self, *names: str) -> None:
-        """ClusterError 11 if one of these commands was not given."""
+        """Raise ClusterError (SCENARIO_BROKEN) if the user has not supplied one of these commands."""
         if missing := [name for name in names if not getattr(self, name)]:
             raise ClusterError(
                 Code.SCENARIO_BROKEN, f"this needs a command to {' and one to '.join(missing)} a broker", "",
@@ -72,15 +74,15 @@ class ExternalOptions:
             )  # fmt: skip
 
     async def run(self, name: str, broker: int) -> None:
-        """Run one of the commands; ClusterError 11 when it was not given, 7 when it fails or hangs."""
+        """Run the user's command `name` for a broker. Raise ClusterError if it is missing, fails or times out."""
         self.need(name)
         command: str = getattr(self, name).replace(BROKER, str(broker))
-        # A file, because a broker that the command has started would keep a pipe open.
+        # Use a file for stderr, because a broker that the command starts would keep a pipe open.
         with tempfile.TemporaryFile() as errors:
             process = await trio.lowlevel.open_process(
                 ["/bin/sh", "-c", command], stdin=DEVNULL, stdout=DEVNULL, stderr=errors, start_new_session=True
             )
-            # One that was begun is waited for, or nobody would know what it did.
+            # Shielded: after an interrupted command the broker's state would be unknown.
             with trio.CancelScope(shield=True, deadline=trio.current_time() + COMMAND_WITHIN_S):
                 await process.wait()
             if process.returncode is None:
@@ -100,7 +102,7 @@ class ExternalOptions:
 
 
 def parse_bootstrap(text: str) -> list[tuple[str, int]]:
-    """Return the addresses in a value of `--bootstrap`. Raises ClusterError with the one that is wrong."""
+    """Parse the value of `--bootstrap` into hosts and ports. Raise a usage error that names an invalid address."""
     found = []
     for address in text.split(","):
         host, _, port = address.strip().rpartition(":")
@@ -113,7 +115,7 @@ def parse_bootstrap(text: str) -> list[tuple[str, int]]:
 
 
 def only_here(what: str) -> ClusterError:
-    """The error for something that an external cluster does not have."""
+    """Return the error for a feature that external clusters do not support."""
     return ClusterError(
         Code.SCENARIO_BROKEN,
         f"this needs {what}, which only a cluster of brokerdemo has",

@@ -1,10 +1,11 @@
-"""A cluster that runs elsewhere, as its supervisor knows it: the part that scenarios and tests use.
+"""Implements the control requests that scenarios and tests need on an external Kafka cluster.
 
-It runs the user's commands, and has a prober in the same event loop. Times count from just before a command, so they
-include the command's own start. What only a cluster of this project can do is rejected by name.
+Faults are injected with the user's shell commands, and the prober runs in the same event loop. Times count from just
+before a command is run, so they include the command's start-up. Requests that only a brokerdemo cluster supports are
+rejected with an error that names the feature.
 
-The cluster must be whole at the beginning. `leave` brings it back to that: it resumes and restarts brokers, deletes the
-topics that were made here, restores settings and has the former leaders elected.
+The cluster must be healthy at the start. `leave` restores that state: it resumes and restarts brokers, deletes the
+topics that were created, restores settings, and re-elects the former leaders.
 """
 
 import random
@@ -46,7 +47,10 @@ from brokerdemo.prober.producer import CHECK_WITHIN_MS
 
 
 class ExternalCluster:
-    """Serves the requests of the control socket. `arrive` and `leave` stand around it."""
+    """The request handlers for an external cluster.
+
+    Call `arrive` before the first request and `leave` after the last.
+    """
 
     def __init__(self, options: ExternalOptions, rng: random.Random, log: EventLog, nursery: trio.Nursery) -> None:
         self.log = log
@@ -59,24 +63,27 @@ class ExternalCluster:
         self._rng = rng
         self._nursery = nursery
         self._session_timeout_ms = 0
-        """After this time without a heartbeat, the controller takes a broker for dead."""
+        """The cluster's broker session timeout: how long the controller waits for a heartbeat."""
         self._paused: dict[int, FaultInjected] = {}
-        """The events `fault_injected` of the paused brokers."""
+        """The `fault_injected` event of each paused broker."""
         self._prober: Prober | None = None
         self._load = trio.CancelScope()
         self._leaders: dict[Key, int] = {}
-        """Those at the beginning."""
+        """The leader of each partition at the start of the run."""
         self._made: set[str] = set()
         self._settings: dict[str, dict[str, str]] = {}
-        """By scope, as they were before they were changed here."""
+        """The original settings of each scope that was changed during the run."""
         self._leaving = trio.Lock()
         log.listeners.append(self._follow_recoveries)
 
-    # --- before and after
+    # --- setup and cleanup
 
     async def arrive(self, brokers: int, away: int) -> None:
-        """Connect, and check that the cluster can take faults: it has so many `brokers`, is whole, and keeps its
-        controllers when `away` brokers are away at the same time. ClusterError says what is missing."""
+        """Connect, and raise ClusterError if the cluster is unfit for the run.
+
+        It must have at least `brokers` brokers and no under-replicated partition, and its controller quorum must
+        survive the loss of `away` brokers at once.
+        """
         await self.observer.begin(self._options.bootstrap)
         state = self._metadata.state
         if len(self._metadata.live) < brokers:
@@ -90,7 +97,7 @@ class ExternalCluster:
         self._session_timeout_ms = int(settings.get(timeout) or 0)
 
     def _check_quorum(self, away: int) -> None:
-        """Reject a fault that takes away so many brokers if the controllers could lose their majority with them."""
+        """Raise ClusterError if losing `away` brokers at once could leave the KRaft controllers without a majority."""
         voters = self.observer.voters
         left, needed = len(voters) - min(away, len(voters & self._metadata.addresses.keys())), len(voters) // 2 + 1
         if voters and left < needed:
@@ -100,7 +107,7 @@ class ExternalCluster:
             )
 
     async def leave(self) -> list[str]:
-        """Bring the cluster back to what it was; what is still wrong, in words."""
+        """Restore the cluster to its state before the run, and return a message for each step that failed."""
         async with self._leaving:
             return await self._leave()
 
@@ -121,14 +128,14 @@ class ExternalCluster:
                 nursery.start_soon(attempt, f"broker {broker} is dead", partial(self._restart_one, broker))
         for scope, settings in self._settings.items():
             if scope.partition(":")[2] in self._made:
-                continue  # it goes with its topic
+                continue  # these settings are deleted with their topic
             await attempt(f"the settings of {scope}", partial(self._admin.restore_settings, scope, settings))
         await attempt("the topics of the run", partial(self._admin.delete_topics, self._made))
         await attempt("leaders", self._restore_leaders)
         return problems
 
     async def _restore_leaders(self) -> None:
-        """Have the preferred replicas elected where they led before, and in partitions that are new."""
+        """Elect the preferred leader in new partitions, and in partitions that it led before the run."""
         partitions = self._metadata.state.partitions
 
         def is_due(key: Key) -> bool:
@@ -146,7 +153,7 @@ class ExternalCluster:
             problems = await self.leave()
         return {"problems": problems}
 
-    # --- what the brokers say
+    # --- status
 
     async def status(self, request: Request) -> ExternalStatus:
         state, metadata = self._metadata.state, self._metadata
@@ -154,7 +161,7 @@ class ExternalCluster:
         for broker, (host, port) in sorted(metadata.addresses.items()):
             is_live = broker in metadata.live - metadata.away
             how: BrokerState = "paused" if broker in self._paused else "live" if is_live else "dead"
-            # A broker that a fault has killed has no process; the pid of the others is not known.
+            # A killed broker has no pid. The pids of other brokers are unknown, so report 0.
             rows.append({"id": broker, "state": how, "host": host, "port": port, "pid": None if how == "dead" else 0})
         controller = state.controller
         return {
@@ -168,7 +175,7 @@ class ExternalCluster:
     # --- faults
 
     async def _find_live(self, request: Request) -> list[int]:
-        """The brokers to strike. Where the holder of a role has just died, its successor is waited for."""
+        """Resolve the targets of a fault. If the holder of a role has just died, wait for its successor."""
         return await self.log.retry(
             lambda: self._find(request, successors=True),
             targets.VacantRoleError,
@@ -208,7 +215,7 @@ class ExternalCluster:
         return found
 
     async def _inject(self, kind: str, brokers: list[int]) -> FaultsReply:
-        """Run the command for all of them at once."""
+        """Record a fault for each broker, and run the user's `kill` or `pause` command for all of them concurrently."""
         if gone := sorted(self._metadata.away & set(brokers)):
             raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is away already", "", f"restart {gone[0]}")
         self._check_quorum(len((self._metadata.away | set(brokers)) & self.observer.voters))
@@ -235,7 +242,7 @@ class ExternalCluster:
         return {"faults": reports}
 
     def _follow_recoveries(self, event: Event) -> None:
-        """Add an event to the timelines of the faults that it belongs to, and do what is due then."""
+        """Feed an event to the open timelines, then request the prober checks and emit the events that are due."""
         news = self.fault_registry.feed(event, has_prober=self._prober is not None)
         if self._prober is not None:
             for fault in news.to_check:
@@ -246,7 +253,7 @@ class ExternalCluster:
     async def _resume_after(self, brokers: list[int], seconds: float) -> None:
         await trio.sleep(seconds)  # the duration that the user asked for
         for broker in self._paused.keys() & set(brokers):
-            with suppress(ClusterError):  # `leave` tries again, and tells
+            with suppress(ClusterError):  # `leave` retries and reports a failure
                 await self._resume_one(broker)
 
     async def resume(self, request: Request) -> ResumeReply:
@@ -280,7 +287,7 @@ class ExternalCluster:
     async def _restart_one(self, broker: int) -> RestartedBroker:
         began = trio.current_time()
         await self._options.run("restart", broker)
-        # The others may not have noticed that it was away.
+        # The metadata may still list the broker from before its restart, so wait until it responds itself.
         await self.observer.answers(broker)
         self._metadata.away.discard(broker)
         self._paused.pop(broker, None)
@@ -293,7 +300,7 @@ class ExternalCluster:
         return {"broker": broker, "registered_ms": registered_ms, "in_sync_ms": in_sync_ms}
 
     async def heal(self, request: Request) -> HealReply:
-        """End the faults that last. There are none but pauses, which `resume` ends."""
+        """Heal nothing: an external cluster has no network or disk faults, and `resume` ends pauses."""
         return {"healed": []}
 
     # --- the prober
@@ -318,7 +325,7 @@ class ExternalCluster:
         self._prober = None
 
     async def _probe(self, partitions: int, rate_per_s: int, *, task_status: trio.TaskStatus[None]) -> None:
-        """Write to the prober's topic until `_stop_load`."""
+        """Run a prober that writes to its own topic until `_stop_load` is called."""
         addresses = list(self._metadata.addresses.values())
         options = ProberOptions(
             topic=PROBER_TOPIC, partitions=partitions, brokers=addresses, rate_per_s=rate_per_s, channel_fd=-1
@@ -330,7 +337,7 @@ class ExternalCluster:
                 await self._prober.run()
 
     async def check(self, request: Request) -> RecordsChecked:
-        """Read everything back; the event `records_checked`."""
+        """Make the prober read its records back, and return its `records_checked` event."""
         since_ns, within_ms = request.whole("since_ns"), request.ms("within_ms", CHECK_WITHIN_MS)
         if self._prober is None:
             raise ClusterError(Code.CONFLICT, "the prober does not run", "the load is 0", "@scenario(load='200/s')")
@@ -355,9 +362,9 @@ class ExternalCluster:
         return {"topic": name}
 
     async def _make_topic(self, name: str, partitions: int, rf: int, config: dict[str, str]) -> bool:
-        """Create a topic unless it is there, and wait until every partition has a leader."""
+        """Create a topic unless it exists, and wait until every partition has a leader. Return True if it is new."""
         made = await self._admin.create_topic(name, partitions, rf, config)
-        if made:  # a topic of somebody else must not be deleted
+        if made:  # never delete a topic that existed before the run
             self._made.add(name)
 
         def is_led() -> bool:
@@ -391,7 +398,7 @@ class ExternalCluster:
 
 
 async def _for_all(brokers: Iterable[int], do: Callable[[int], Any]) -> None:
-    """At the same time for each of them. The first error is raised when all are done."""
+    """Run `do` concurrently for each broker. When all have finished, raise the first ClusterError, if any."""
     errors: list[ClusterError] = []
 
     async def one(broker: int) -> None:
@@ -434,4 +441,4 @@ HANDLERS: dict[str, Handler] = dict.fromkeys(VERBS, _reject) | {
     "await": event_log.await_event,
     "emit": event_log.emit,
 }
-"""What serves each request of the control socket."""
+"""The handler for each request of the control socket. Unsupported requests are rejected."""

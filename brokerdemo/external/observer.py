@@ -1,4 +1,4 @@
-"""Follows the brokers of a cluster that runs elsewhere, and makes events of the changes in their metadata."""
+"""Polls the metadata of an external Kafka cluster, and converts changes to events."""
 
 import time
 from collections.abc import Callable
@@ -30,11 +30,11 @@ FIRST_ANSWER_WITHIN_S = 15
 
 
 class StateFromMetadata:
-    """The newest state, and the addresses of all brokers that were ever seen.
+    """The state of an external cluster, derived from Metadata responses, and the addresses of all brokers seen so far.
 
-    Brokers learn of a change one after the other. So a response that is older than what is known changes nothing: for a
-    partition its leader epoch tells, and a broker that a fault has taken away counts as away until it was started
-    again.
+    Brokers learn of a change at different times, so stale responses are ignored: a partition with an older leader epoch
+    is skipped, and a broker that a fault has killed or paused does not count as live again until it is restarted or
+    resumed.
     """
 
     def __init__(self) -> None:
@@ -42,10 +42,10 @@ class StateFromMetadata:
         self.addresses: dict[int, tuple[str, int]] = {}
         self.live: set[int] = set()
         self.away: set[int] = set()
-        """Brokers that a fault has killed or paused."""
+        """The brokers that a fault has killed or paused."""
 
     def apply(self, response: MetadataResponse, t_ns: int) -> list[Event]:
-        """Take the answer of any broker about all topics; what has changed."""
+        """Update the state from a Metadata response for all topics, and return an event for each change."""
         events: list[Event] = []
 
         def emit(event: Event) -> None:
@@ -68,7 +68,7 @@ class StateFromMetadata:
         for broker in sorted(present - self.live - self.away):
             self.live.add(broker)
             host, port = self.addresses[broker]
-            # Clients do not learn zxid and incarnation.
+            # Kafka's protocol does not reveal the broker epoch or the incarnation.
             emit(
                 {
                     "event": "broker_registered",
@@ -82,7 +82,10 @@ class StateFromMetadata:
         return events
 
     def controller_is(self, broker: int, epoch: int, t_ns: int) -> Event | None:
-        """Take who the controller is now; the event if it is another one. An epoch of -1 is not known, and counted."""
+        """Record the current controller, and return a `controller_elected` event if it has changed.
+
+        An `epoch` of -1 means unknown; the elections seen so far are then counted instead.
+        """
         known = self.state.controller
         if broker < 0 or (known is not None and (known.broker == broker or 0 <= epoch < known.epoch)):
             return None
@@ -111,7 +114,7 @@ class StateFromMetadata:
         if before is not None:
             emit(
                 {"event": "assignment_written", "controller_epoch": -1, "partitions": [partition_name(*key)]}
-            )  # no client learns it
+            )  # clients cannot see the controller epoch
         if now.leader < 0:
             emit({"event": "partition_offline", "topic": topic, "partition": number, "isr": list(now.isr)})
         elif before is None or (before.leader, before.leader_epoch) != (now.leader, now.leader_epoch):
@@ -148,7 +151,10 @@ class StateFromMetadata:
 
 
 class Observer:
-    """`metadata` is what the brokers have said; `voters` are the controllers of a cluster in KRaft mode."""
+    """Polls an external cluster and appends its changes to the event log.
+
+    `metadata` is the latest state. `voters` are the ids of the controllers, if the cluster runs in KRaft mode.
+    """
 
     def __init__(self, connections: Connections, log: EventLog, nursery: trio.Nursery) -> None:
         self.metadata = StateFromMetadata()
@@ -159,7 +165,7 @@ class Observer:
         self._nursery = nursery
 
     async def begin(self, bootstrap: str) -> None:
-        """Look for the first time; ClusterError 3 when no broker answers."""
+        """Fetch the initial metadata and the controller. Raise ClusterError (NOT_FOUND) if no broker responds."""
         with trio.move_on_after(FIRST_ANSWER_WITHIN_S):
             while not self.metadata.live:
                 await self._poll()
@@ -179,7 +185,7 @@ class Observer:
         return "nothing answers there"
 
     async def run(self) -> None:
-        """Follow the cluster until cancelled."""
+        """Poll the cluster until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
             for broker in self.metadata.addresses:
@@ -190,7 +196,7 @@ class Observer:
             await self._poll()
 
     async def _poll(self) -> None:
-        """Ask a broker. One that hangs delays this for a moment only, and is not asked again until it has answered."""
+        """Request the metadata once. A hung broker delays this only briefly, and is skipped until it responds."""
         await trio.sleep(POLL_S)
         done = trio.Event()
         self._nursery.start_soon(self._ask, done)
@@ -208,14 +214,17 @@ class Observer:
             self._log.append(event)
 
     async def _watch_controller(self, broker: int) -> None:
-        """Ask one broker, on a connection of its own: it passes the question on to the controller, and answers nothing
-        else meanwhile. If the controller hangs, that takes as long as for everybody who needs it."""
+        """Keep asking one broker for the current controller, on a separate connection.
+
+        The broker forwards DescribeQuorum to the controller and serves nothing else on that connection meanwhile. If
+        the controller hangs, this request blocks as long as any other client's would.
+        """
         while True:
             await self._ask_quorum(broker)
             await trio.sleep(ASK_QUORUM_S)
 
     async def _ask_quorum(self, broker: int) -> None:
-        """Learn who the controller is. Clusters with ZooKeeper say it in their metadata."""
+        """Ask a broker for the current controller: with DescribeQuorum in KRaft mode, and otherwise with Metadata."""
         try:
             connection = await self._to_controllers.to_broker(broker)
             if DESCRIBE_QUORUM.key in connection.versions:
@@ -234,7 +243,7 @@ class Observer:
             self._log.append(event)
 
     async def until(self, holds: Callable[[], bool], what: str) -> None:
-        """Wait for a state of the cluster."""
+        """Wait until `holds()` is true. On timeout, raise a ClusterError that names `what` was awaited."""
         with trio.move_on_after(PATIENCE_MS / 1000):
             while not holds():
                 await self._log.wait_change()
@@ -242,7 +251,7 @@ class Observer:
         raise ClusterError(Code.TIMED_OUT, f"waited {PATIENCE_MS // 1000} s for {what}")
 
     async def answers(self, broker: int) -> None:
-        """Wait until this broker answers a request."""
+        """Wait until this broker responds to a Metadata request. Raise ClusterError on timeout."""
         with trio.move_on_after(PATIENCE_MS / 1000):
             while True:
                 with suppress(ConnectionEnded):

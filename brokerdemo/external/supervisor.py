@@ -1,8 +1,8 @@
-"""The process that stands in for the supervisor of a cluster that runs elsewhere.
+"""The supervisor process for an external Kafka cluster.
 
-It serves a control socket, so scenarios, tests and commands work as on a cluster of this project. It ends when it is
-told to, or when the process that has started it ends, however that happens. Before that, it brings the cluster back to
-what it was. It is in a session of its own: Ctrl-C does not reach it, nor a command that is restarting a broker.
+It serves a control socket, so that scenarios, tests and commands work as they do on a brokerdemo cluster. It exits on
+`down`, or when the process that started it exits for any reason, and restores the cluster first. It runs in its own
+session, so Ctrl-C interrupts neither it nor a command that is restarting a broker.
 """
 
 import fcntl
@@ -32,15 +32,15 @@ from brokerdemo.external.external_cluster import HANDLERS, ExternalCluster
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Needs:
-    """What a scenario or a suite of tests needs of the cluster."""
+    """The requirements that a scenario or a test suite places on an external cluster."""
 
     brokers: int = 1
     away: int = 1
-    """How many brokers it takes away at the same time."""
+    """The number of brokers that are killed or paused at the same time."""
 
 
 class NotRestored(ClusterError):
-    """The cluster could not be brought back to what it was."""
+    """An external cluster could not be restored to its state before the run."""
 
     def __init__(self, problems: list[str]) -> None:
         why = "\n  ".join(problems)
@@ -49,8 +49,10 @@ class NotRestored(ClusterError):
 
 @contextmanager
 def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> Iterator[StateDir]:
-    """Supervise the cluster for the time of a block. ClusterError says why it cannot take faults; `NotRestored`, what
-    is still wrong after the block."""
+    """Run a supervisor for an external cluster during a `with` block.
+
+    Raises ClusterError on entry if the cluster is unfit for faults, and `NotRestored` on exit if the cleanup fails.
+    """
     place = state_dir.layout(name)
     with state_dir.own(place):
         process = subprocess.Popen(
@@ -78,7 +80,7 @@ def supervised(options: ExternalOptions, needs: Needs, name: str, seed: int) -> 
 
 
 def main() -> int:
-    """Supervise a cluster; the options come as one line on standard input, and the answer goes to standard output."""
+    """Run the supervisor. It reads its options as a JSON line from stdin, and reports success or an error on stdout."""
     place = state_dir.layout(sys.argv[1])
     request = json.loads(sys.stdin.readline())
     lock = os.open(place.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -118,7 +120,7 @@ async def _supervise(place: StateDir, request: dict[str, Any]) -> None:
 
 
 async def _end_with_owner(place: StateDir, cluster: ExternalCluster, stopped: trio.Event) -> None:
-    """Nobody has asked for the end, and nobody hears what is still wrong, so it goes to the terminal."""
+    """Restore the cluster and stop if the owner process exits. No client is left, so problems go to stderr."""
     await trio.to_thread.run_sync(state_dir.wait_owner, place, abandon_on_cancel=True)
     for problem in await cluster.leave():
         print(f"the cluster is not as it was before: {problem}", file=sys.stderr, flush=True)

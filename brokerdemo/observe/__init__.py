@@ -1,15 +1,16 @@
-"""Observability: what the events of a cluster are, and what follows from them.
+"""Defines the events of a cluster, and derives timelines, metrics and charts from them.
 
     event_types.py, events.py   the type of each event, and the catalogue derived from the types
     fault_kinds.py              the catalogue of faults
     fault_report.py             the type of a fault's report
-    timeline.py                 a fault from its signal to its recovery
-    recovery_stages.py          its stages, for brokers and for coordination servers
-    client_impact.py            how long clients waited, and whether they lost records
-    metrics.py                  the numbers of a run
-    event_line.py               an event as a line of text
-    waterfall.py                a fault as a picture of its stages, with the texts of fault_chart.py
-    logs.py, visible_text.py    logging
+    timeline.py                 follows a fault from its signal to the recovery
+    recovery_stages.py          finds the stages of a recovery, for brokers and for coordination servers
+    client_impact.py            how long clients waited, and whether records were lost
+    metrics.py                  the metrics of a scenario's run
+    event_line.py               formats an event as a line of text
+    waterfall.py                draws a fault's stages, with the texts from fault_chart.py
+    sequence_diagram.py         draws messages between processes, such as those from request_diagram.py
+    logs.py, visible_text.py    logging, and escaping of control characters
 
-All but logging is computed from events, live or recorded.
+Timelines, metrics and charts work the same on live and on recorded events.
 """

@@ -1,10 +1,11 @@
-"""What clients notice of one fault: how long they wait, and whether they lose records.
+"""Computes how a fault affected clients: how long they waited, and whether records were lost.
 
-Two things tell. The prober writes all the time, and reads everything back (`records_checked`). The events of the
-brokers say when each partition that the target led was served again; a client of such a partition waits that long,
-whatever the prober saw elsewhere.
+There are two sources. The prober writes continuously and reads its records back (`records_checked`). The brokers'
+events show when each partition that the target led was served again; a client of such a partition waits that long, even
+if the prober's own partitions recovered sooner.
 
-A number that is not certain yet is None: a wait while somebody still waits, lost records while some cannot be read.
+A figure is None until it is certain: the longest wait while a client is still waiting, and the number of lost records
+while some records are unreadable.
 """
 
 from typing import Final
@@ -14,63 +15,64 @@ from brokerdemo.observe.events import NS_PER_MS
 from brokerdemo.observe.fault_report import ClientReport, GroupImpact
 
 AT_ONCE: Final = ("KILL", "STOP")
-"""Signals after which a broker serves nobody."""
+"""The signals that stop a broker from serving immediately, without a controlled shutdown."""
 
 
 class ClientImpact:
-    """The partitions that concern clients, by `topic/number`, and what was seen of them."""
+    """Tracks the effect of one fault on clients. Partitions are named `topic/number`."""
 
     def __init__(self, injected: FaultInjected) -> None:
         self._t0_ns = injected["t_ns"]
         self.probed: dict[str, int] = dict(injected.get("probed") or {})
-        """The partitions of the prober that the target led, and at which leader epoch."""
+        """The prober's partitions that the fault's target led, with their leader epochs."""
         self.unacked = set(self.probed)
-        """Those of them to which no write was acknowledged by another leader yet."""
+        """The partitions in `probed` for which no new leader has acknowledged a write yet."""
         self.rejected: set[str] = set()
         self.first_ack_ns = 0
         self._checked: RecordsChecked | None = None
         self._prober_ended = False
-        has_died = injected["kind"] == "exit" and "exit" not in injected  # after a disk failure it hands over first
+        # after a disk failure, a broker hands over its partitions before it exits
+        has_died = injected["kind"] == "exit" and "exit" not in injected
         at_once = injected.get("signal", "KILL" if has_died else "") in AT_ONCE
         self._silent_since: dict[str, int] = {}
-        """Partitions of the users that nobody serves."""
+        """For each user partition that is currently unavailable, the time at which its outage began."""
         self._silent_ns = 0
-        """The longest time for which one of them was not served."""
+        """The longest finished outage of a user partition."""
         self._groups: dict[str, GroupImpact] = {}
-        """Consumer groups that the fault has disturbed, by name."""
+        """The consumer groups that the fault has disturbed, by name."""
         for partition in (injected.get("led") or ()) if at_once else ():
             self.silent(partition, self._t0_ns)
 
-    # --- feeding
+    # --- updates
 
     def silent(self, partition: str, t_ns: int) -> None:
-        """Nobody serves this partition any more."""
+        """Record that a partition became unavailable at `t_ns`."""
         self._silent_since.setdefault(partition, t_ns)
 
     def served(self, partition: str, t_ns: int) -> None:
-        """A leader serves this partition."""
+        """Record that a partition has a serving leader again, which ends its outage."""
         since_ns = self._silent_since.pop(partition, t_ns)
         self._silent_ns = max(self._silent_ns, t_ns - since_ns)
 
     def healed(self, t_ns: int) -> None:
-        """The target goes on, and serves what it led."""
+        """End all outages, because the fault was healed and its target serves its partitions again."""
         for partition in list(self._silent_since):
             self.served(partition, t_ns)
 
     def acknowledged(self, partition: str, leader_epoch: int, t_ns: int) -> None:
-        """The prober has its first acknowledgement from a leader."""
+        """Record the prober's first acknowledgement from a partition's leader. Only a new leader counts."""
         if partition in self.unacked and leader_epoch > self.probed[partition]:
             self.unacked.discard(partition)
             self.rejected.discard(partition)
             self.first_ack_ns = max(t_ns, self.first_ack_ns)
 
     def reject(self, partition: str, leader_epoch: int) -> None:
-        """A new leader has rejected a write of the prober."""
+        """Record that a partition's leader has rejected a write of the prober. Only a new leader counts."""
         if partition in self.unacked and leader_epoch > self.probed[partition]:
             self.rejected.add(partition)
 
     def group_event(self, event: GroupResumed | GroupStoodStill) -> None:
-        """A consumer group has found its new coordinator, or nobody read some of its partitions during a rebalance."""
+        """Record that a consumer group has reached its new coordinator, or has stalled during a rebalance."""
         group = self._groups.setdefault(
             event["group"],
             {"resumed_ms": None, "still_ms": None, "group": event["group"], "protocol": event["protocol"]},
@@ -81,29 +83,29 @@ class ClientImpact:
             group["resumed_ms"] = round((event["t_ns"] - self._t0_ns) / NS_PER_MS, 3)
 
     def checked(self, event: RecordsChecked) -> None:
-        """The prober has read everything back. The last word counts."""
+        """Record the result of a check by the prober. It replaces any earlier result."""
         if not self._prober_ended:
             self._checked = event
 
     def prober_ended(self) -> None:
-        """Nobody knows any more what was written. What was certain before stays so."""
+        """Record that the prober has exited. Keep the result of its last check only if that check was complete."""
         self._prober_ended = True
         self.probed.clear()
         self.unacked.clear()
         if self._checked and (self._checked.get("unreadable") or self._checked.get("waiting_ms") is not None):
             self._checked = None
 
-    # --- asking
+    # --- queries
 
     def _waiting_since_ns(self) -> int | None:
-        """Since when a client waits that has not been served yet; None: nobody does."""
+        """Return when the oldest ongoing wait of a client began, or None if no client is waiting."""
         since = list(self._silent_since.values())
         if self._checked and (waiting_ms := self._checked.get("waiting_ms")) is not None:
             since.append(self._checked["t_ns"] - round(waiting_ms * NS_PER_MS))
         return min(since, default=None)
 
     def report(self, now_ns: int) -> ClientReport:
-        """The fields of `brokerdemo.fault/1`. Without a prober they are all None."""
+        """Return the fields of a fault report that concern clients. The figures are None if no prober has reported."""
         checked = self._checked
         waited_ms = waiting_ms = None
         if checked:
@@ -123,7 +125,7 @@ class ClientImpact:
         }
 
     def notes(self) -> list[str]:
-        """What was wrong with the records, and how long each consumer group stood still, in words."""
+        """Return sentences about the problems that the prober found, and about each disturbed consumer group."""
         notes = list(self._checked.get("problems", ())) if self._checked else []
         for name, group in sorted(self._groups.items()):
             resumed_ms, still_ms = group["resumed_ms"], group["still_ms"]

@@ -1,7 +1,6 @@
-"""Events as lines of text: `broker 4  controller_elected  broker 4 holds /master at epoch 2`.
+"""Formats events as lines of text: `broker 4  controller_elected  broker 4 holds /master at epoch 2`.
 
-In: an event as the supervisor streams it (JSON). Out: text. An event this file has no sentence for is printed as its
-fields, so the line never says less than `--json` would have.
+An event that is unknown or malformed is printed as its `key=value` fields, so that no event is dropped.
 """
 
 from collections.abc import Mapping
@@ -18,7 +17,7 @@ _FRAME = {*EVERY, "seq", "fault", "ok"}
 
 
 def sentence(event: JSON) -> str:
-    """The event as a sentence, without its time and source."""
+    """Describe an event in a sentence, without its time and source."""
     typed = cast("Event", event)
     try:
         return (
@@ -29,17 +28,18 @@ def sentence(event: JSON) -> str:
             or _about_coordination(typed)
             or _fields(event)
         )
-    except (AttributeError, KeyError, TypeError, ValueError):  # anybody can emit a malformed event
+    # any client of the control socket can emit a malformed event
+    except (AttributeError, KeyError, TypeError, ValueError):
         return _fields(event)
 
 
 def role_of(event: JSON) -> str:
-    """The colour of the line: good, bad, warn, accent or dim."""
+    """Return the colour role for an event's line: good, bad, warn, accent or dim."""
     return _ROLES.get(str(event.get("event")), "dim")
 
 
 def line(event: JSON, *, clock: str = "", numbered: bool = True) -> str:
-    """The whole line with number, time, source, name and sentence in fixed columns."""
+    """Format an event as one line, with its number, time, source, name and description in fixed columns."""
     seq = event.get("seq")
     number = f"{seq if seq is not None else '-':>6}  " if numbered else "  "
     head = number + (f"{clock}  " if clock else "")

@@ -10,7 +10,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
 
 JSON: TypeAlias = Mapping[str, Any]
-"""A JSON object whose type has not been established, such as a line read from a recording."""
+"""A JSON object that has no more specific type, such as a line read from a recorded event log."""
 
 NS_PER_MS: Final = 1_000_000
 EVERY: Final = ("event", "t_ns", "source")
@@ -80,7 +80,7 @@ def problems(event: Mapping[str, Any]) -> list[str]:
 
 
 def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:
-    """Whether every field of `pattern` has that value in `event`; a list in the pattern means any of its items."""
+    """Return True if the event has every field of `pattern` with the same value. A list matches any of its items."""
     for field, wanted in pattern.items():
         if field not in event:
             return False
@@ -91,7 +91,7 @@ def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:
 
 
 def text(event: Mapping[str, Any]) -> str:
-    """The event's own fields as `key=value`, in their order."""
+    """Format the event's fields as `key=value` pairs, leaving out the fields that all events have."""
     return " ".join(
         f"{field}={(','.join(map(str, value)) or '-') if isinstance(value, list | tuple) else value}"
         for field, value in event.items()
@@ -100,7 +100,7 @@ def text(event: Mapping[str, Any]) -> str:
 
 
 def partition_name(topic: str, partition: int) -> str:
-    """A partition as `topic/number`: (5)."""
+    """Return a partition's name in the form `topic/number`."""
     return f"{topic}/{partition}"
 
 
@@ -110,7 +110,7 @@ def partition_of(event: JSON) -> str:
 
 
 def some(names: Iterable[object], most: int = 4) -> str:
-    """The first names, and how many more there are: `demo/0, demo/1 and 3 more`."""
+    """Join up to `most` names and count the rest, as in `demo/0, demo/1 and 3 more`."""
     known = [str(name) for name in names]
     return ", ".join(known[:most]) + (f" and {len(known) - most} more" if len(known) > most else "")
 
@@ -120,8 +120,7 @@ UNCLEAN_ELECTIONS: Final = "unclean.leader.election.enable"
 
 
 class SafetyOff:
-    """Safety mechanisms that are switched off, as the events tell. Whoever looks at the cluster has to see them:
-    `now` has a sentence for each."""
+    """Tracks from events which safety mechanisms are disabled. `now` has a warning to show to users for each."""
 
     def __init__(self) -> None:
         self._by: dict[str, str] = {}

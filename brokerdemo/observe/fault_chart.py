@@ -1,11 +1,10 @@
-"""What the picture of a fault shows: its stages, how long each of them took, and what else to say of it.
+"""Converts a fault report to the contents of its chart: the stages, their durations, and explanatory sentences.
 
-`chart_of` reads a `brokerdemo.fault/1` object. `waterfall` draws the chart on terminals and as SVG, and the
-dashboard's `waterfall.js` draws the same stages.
+`waterfall` draws the chart as text and as SVG, and the dashboard's `waterfall.js` draws the same stages.
 
-(1) A stage starts where the one before it ended.
-(2) A stage that was not seen is marked as such, and one that does not apply says why.
-(3) The text names what detected the death, and gives the session timeout beside every number that it influenced.
+Each stage starts where the previous one ended. A stage that was not observed is marked as such, and a stage that does
+not apply says why. The text names how the failure was detected, and gives the session timeout next to every figure that
+depends on it.
 """
 
 from collections.abc import Iterable
@@ -24,14 +23,17 @@ SPENT_ON: Final = {
     "serving": "taking over",
     "first_ack": "the client",
 }
-"""What the time up to each stage was spent on."""
+"""For each stage, the name of the activity that leads up to it."""
 BUSY: Final = 2
-"""Processes for each CPU, from which on the times say more about the machine than about the cluster."""
+"""The load average per CPU above which the measured times say more about the machine than about the cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """One row. `start_ms` and `end_ms` count from just before the signal; end None: not seen, and `detail` says so."""
+    """One row of a fault's chart.
+
+    Times count from the fault's signal; `end_ms` is None if the stage was not observed.
+    """
 
     name: str
     label: str
@@ -47,24 +49,27 @@ class Stage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Chart:
-    """A fault ready to draw: headline, rows, and the sentences under them."""
+    """The contents of a fault's chart: a headline, one row per stage, and the sentences below the rows."""
 
     fault: str
     headline: str
     did: str
-    """What happened to the process, in a word."""
+    """One word for what happened to the target process, such as `killed`."""
     process: str
     stages: tuple[Stage, ...]
     recovered: bool
     harmless: bool
-    """No broker was lost, at least so far."""
+    """True if the fault has caused no failover so far."""
     total_ms: float
-    """The time of the last stage. With a load that is the first acknowledgement of a write, so `kill` prints more than
-    the `ms` of the event `fault_recovered`, which counts until every partition has a leader."""
+    """The time of the last stage.
+
+    With a prober, that stage is the first acknowledged write. The total then exceeds the `ms` of `fault_recovered`,
+    which ends when every partition has a leader.
+    """
     clients: str
-    """What a Kafka client outside saw; empty when none was there to look."""
+    """A sentence about what the prober experienced; empty if no prober was running."""
     hurt: bool
-    """Records are lost or stored twice, or clients still wait."""
+    """True if records were lost, duplicated or unreadable, or if clients are still waiting."""
     remarks: tuple[str, ...]
     degraded: tuple[str, ...]
     next_commands: tuple[str, ...]
@@ -77,12 +82,12 @@ class Chart:
 
     @property
     def shares(self) -> list[tuple[str, float]]:
-        """What the time was spent on, and which part of it."""
+        """The name of each activity in the recovery, with its fraction of the total time."""
         return [(SPENT_ON[one.name], one.took_ms / self.total_ms) for one in self.stages if one.took_ms > 0]
 
 
 def chart_of(report: JSON) -> Chart:
-    """Read the supervisor's answer. What another version does not tell is left out, never guessed."""
+    """Build the chart for a fault report. Fields that a report of another version lacks are omitted, never guessed."""
     fault = cast("FaultReport", report)
     times = {name: fault.get("stages_ms", {}).get(name) for name in STAGES}
     leader = fault.get("new_coordination_leader")
@@ -149,7 +154,7 @@ def _new_server(fault: FaultReport) -> str:
 
 
 def _natural(partition: object) -> tuple[str, int]:
-    """demo/2 before demo/10."""
+    """Return a sort key that puts `demo/2` before `demo/10`."""
     topic, _, number = str(partition).rpartition("/")
     return topic, int(number) if number.isdigit() else 0
 
@@ -159,7 +164,7 @@ def _is_server(fault: FaultReport) -> bool:
 
 
 def _applies(name: str, fault: FaultReport) -> bool:
-    """A stage nothing had to happen in is shown as such, not as a bar of zero length."""
+    """Return True if the recovery from this fault has this stage. Other stages get a note instead of a bar."""
     if _is_server(fault):
         return name in ("detected", "serving") or (name == "controller" and bool(fault.get("new_coordination_leader")))
     if fault.get("recovered") and fault.get("stages_ms", {}).get("detected") is None:
@@ -241,7 +246,7 @@ def _clients(fault: FaultReport) -> str:
 
 def _records(fault: FaultReport) -> str:
     if unreadable := fault.get("unreadable"):
-        # As in Kafka, the high watermark stands still below min.insync.replicas.
+        # As in Kafka, the high watermark does not advance while the ISR is smaller than min.insync.replicas.
         until = "before more replicas are in sync" if fault.get("refused") else "now, and may be lost"
         return f"{unreadable} of {fault['acked']} acknowledged records cannot be read {until}"
     twice = f", {fault['duplicates']} stored twice" if fault.get("duplicates") else ""
@@ -249,7 +254,7 @@ def _records(fault: FaultReport) -> str:
 
 
 def _replica_moves(fault: FaultReport) -> Iterable[str]:
-    """What becomes of the replicas of a broker that stays away."""
+    """Yield a sentence about the reassignment of the lost broker's replicas, if one was scheduled."""
     moves = fault.get("replica_moves")
     if not moves:
         return
@@ -286,7 +291,7 @@ def _remarks(fault: FaultReport, total_ms: float) -> Iterable[str]:
     if (leader := fault.get("new_coordination_leader")) and stages.get("serving") is None:
         yield f"{_new_server(fault)}, after {leader['ms']:.0f} ms"
     for note in fault.get("notes") or ():
-        # The rows say this already.
+        # The chart's rows already say this.
         if "serving = reassigned" not in note:
             yield note
 

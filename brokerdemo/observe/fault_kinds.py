@@ -1,6 +1,6 @@
-"""The kinds of faults: how each is asked for, who applies it, and what commands and pages say of it.
+"""The catalogue of fault kinds: how each is requested and applied, and the texts that describe it.
 
-A new kind is declared here. What applies it in the processes is in `coordination.faults`.
+Declare a new kind here. The code that applies network and disk faults inside a process is in `coordination.faults`.
 """
 
 from collections.abc import Mapping
@@ -33,28 +33,31 @@ class Button(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultKind:
-    """One kind. Texts may use `{who}`, `{peers}`, `{delay_ms}`, `{jitter}` and `{strike}`.
+    """A kind of fault. Its texts may contain `{who}`, `{peers}`, `{delay_ms}`, `{jitter}` and `{strike}`.
 
-    A fault of a process is a signal, and is over when the process is back. One with a `part` lasts until it is healed.
+    A process fault is a signal, and ends when the process is back. A fault with a `part` lasts until it is healed.
     """
 
     name: str
-    """In the headline of a timeline."""
+    """The name of the fault in the headline of its timeline."""
     state: str = ""
-    """The state of the target from then on, in one word; the name by default."""
+    """One word for the target's state after the fault. If it is empty, `name` is used."""
     caption: tuple[str, str] = ("{who}: {kind}.", "")
-    """The first sentence of its replay, and a second one; without it, the replay tells what the target did before."""
+    """The title and the detail that open the fault's replay.
+
+    An empty detail is replaced by the target's former roles.
+    """
     part: str = ""
-    """The part of the fault table that holds it, by which a process knows what to do."""
+    """The part of the fault table that carries this fault to the processes: `network`, `disk`, or empty."""
     sentences: Mapping[str, str] = field(default_factory=dict)
-    """What is broken, by the direction of a link, or `both`."""
+    """A sentence about what is broken, for each direction of a link. Faults without a direction use `both`."""
     label: str = ""
-    """The same in two or three words, for the picture of a broker."""
+    """Two or three words that the dashboard shows on an affected broker."""
     request: ControlRequest | None = None
-    """What a button of the dashboard asks the supervisor for, with the arguments beside the target."""
+    """The request that the dashboard sends to the supervisor to inject this fault."""
     button: Button | None = None
     ends_process: bool = False
-    """Whether the process that meets it hands over its work and stops."""
+    """True if the fault makes its target hand over its partitions and exit."""
 
 
 KINDS: Final = {
@@ -126,13 +129,13 @@ KINDS: Final = {
         sentences={"both": "{strike}"},
     ),
 }  # fmt: skip
-"""By the `kind` of the event, and for a kind with variants by theirs, too."""
+"""The kinds of faults, keyed by a fault's `kind`, its `damage`, or its `kind` followed by a variant."""
 DETAILS: Final = ("peers", "direction", "delay_ms", "jitter_ms", "disk", "rule", "at", "strike", "damage", "exit")
-"""The fields of an event that say what exactly is broken."""
+"""The names of the fields in `FaultDetails`."""
 
 
 def kind_of(fault: JSON) -> FaultKind:
-    """The kind of a fault, which is an event `fault_injected`, a report, or a present fault of `status`."""
+    """Return the kind of a fault, given its `fault_injected` event, its report, or its entry in `status`."""
     kind = str(fault.get("damage") or fault.get("kind", "kill"))
     variant = f" {fault[kind]['kind']}" if kind in fault else ""
     return KINDS.get(kind + variant, FaultKind(name=kind))
@@ -149,12 +152,12 @@ def damage_of(*, lose_disk: bool, power_cut: bool) -> str | None:
 
 
 def process_name(target: object) -> str:
-    """The process that a target names, in a sentence."""
+    """Return the name of a fault's target for use in a sentence, such as `broker 3`."""
     return f"broker {target}" if isinstance(target, int) else str(target)
 
 
 def fill(text: str, fault: JSON, **more: str) -> str:
-    """One of the texts above, for this fault."""
+    """Fill in the placeholders in a text of a `FaultKind` with the details of this fault."""
     details = fault.get(str(fault["kind"]), fault)
     known = {
         "who": process_name(fault["target"]),
@@ -168,6 +171,6 @@ def fill(text: str, fault: JSON, **more: str) -> str:
 
 
 def lasting_fault(fault: JSON) -> str:
-    """A fault that lasts, in a sentence: `broker 2 is cut from 1, 3`."""
+    """Describe an active fault in a sentence, such as `broker 2 is cut from 1, 3`."""
     text = fill(kind_of(fault).sentences[fault.get("direction", "both")], fault)
     return text + (f" for another {fault['left_ms'] / 1000:.0f} s" if "left_ms" in fault else "")

@@ -1,7 +1,7 @@
-"""Logging of a process with structlog: JSON lines in a file, `key=value` on a terminal.
+"""Sets up a process's logging with structlog: JSON lines in a file or pipe, and `key=value` on a terminal.
 
-Every line has `process`, `level`, `event` and `t_ns`, the monotonic clock that events have, too. Lines of the standard
-library's logging (kazoo, trio) get the same format. The setting `log.level` changes the level while a process runs.
+Every line has `process`, `level`, `event` and `t_ns`, which uses the same monotonic clock as events. Messages from the
+standard library's logging (kazoo, trio) get the same format. The setting `log.level` changes the level at run time.
 """
 
 import logging
@@ -37,16 +37,16 @@ def _stamp(process: str) -> structlog.typing.Processor:
 
 
 def _visible(logger: WrappedLogger, method: str, line: Any) -> str:
-    """JSON leaves the character for deletion as it is."""
+    """Escape the control characters that JSON leaves unescaped, such as DEL."""
     return visible_line(line)
 
 
 def set_up(*, process: str, level: int = logging.INFO, file: str | Path | None = None) -> None:
-    """Configure structlog and logging for this process. `file` is appended to; None writes to stderr.
+    """Configure structlog and logging for this process, appending to `file` or else writing to stderr.
 
-    OSError when the file cannot be opened. Calling it again replaces the set-up (a forked child does).
+    Raises OSError if the file cannot be opened. A second call, as in a forked child, replaces the configuration.
     """
-    # Buffered by line, so that a process that is killed loses no log line.
+    # Line-buffered, so that a killed process loses no log line.
     out: IO[str] = open(file, "a", buffering=1, encoding="utf-8") if file else sys.stderr  # noqa: SIM115
     as_json = file is not None or not out.isatty()
     shared: list[structlog.typing.Processor] = [structlog.stdlib.add_log_level, _stamp(process)]
@@ -79,17 +79,17 @@ def set_up(*, process: str, level: int = logging.INFO, file: str | Path | None =
         root.removeHandler(old)
     root.addHandler(handler)
     root.setLevel(level)
-    # Our client reports changes of the connection itself.
+    # The coordination client logs connection changes itself.
     logging.getLogger("kazoo").setLevel(max(level, logging.WARNING))
 
 
 def set_level(name: str) -> None:
-    """Change the log level of this process; ValueError with the known names."""
+    """Change the log level of this process. Raise ValueError for an unknown level."""
     if name.lower() not in LEVELS:
         raise ValueError(f"{name!r} is not a log level: use {', '.join(LEVELS)}")
     logging.getLogger().setLevel(LEVELS[name.lower()])
 
 
 def get(**bound: Any) -> Any:
-    """A logger that adds these fields to every line."""
+    """Return a logger that adds these fields to every line."""
     return structlog.get_logger(**bound)

@@ -1,7 +1,7 @@
-"""The metrics of every run: for each one what begins it, what ends it, and when it has no value.
+"""The built-in metrics of a scenario's run: when each starts and ends, and when it has no value.
 
-`BUILT_IN` is the definition; docs/testing.md shows the same table. The functions take `brokerdemo.fault/1` objects and
-events, and follow it. Where a value cannot be known, they return the reason as a text, never a number.
+`BUILT_IN` defines them, and the manual shows the same table. The functions compute them from fault reports and events.
+If a value cannot be known, they return the reason as a string instead of a number.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 
 Kind = Literal["ms", "count", "rate"]
 Value = float | str
-"""A number, or why there is none."""
+"""The value of a metric, or a string that says why it has none."""
 Assignment = Mapping[str, tuple[int | None, int]]
-"""Leader and leader epoch by `topic/number`."""
+"""The leader and the leader epoch of each partition, keyed by `topic/number`."""
 
 
 class Metric(NamedTuple):
-    """`begins` completes "begins with", `ends` "ends when", and `missing` "has no value if"."""
+    """The definition of a metric. Its texts complete the phrases "begins with", "ends when" and "has no value if"."""
 
     kind: Kind
     begins: str
@@ -63,7 +63,7 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
 
 
 def of_fault(report: JSON) -> dict[str, Value]:
-    """The metrics of one fault, from its `brokerdemo.fault/1` object."""
+    """Compute the metrics of one fault from its report."""
     fault = cast("FaultReport", report)
     stages = fault["stages_ms"]
     notes = [*fault.get("notes", ())]
@@ -108,9 +108,9 @@ def _no_wait(fault: "FaultReport", why: str) -> str:
 
 
 def of_records(events: Iterable[JSON]) -> dict[str, Value]:
-    """`acked_lost` and `duplicates`, from the events of a run.
+    """Compute `acked_lost` and `duplicates` from the events of a run.
 
-    Each prober has the last word about its own records, in a check that is not about one fault.
+    For each prober process, only its last check counts, ignoring checks about a single fault.
     """
     last: dict[int, RecordsChecked] = {}
     for event in cast("Iterable[Event]", events):
@@ -129,8 +129,10 @@ def of_records(events: Iterable[JSON]) -> dict[str, Value]:
 
 
 def of_cluster(events: Sequence[JSON], before: Assignment) -> dict[str, Value]:
-    """What the brokers did during a run that began with these leaders. A partition moves when it gets another leader
-    than it had; the same leader at a new epoch does not count."""
+    """Count the leader changes, controller elections and broker registrations in the events of a run.
+
+    `before` has the leaders at the start. The same leader at a new epoch does not count as a change.
+    """
     names = [event["event"] for event in events]
     leaders = {partition: leader for partition, (leader, _epoch) in before.items()}
     moves = 0

@@ -1,10 +1,10 @@
-"""The stages of a recovery, as the events show them: how a process that was hit by a fault is replaced, or comes back.
+"""Finds the stages of a recovery in the events, for a fault of a broker and for one of a coordination server.
 
-(1) A stage is never later than the next one. A new leader may act on the commit before the controller hears of it, so
-    a later stage proves the earlier ones.
-(2) Events of a process that was killed with the same command do not count: they were sent before it died.
-(3) The target may have led more than the supervisor knew at that moment: another fault had just moved a partition to
-    it. Its last words, which arrive later, tell.
+* A stage is never later than the next one. A new leader may act on a committed election before the controller has
+  received the reply, so a later stage also proves the earlier ones.
+* Events from a broker that the same command killed are ignored, because they were sent before it died.
+* The target may have led more partitions than the supervisor knew, if another fault had just moved one to it. Its last
+  `leader_started` events, which arrive after the fault, reveal that.
 """
 
 from collections.abc import Iterable
@@ -22,18 +22,18 @@ _FROM_BROKERS: Final = (
 
 
 def timeline_of(injected: FaultInjected) -> FaultTimeline:
-    """Begin the timeline of a fault with its event `fault_injected`."""
+    """Create the timeline of a fault from its `fault_injected` event."""
     return ServerRecovery(injected) if isinstance(injected["target"], str) else BrokerRecovery(injected)
 
 
 def faults_in(events: Iterable[JSON]) -> dict[str, FaultTimeline]:
-    """The timelines of all faults in a recorded event log, by id."""
+    """Return the timelines of all faults in a recorded event log, by fault id."""
     found: dict[str, FaultTimeline] = {}
     unfinished: dict[str, FaultTimeline] = {}
     for event in sorted(cast("Iterable[Event]", events), key=lambda event: event.get("seq", 0)):
         for timeline in unfinished.values():
             timeline.feed(event)
-        # A fault that is over and was followed by another one gets only its own events, which keeps this linear.
+        # Once a fault is over and another has begun, feed it only its own events. That keeps the total time linear.
         if (own := event.get("fault", "")) in found and own not in unfinished:
             found[own].feed(event)
         if event["event"] == "fault_injected":
@@ -43,13 +43,13 @@ def faults_in(events: Iterable[JSON]) -> dict[str, FaultTimeline]:
 
 
 class ServerRecovery(FaultTimeline):
-    """A coordination server is started again, or the other members of its ensemble serve its clients."""
+    """The recovery from a fault of a coordination server: it restarts, or the rest of its ensemble takes over."""
 
     def __init__(self, injected: FaultInjected) -> None:
         super().__init__(injected)
         leader = injected.get("coordination_leader")
         self._ensemble_epoch = leader["epoch"] if leader and leader["process"] == self.target else None
-        """The epoch in which the target led the others."""
+        """The epoch in which the target led the ensemble; None if it was not the leader."""
         self._disturbed: set[str] = set()
 
     def _apply(self, event: Event) -> bool:
@@ -84,7 +84,8 @@ class ServerRecovery(FaultTimeline):
         if self.target == "coordination":
             serving = None if resumed is None or started is None else max(resumed, started)
         else:
-            # The other members of an ensemble go on. Their clients notice only if this one led or served them.
+            # The rest of an ensemble keeps serving. Clients are affected only if the target was the leader or their
+            # server.
             serving = resumed or started
             if serving is not None and self._ensemble_epoch is not None:
                 serving = max(serving, self._at["leading"]) if "leading" in self._at else None
@@ -95,7 +96,7 @@ class ServerRecovery(FaultTimeline):
         return [stage.upper() for stage in ("detected", "serving") if stages[stage] is None]
 
     def _detected_by(self) -> str:
-        return "exit"  # seen by its parent
+        return "exit"  # its parent process saw it exit
 
     def _notes(self) -> Iterable[str]:
         if self._harmless and "healed" not in self._at:
@@ -107,13 +108,13 @@ class ServerRecovery(FaultTimeline):
 
 
 class BrokerRecovery(FaultTimeline):
-    """Other brokers take over what a broker was needed for: as the controller, as a leader and as a replica."""
+    """The recovery from a fault of a broker: other brokers take over its roles as controller, leader and replica."""
 
     def __init__(self, injected: FaultInjected) -> None:
         super().__init__(injected)
         self._gone: set[int] = set(injected.get("together") or [injected.get("broker", -1)])
         self._controller_hit = self._controller_before is not None and self._controller_before["id"] in self._gone
-        # Partitions whose new state or leader has not been seen yet.
+        # The partitions whose new state has not been written yet, and those that have no serving leader yet.
         self._unwritten = set(self._led or injected.get("follows") or ())
         self._unserved = set(self._led)
         self._was_offline: set[str] = set()
@@ -130,11 +131,15 @@ class BrokerRecovery(FaultTimeline):
         if super()._ignores(event):
             return True
         if event["event"] in ("process_started", "broker_registered"):
-            self._gone.discard(event.get("broker", -1))  # what it says from now on is news
+            self._gone.discard(event.get("broker", -1))  # the broker is back, so its events count again
         return False
 
     def _led_as_well(self, event: LeaderStarted) -> None:
-        """(3). A broker that lives, and is only cut off or slow, may really have become the leader since."""
+        """Add a partition that the target led, although the supervisor did not know that when it injected the fault.
+
+        Events after the fault count only for a kill: a broker that is cut off or slow may really have become leader
+        since.
+        """
         if event["t_ns"] > self.t0_ns and self.injected.get("signal") != "KILL":
             return
         name = partition_of(event)
@@ -206,7 +211,7 @@ class BrokerRecovery(FaultTimeline):
             return True
         if self._clients.unacked - self._clients.rejected - self._offline:
             return False
-        # Partitions that nobody can lead wait for a replica that holds their records.
+        # An offline partition can only wait for the return of a replica that has its records.
         waits_for_replica = bool(self._unserved) and self._unserved <= self._offline
         return now["serving"] is not None or (now["detected"] is not None and waits_for_replica)
 
@@ -221,23 +226,24 @@ class BrokerRecovery(FaultTimeline):
             elif not self._unserved:
                 serving = max(self._at.get("served", 0), controller)
         if serving is not None:
-            reassigned = serving if reassigned is None else min(reassigned, serving)  # (1), from the back
+            # a stage is never later than the next one
+            reassigned = serving if reassigned is None else min(reassigned, serving)
             if self._clients.probed and not self._clients.unacked:
-                # The prober has a topic of its own. Clients of partitions that are served later wait longer than it.
+                # The prober writes to its own topic, so it may be served before the last user partition is.
                 first_ack = max(self._clients.first_ack_ns, serving)
         return dict(zip(STAGES, (detected, controller, reassigned, serving, first_ack), strict=True))
 
     def _replaced_ns(self) -> tuple[int | None, int | None]:
-        """When the loss was detected, and when there was a controller to act on it."""
+        """Return when the broker's loss was detected, and when a controller was available to act on it."""
         elected, lost = self._at.get("elected"), self._at.get("lost")
         if self._controller_hit or (elected is not None and lost is None):
-            # The controller that would have reported broker_lost is gone, too.
+            # The controller that would have reported broker_lost was lost as well.
             if self._handed_over():
                 return self._at["written"], self._at["written"]
             seen = [self._at[what] for what in ("certificate", "vacant", "lost") if what in self._at]
             return min(seen, default=None), elected
         if lost is not None and self._says_goodbye and not self._unwritten:
-            lost = min(lost, self._at.get("written", lost))  # its partitions had new leaders before it left: (1)
+            lost = min(lost, self._at.get("written", lost))  # it handed over its partitions before it left
         return lost, lost
 
     def _handed_over(self) -> bool:
@@ -282,7 +288,7 @@ class BrokerRecovery(FaultTimeline):
 
 
 def _speaker(event: Event) -> int:
-    """The broker that sent the event; -1 for other sources. `broker_lost` comes from another broker than it names."""
+    """Return the id of the broker that emitted an event, or -1. For `broker_lost` that is not the field `broker`."""
     source = str(event.get("source", ""))
     if source.startswith("broker "):
         return int(source.removeprefix("broker "))

@@ -1,7 +1,7 @@
-"""The lines of the brokers' request logs as the messages of a sequence diagram.
+"""Converts the brokers' request logs to the messages of a sequence diagram.
 
-The diagram shows the requests around the last request fault, or else the last ones. Requests that say nothing about
-records, such as a successful heartbeat or an empty fetch, are left out.
+The diagram shows the requests around the last request fault, or the latest requests if there was no fault. Requests
+that do not concern records, such as a successful heartbeat or an empty fetch, are omitted.
 """
 
 from collections import defaultdict
@@ -23,9 +23,10 @@ _ALWAYS_SHOWN = ("Produce", "OffsetCommit", "TxnOffsetCommit", "EndTxn", "SyncGr
 def request_diagram(
     lines: Iterable[Line], notes: Iterable[tuple[int, str]] = (), *, one_program: bool = False
 ) -> list[Message]:
-    """Return the messages for these lines. Times count from the fault, or else from the first message.
+    """Return the diagram's messages for these log lines. Times count from the fault, or else from the first message.
 
-    Each client id has a column, unless they belong to `one_program`. `notes` are its events, with their times in ns.
+    Each client id gets its own column, unless `one_program` is set. `notes` are extra rows for the program, each with
+    its time in ns.
     """
     requests: defaultdict[tuple[int, str, int], list[Line]] = defaultdict(list)
     for line in lines:
@@ -39,12 +40,15 @@ def request_diagram(
     shown = messages[first : first + ROWS_BEFORE + ROWS_AFTER + 1]
     origin_ms = (messages[strikes[-1] if strikes else first].ms or 0) if shown else 0
     while shown and shown[0].kind is Kind.RESPONSE:
-        del shown[0]  # the client's column comes first
+        del shown[0]  # start with a request, so that the client's column comes first
     return [replace(message, ms=(message.ms or 0) - origin_ms) for message in shown]
 
 
 def _messages(lines: Sequence[Line], client: str) -> Iterator[Message]:
-    """Yield the request, the fault and the response. Only the line of a response has `asked_ns`."""
+    """Yield the messages for one request: the request, any fault, and the response.
+
+    Only the log line of a response has `asked_ns`.
+    """
     fields = {name: value for line in lines for name, value in line.items()}
     broker, result = f"broker {fields['broker']}", _result(fields)
     if not (result or "struck" in fields or fields["api"] in _ALWAYS_SHOWN):

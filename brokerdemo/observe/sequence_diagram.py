@@ -28,14 +28,17 @@ class Kind(Enum):
     REQUEST = auto()
     RESPONSE = auto()
     LOST = auto()
-    """A message that does not arrive."""
+    """A message that is lost before it reaches its receiver."""
     NOTE = auto()
-    """Something that happens at the sender. It has no receiver."""
+    """A note about something that happens at the sender. It has no receiver."""
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One row. `ms` is its time from any common origin; `marked` highlights a fault or its consequence."""
+    """One row of a sequence diagram.
+
+    `ms` is its time from any common origin; `marked` highlights a fault or its effect.
+    """
 
     sender: str
     receiver: str
@@ -162,13 +165,13 @@ def _escape(text: str) -> str:
 
 
 def image_source(messages: Sequence[Message]) -> str:
-    """Return the SVG as the `src` of an image, which keeps its styles apart from those of a page."""
+    """Return the diagram as a data URL. Embedding it as an image isolates its styles from those of the page."""
     return "data:image/svg+xml;base64," + base64.b64encode(draw(messages).encode()).decode()
 
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A part of a page: a heading, preformatted text, and the diagram of `messages` if there are any."""
+    """A section of an HTML page: a heading, preformatted text, and a diagram if there are `messages`."""
 
     heading: str
     text: str = ""
@@ -185,7 +188,7 @@ _PAGE_STYLE = """
 
 
 def page(title: str, sections: Iterable[Section]) -> str:
-    """Return an HTML page with diagrams that opens from disk and loads nothing."""
+    """Return a self-contained HTML page with these sections."""
     parts = []
     for section in sections:
         parts.append(f"<h2>{_escape(section.heading)}</h2>")

@@ -1,27 +1,29 @@
-"""The timeline of a fault: when each stage of the recovery was reached, computed from the events.
+"""The timeline of a fault: when each stage of the recovery was reached, computed from events.
 
-Nothing is measured here. Every event was stamped by the process where it happened, on a clock that all processes of a
-host share. The same code answers `kill` while it waits and `timeline` from a recorded log.
+Nothing is measured here. Each event was timestamped by the process in which it happened, on a clock that all processes
+of a host share. The same code serves `kill` while it waits and `timeline` on a recorded log.
 
     stage       is reached when                                                           stamped by
-    detected    the acting controller reports broker_lost. If the controller itself was   controller, or
+    detected    the active controller reports broker_lost. If the controller itself was   controller, or
                 killed: its session was closed, or its successor saw that /master is gone supervisor
     controller  a new controller was elected; the same as detected if the old one lives   broker
     reassigned  the new state of the last partition that the target led is committed      controller
     serving     the last of these partitions is led again, at a higher leader epoch       broker
     first_ack   a client's write to the last of them is acknowledged by the new leader    prober
 
-A broker that is asked to stop hands over its leaderships first, so `detected` and `controller` are no later than
-`reassigned`. If it is the controller itself, its successor is elected afterwards, and no client waits for that.
+A stage that was not observed, or did not happen, is None. In a controlled shutdown a broker hands over its leaderships
+first, so `detected` and `controller` are no later than `reassigned`. If that broker is the controller, its successor is
+elected afterwards, and no client waits for the election.
 
-A second act follows when the target stays away: its replicas move to other brokers. This module has what brokers and
-coordination servers have in common; `recovery_stages` finds the stages of each, and its `timeline_of` begins one.
+A fault is `recovered` once every affected partition has a leader. It is `settled` when there is nothing left to wait
+for: it is recovered, or the remaining partitions are offline until a broker returns. It is `over` when no later event
+can change it, which includes moving the replicas of a broker that stays down.
 
-(1) A stage that was not seen, or did not happen, is None. `recovered` is true once every affected partition is led.
-(2) A fault is `settled` when there is nothing left to wait for: it is recovered, or what is missing is offline until a
-    broker returns. It is `over` when no later event can add to it.
-(3) A broker that hung or was cut off may be replaced after that is over, if its session ended at the last moment. A
-    fault that lasted for half a session timeout had no effect only when `fault_unnoticed` says so.
+A broker that was paused or cut off may still be replaced after the fault is healed, if its session expired at the last
+moment. So a fault that lasted half a session timeout or more counts as harmless only after `fault_unnoticed`.
+
+This module has the parts common to brokers and coordination servers. `recovery_stages` has the subclasses, and
+`timeline_of`, which creates a timeline.
 """
 
 from abc import ABC, abstractmethod
@@ -47,11 +49,14 @@ GRACEFUL: Final = ("TERM", "INT")
 
 _E = TypeVar("_E", bound=JSON)
 Stages = Mapping[str, int | None]
-"""When each stage was reached, on the monotonic clock; None = not seen (yet)."""
+"""The monotonic time at which each stage of a recovery was reached; None if it has not been observed."""
 
 
 class FaultTimeline(ABC):
-    """One fault: feed it events, ask for its stages. `injected` is the supervisor's `fault_injected` event."""
+    """Follows the recovery from one fault. Pass it every event with `feed`, then query its stages or its report.
+
+    `injected` is the fault's `fault_injected` event.
+    """
 
     def __init__(self, injected: FaultInjected) -> None:
         self.injected = injected
@@ -62,34 +67,34 @@ class FaultTimeline(ABC):
         self._settled_seq: int | None = None
         self._newest_ns = self.t0_ns
         self._followed = False
-        """Whether there was another fault since, to which later news of consumer groups belong."""
+        """True once a later fault was injected. Events about consumer groups then belong to that fault."""
         self._at: dict[str, int] = {}
-        """When something was seen, by a word for it."""
+        """The time of each milestone observed so far, such as `exited`, `elected` or `healed`."""
         self._harmless = ""
-        """Why no broker was replaced, if that is certain."""
+        """The reason why the fault caused no failover, once that is certain; otherwise empty."""
         self._controller_before = injected.get("controller") or None
         self._new_controller: Controller | None = None
         self._new_coordination_leader: CoordinationLeader | None = None
         self._led: dict[str, int] = dict(injected.get("led") or {})
-        """The partitions that the target led, and at which leader epoch."""
+        """The partitions that the target led, with their leader epochs."""
         self._moved: dict[str, MovedLeader] = {}
-        """Their new leaders."""
+        """The new leader of each partition that the target led."""
         self._offline: set[str] = set()
         self._clients = ClientImpact(injected)
         self._replica_moves = ReplicaMoves(self.target)
 
     def feed(self, event: Event) -> bool:
-        """Take in one event; whether a stage or the second act has moved on. Cheap for events of no concern."""
+        """Process an event. Return True if it completed a stage or advanced the replica moves."""
         t_ns = event["t_ns"]
         match event["event"]:
             case "records_checked" if event.get("fault") == self.fault:
-                self._clients.checked(event)  # the last one comes when everything else is over
+                self._clients.checked(event)  # the final check may arrive after the fault is over
             case "fault_healed" if event["fault"] == self.fault:
                 self._at.setdefault("healed", t_ns)
             case "fault_injected":
                 self._followed = True
             case "group_resumed" | "group_stood_still":
-                # Consumers come later than leaders, also when everything else is over.
+                # Consumer groups recover later than leaders, possibly after the fault is over.
                 if t_ns > self.t0_ns and not self._followed:
                     self._clients.group_event(event)
                 return False
@@ -110,11 +115,11 @@ class FaultTimeline(ABC):
         return any(known[stage] is None and now[stage] is not None for stage in STAGES)
 
     def _ignores(self, event: Event) -> bool:
-        """Whether the event was sent before the fault."""
+        """Return True if the event says nothing about the recovery, because it happened before the fault."""
         return event["t_ns"] < self.t0_ns
 
     def _is_settled(self, now: Stages) -> bool:
-        """Whether there is nothing left to wait for."""
+        """Return True if there is nothing left to wait for, given the stages reached so far."""
         return bool(self._harmless) or now["serving"] is not None
 
     def _apply(self, event: Event) -> bool:
@@ -151,34 +156,34 @@ class FaultTimeline(ABC):
             self._harmless = "it was over before any broker was replaced"
             self._clients.healed(self._at["healed"])
 
-    # --- asking
+    # --- queries
 
     @abstractmethod
     def stages_ns(self) -> Stages: ...
 
     @abstractmethod
     def missing(self) -> list[str]:
-        """What has not been seen yet, in words, for the text of a timeout."""
+        """Describe what has not been observed yet, for the message of a timeout error."""
 
     @abstractmethod
     def _detected_by(self) -> str:
-        """What has shown that the target is gone."""
+        """Return how the loss of the target was detected."""
 
     @abstractmethod
     def _notes(self) -> Iterable[str]:
-        """What else is worth knowing, in sentences."""
+        """Yield sentences about anything notable in the recovery, for the report's `notes`."""
 
     def _handed_over(self) -> bool:
         """Return True if a controller that was asked to stop chose the new leaders before it resigned."""
         return False
 
     def ms(self, t_ns: int) -> float:
-        """Milliseconds since just before the signal."""
+        """Convert a monotonic time to milliseconds since the fault."""
         return round((t_ns - self.t0_ns) / NS_PER_MS, 3)
 
     @property
     def _says_goodbye(self) -> bool:
-        """Whether the target hands over what it leads before it ends."""
+        """True if the target performs a controlled shutdown, handing over its leaderships before it exits."""
         return self.injected.get("signal") in GRACEFUL or kind_of(self.injected).ends_process
 
     @property
@@ -187,21 +192,21 @@ class FaultTimeline(ABC):
 
     @property
     def recovered(self) -> bool:
-        """Every affected partition is led again, or the fault went unnoticed: (1)."""
+        """True once every affected partition has a leader again, or the fault is known to have caused no failover."""
         return bool(self._harmless) or self.stages_ns()["serving"] is not None
 
     @property
     def over(self) -> bool:
-        """No later event can add to this fault: (2)."""
+        """True once no later event can change the stages or the replica moves of this fault."""
         return self.settled and self.recovered and (bool(self._harmless) or self._replica_moves.over)
 
     @property
     def detected_by(self) -> str | None:
-        """certificate, session_timeout, goodbye, or exit (of the coordination server, seen by its parent)."""
+        """How the failure was detected: `certificate`, `session_timeout`, `goodbye` or `exit`; None if it was not."""
         return None if self.stages_ns()["detected"] is None else self._detected_by()
 
     def events_of(self, events: Iterable[_E]) -> list[_E]:
-        """The events from this fault to its recovery, and those of the second act after it."""
+        """Select the events from this fault's injection until it was settled, and later events attributed to it."""
         first, last = self.injected.get("seq", 0), self._settled_seq
         return [
             event
@@ -211,8 +216,10 @@ class FaultTimeline(ABC):
         ]
 
     def report(self, now_ns: int | None = None) -> FaultReport:
-        """The `brokerdemo.fault/1` object, with the stages seen so far. What still waits has waited until `now_ns`, or
-        until the newest event."""
+        """Return the fault's report, with the stages observed so far.
+
+        Ongoing waits are measured up to `now_ns`, by default the time of the latest event.
+        """
         injected = self.injected
         seen_ms = {what: self.ms(t_ns) for what, t_ns in self._at.items()}
         clients = self._clients.report(self._newest_ns if now_ns is None else now_ns)
@@ -262,7 +269,7 @@ class FaultTimeline(ABC):
 
 
 class ReplicaMoves:
-    """The second act of a fault: replicas of a lost broker move to others once `reassign.delay.ms` has passed."""
+    """Follows the reassignment of a lost broker's replicas, which starts after `reassign.delay.ms`."""
 
     def __init__(self, broker: int | str) -> None:
         self._broker = broker
@@ -271,7 +278,7 @@ class ReplicaMoves:
         self._moving: set[str] = set()
 
     def feed(self, event: Event) -> bool:
-        """Take in one event; whether it belongs to these moves."""
+        """Process an event, and return True if it concerns the reassignment of this broker's replicas."""
         at, t_ns = self._at, event["t_ns"]
         match event["event"]:
             case "replica_moves_scheduled" if (
@@ -295,11 +302,11 @@ class ReplicaMoves:
 
     @property
     def over(self) -> bool:
-        """Nothing was scheduled, or it is done, or the broker returned before it began."""
+        """True if no reassignment was scheduled, if it has finished, or if the broker returned before it started."""
         return self._at["due"] is None or self._at["finished"] is not None or self._at["returned"] is not None
 
     def report(self, ms: Callable[[int], float]) -> ReplicaMovesReport | None:
-        """The field `replica_moves` of a fault; None if no move was scheduled."""
+        """Return the field `replica_moves` of the fault's report, or None if no reassignment was scheduled."""
         if self._at["due"] is None and self._at["started"] is None:
             return None
         at_ms = {name: None if t_ns is None else ms(t_ns) for name, t_ns in self._at.items()}

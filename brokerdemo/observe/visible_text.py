@@ -1,7 +1,7 @@
-"""Control characters made visible, so that the name of a client cannot move the cursor or forge a line.
+"""Escapes control characters, so that untrusted text such as a client id cannot move the cursor or forge a line.
 
-They are written as in JSON, `\\u001b`. So the same function is right for a line of JSON, whose structure has none of
-them, and for XML, which cannot hold them at all.
+The escapes are those of JSON, such as `\\u001b`. The functions are therefore safe to apply to a line of JSON, and they
+make any text valid in XML, which cannot contain control characters.
 """
 
 _BREAKS = {0x09: "\\t", 0x0A: "\\n"}
@@ -10,10 +10,10 @@ _CONTROL = {
     for codes in (
         range(0x20),
         range(0x7F, 0xA0),
-        range(0x2028, 0x202F),  # ends of lines, and changes of the direction of writing
+        range(0x2028, 0x202F),  # line separators and bidirectional controls
         range(0x2066, 0x206A),
-        range(0xD800, 0xE000),  # halves of characters, from names that are not UTF-8: no file can hold them
-        range(0xFDD0, 0xFDF0),  # no characters at all
+        range(0xD800, 0xE000),  # surrogates, from names that are not UTF-8; they cannot be encoded
+        range(0xFDD0, 0xFDF0),  # non-characters
         range(0xFFFE, 0x10000),
     )
     for code in codes
@@ -23,10 +23,10 @@ _IN_A_LINE = {**_CONTROL, **_BREAKS}
 
 
 def visible_line(text: str) -> str:
-    """A text that stays in its line, and in its cell of a table."""
+    """Escape all control characters, including newlines and tabs, so that the text stays on one line."""
     return text if text.isprintable() else text.translate(_IN_A_LINE)
 
 
 def visible_lines(text: str) -> str:
-    """A text of several lines, which may have tabs."""
+    """Escape all control characters except newlines and tabs."""
     return text if text.isprintable() else text.translate(_CONTROL)

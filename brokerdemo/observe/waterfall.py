@@ -1,6 +1,7 @@
-"""Waterfall charts of faults, as text for terminals and as SVG: one bar per stage, from the signal on.
+"""Draws the waterfall chart of a fault, as text or as SVG, with one bar for each stage of the recovery.
 
-`fault_chart` says what they show. A bar is as long as its stage took, and one that would be too short to see is a tick.
+`fault_chart` provides the contents. A bar's length is proportional to its stage's duration; a bar that would be too
+short to see is drawn as a tick.
 """
 
 import math
@@ -13,7 +14,7 @@ from brokerdemo.observe.fault_chart import Chart, Stage, chart_of
 from brokerdemo.observe.visible_text import visible_lines
 
 Paint = Callable[[str, str], str]
-"""Colours a text for a role: good, bad, warn, accent, strong, dim or none."""
+"""A function that colours a text for a role: good, bad, warn, accent, strong, dim, or empty for none."""
 MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11
 
@@ -21,7 +22,7 @@ _ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "s
 
 
 def render(fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: text, unicode: bool = True) -> list[str]:
-    """The waterfall as lines no wider than `width` (at least 80 is assumed)."""
+    """Render a fault report as lines of text. They fit into `width` columns, which must be at least 80."""
     chart = chart_of(fault)
     before_bar = STAMP_W + len(MARGIN) + LABEL_W
     bar_w = max(20, min(44, (max(width, 80) - before_bar - 6) // 2))
@@ -72,10 +73,10 @@ def render(fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: t
 
 
 def bar(start_ms: float, end_ms: float, total_ms: float, width: int, *, unicode: bool = True) -> str:
-    """One bar on a line of `width` cells that stands for `total_ms`."""
+    """Draw the bar from `start_ms` to `end_ms` on a line of `width` cells that represents `total_ms`."""
     if total_ms <= 0:
         return " " * width
-    # Each border is rounded once, the same for the bar before it and the one after: no gap, no overlap.
+    # Round each boundary the same way for both adjacent bars, so that they neither overlap nor leave a gap.
     first, last = (int(ms / total_ms * width + 0.5) for ms in (start_ms, end_ms))
     if first == last:
         return (" " * min(first, width - 1) + _tick(unicode)).ljust(width)
@@ -87,13 +88,13 @@ def _tick(unicode: bool) -> str:
 
 
 def cut(text: str, width: int, unicode: bool) -> str:
-    """`text`, or as much as fits into `width` with a mark that there is more."""
+    """Truncate `text` to `width` characters, ending it with an ellipsis if it was longer."""
     mark = "…" if unicode else "..."
     return text if len(text) <= width else text[: width - len(mark)] + mark
 
 
 def _result(chart: Chart, width: int, paint: Paint) -> list[str]:
-    """`recovered in ...` and what the time was spent on, on one line if there is room for it."""
+    """Return the total recovery time and each activity's share of it, on one line if they fit."""
     if not chart.recovered:
         return [paint(chart.result, "bad") + (f"   after {chart.total_ms:.1f} ms" if chart.total_ms else "")]
     result, spent = paint(chart.result, "good"), "   ".join(f"{name} {share:.0%}" for name, share in chart.shares)
@@ -104,7 +105,7 @@ def _result(chart: Chart, width: int, paint: Paint) -> list[str]:
 
 
 def _next(chart: Chart, width: int) -> list[str]:
-    """The commands that may follow, on one line if there is room for it."""
+    """Return the suggested next commands, on one line if they fit."""
     if not chart.next_commands:
         return []
     joined = MARGIN + "next: " + "     ".join(chart.next_commands)
@@ -116,9 +117,9 @@ def _next(chart: Chart, width: int) -> list[str]:
 # --- as SVG
 
 LEFT, PLOT, RIGHT = 215, 395, 20
-"""Pixels before the bars, for them, and behind everything."""
+"""The widths in pixels of the labels on the left, of the plot area, and of the right margin."""
 CHARACTER, TITLE_CHARACTER = 7.9, 9.1
-"""Width of a character in pixels, in the text and in the title."""
+"""The width of a character in pixels, in the body text and in the title."""
 ROW = 34
 TOP = 70
 
@@ -139,11 +140,11 @@ _STYLE = """
 
 
 def draw(fault: JSON) -> str:
-    """The same chart as an SVG document. It has no scripts, fonts or links, so it can be shown in a README."""
+    """Render a fault report as an SVG document. It has no scripts, fonts or links, so a README can embed it."""
     chart = chart_of(fault)
     notes = [*([chart.clients] if chart.clients else []), *chart.remarks]
     notes += [f"still degraded: {text}" for text in chart.degraded]
-    # Wide enough for the longest text, because a drawing cannot be scrolled.
+    # Make the drawing wide enough for its longest text, because SVG text does not wrap.
     detail_w = max((len(stage.detail) for stage in chart.stages), default=0) * CHARACTER
     note_w = max(map(len, notes), default=0) * CHARACTER
     title_w = (len(chart.headline) + 2) * TITLE_CHARACTER + len(f"fault {chart.fault}") * CHARACTER
@@ -172,7 +173,7 @@ def draw(fault: JSON) -> str:
 
 
 def _axis(chart: Chart, bottom: int) -> list[str]:
-    """Lines at 3 to 6 round values: multiples of 1, 2 or 5 times a power of ten."""
+    """Draw the time axis, with 3 to 6 grid lines at multiples of 1, 2 or 5 times a power of ten."""
     step, count = 0.0, 0
     if chart.total_ms > 0:
         power = 10 ** math.floor(math.log10(chart.total_ms / 5))

@@ -1,9 +1,9 @@
-"""Prober: a Kafka client in a process of its own, which measures from outside what a fault does to writes.
+"""The prober: a Kafka client in its own process that measures how a fault affects writes.
 
-    producer.py      writes that are due at a fixed rate, and when each was acknowledged
-    history.py       the acknowledged writes, compared with what the cluster holds afterwards
-    main.py          the process, which reads everything back and reports to the supervisor
+    producer.py      schedules writes at a fixed rate, and records when each was acknowledged
+    history.py       compares the acknowledged writes with what the cluster stores afterwards
+    main.py          the process, which reads the records back and reports to the supervisor
 
-The first two are sans-IO. The prober knows nothing of the znodes: it sees the cluster as any Kafka client does.
-Strimzi counterpart: the Kafka canary.
+The first two are sans-IO. The prober never reads znodes: it sees the cluster as any Kafka client does. Strimzi's
+counterpart is the Kafka canary.
 """

@@ -1,9 +1,8 @@
-"""History of one partition: the acknowledged writes, and whether the cluster still holds them.
+"""Records the acknowledged writes to a partition, and checks that the cluster still stores them.
 
 An acknowledgement names an offset. The batch at that offset must have the checksum of the batch that was sent: the
-checksum covers the producer id, the sequence number, the timestamps and the records, and a broker never changes those.
-So the headers of the batches are enough to tell an acknowledged write from a lost one. Jepsen counterpart: the checker
-of its Kafka workload.
+checksum covers the producer id, the sequence number, the timestamps and the records, none of which a broker changes.
+Batch headers are therefore enough to detect a lost write. Jepsen's counterpart is the checker of its Kafka workload.
 """
 
 from array import array
@@ -18,22 +17,22 @@ ACKS_MAX = 500
 
 @dataclass(slots=True)
 class CheckResult:
-    """What reading a partition back has shown, in records."""
+    """The result of reading the prober's records back. All counts are numbers of records."""
 
     acked: int = 0
-    """Acknowledged, and not yet deleted by the topic's retention."""
+    """The acknowledged records that retention has not deleted."""
     lost: int = 0
-    """Acknowledged, and not at their offset any more."""
+    """The acknowledged records that are no longer at their offsets."""
     unreadable: int = 0
-    """Acknowledged, and not to be read now: no leader, or one whose high watermark has not come that far again."""
+    """The acknowledged records that cannot be read now, because there is no leader or its high watermark is too low."""
     duplicates: int = 0
-    """Written more than once: the same producer and sequence number again."""
+    """The records that were stored again with the same producer id and sequence number."""
     reordered: int = 0
-    """Behind a record that the same producer sent later."""
+    """The records that are stored after a record which the same producer sent later."""
     changed: int = 0
-    """Read before, and replaced by others since: a consumer has seen two records at one offset."""
+    """The records that were replaced after they had been read, so a consumer saw two records at one offset."""
     problems: list[str] = field(default_factory=list)
-    """The first of them in words."""
+    """Descriptions of the first few problems."""
 
     def add(self, other: "CheckResult") -> None:
         for name in ("acked", "lost", "unreadable", "duplicates", "reordered", "changed"):
@@ -50,7 +49,7 @@ class AckedBatches:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        # Columns, because a prober that runs for hours keeps some hundred thousand acknowledgements.
+        # Parallel arrays save memory: a prober that runs for hours keeps several hundred thousand acknowledgements.
         self._offsets = array("q")
         self._counts = array("I")
         self._checksums = array("I")
@@ -58,15 +57,14 @@ class AckedBatches:
         self._acked_ns = array("q")
         self._seen_unacked: dict[int, int] = {}
         self._reported: set[int] = set()
-        """Offsets of the batches that were counted as duplicates or as reordered."""
+        """The offsets of the batches that were already counted as duplicated or reordered."""
         self.end_offset = 0
-        """The offset after the record that was acknowledged last. The log has come that far, and may have been longer
-        before."""
+        """The offset after the most recently acknowledged record. It can decrease if the log was truncated."""
         self.newest_ns = 0
-        """When that was."""
+        """The time of the most recent acknowledgement."""
 
     def acknowledge(self, offset: int, count: int, checksum: int, due_ns: int, acked_ns: int) -> None:
-        """Record that the cluster has promised to keep `count` records from `offset` on."""
+        """Record that the cluster has acknowledged a batch of `count` records at `offset`."""
         at = bisect_left(self._offsets, offset)
         self.end_offset, self.newest_ns = offset + count, acked_ns
         self._offsets.insert(at, offset)
@@ -76,8 +74,11 @@ class AckedBatches:
         self._acked_ns.insert(at, acked_ns)
 
     def acks(self, since_ns: int) -> list[tuple[float, float, int]]:
-        """What was acknowledged since then, oldest first, at most ACKS_MAX batches: when the first of its records was
-        due and when the batch was acknowledged, both in ms after `since_ns`, and how many records it held."""
+        """Return up to ACKS_MAX batches acknowledged since `since_ns`, oldest first.
+
+        Each entry has the time at which the batch's first record was due, the time of its acknowledgement (both in ms
+        after `since_ns`), and its number of records.
+        """
         first = len(self._acked_ns)
         while first and self._acked_ns[first - 1] >= since_ns:
             first -= 1
@@ -91,16 +92,16 @@ class AckedBatches:
 
 
 class Reading:
-    """One pass over a partition, from the start of its log to the last record that was acknowledged before the pass."""
+    """One read-back pass over a partition, from its log start offset to the last record acknowledged so far."""
 
     def __init__(self, history: AckedBatches, log_start_offset: int) -> None:
         self.next_offset = log_start_offset
         self.end_offset = history.end_offset
         self._begun_ns = history.newest_ns
         self._history = history
-        # The topic's retention has deleted what lies before the start of the log.
+        # Forget the batches before the log start offset: retention has deleted them.
         history._delete(0, bisect_left(history._offsets, log_start_offset))
-        self._at = 0  # the next acknowledged batch to be found
+        self._at = 0  # the index of the next acknowledged batch to look for
         self._seen: set[tuple[int, int, int]] = set()
         self._newest: dict[tuple[int, int], int] = {}
         self._unacked: dict[int, int] = {}
@@ -111,7 +112,7 @@ class Reading:
         return self.next_offset >= self.end_offset
 
     def add(self, header: BatchHeader) -> None:
-        """Take the next batch of the log. A fetch may return one that begins before the offset asked for."""
+        """Check the next batch of the log. Batches outside the range of this pass are ignored."""
         offset, verdict, name = header.base_offset, self._verdict, self._history.name
         if header.last_offset < self.next_offset or offset >= self.end_offset:
             return
@@ -119,12 +120,12 @@ class Reading:
             verdict.note(f"{name}: the batch after offset {self.next_offset - 1} begins at {offset}")
         self.next_offset = header.last_offset + 1
         self._find(offset, header)
-        # Single writes of clients without a producer id, and the markers of transactions, have no sequence.
+        # Batches from non-idempotent producers and transaction markers have no sequence number.
         if header.producer_id >= 0 and header.base_sequence >= 0:
             self._compare(offset, header)
 
     def _compare(self, offset: int, header: BatchHeader) -> None:
-        """Compare the sequence number with those before it."""
+        """Detect a duplicated or reordered batch from its producer's earlier sequence numbers."""
         producer, sequence = (header.producer_id, header.producer_epoch), header.base_sequence
         newest, is_news = self._newest.get(producer, -1), offset not in self._history._reported
         name, verdict = self._history.name, self._verdict
@@ -146,7 +147,7 @@ class Reading:
         while self._at < len(offsets) and offsets[self._at] < offset:
             self._lose("the log goes on after it")
         found = False
-        # A broker that has broken its promise may have acknowledged two batches at one offset.
+        # After a loss of data, two different batches may have been acknowledged at the same offset.
         while self._at < len(offsets) and offsets[self._at] == offset:
             if checksums[self._at] == header.crc:
                 found = True
@@ -171,9 +172,9 @@ class Reading:
         history._delete(at, at + 1)
 
     def finish(self) -> CheckResult:
-        """The verdict. Lost records are counted once: the next pass does not look for them again."""
+        """Return the result of this pass. Lost records are then forgotten, so that they are counted only once."""
         history, verdict = self._history, self._verdict
-        # What was acknowledged during this pass is left to the next one.
+        # Leave the batches that were acknowledged during this pass to the next pass.
         known = [at for at, acked_ns in enumerate(history._acked_ns) if acked_ns <= self._begun_ns]
         unread = [at for at in known if at >= self._at]
         verdict.acked += sum(history._counts[at] for at in known)

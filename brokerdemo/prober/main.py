@@ -1,20 +1,20 @@
-"""The prober's process: reads the clock, sends what the producer decides, and reports to the supervisor.
+"""The prober's process: it performs the producer's I/O, reads records back, and reports to the supervisor.
 
-The supervisor sends one JSON object on a line for each request:
+The supervisor sends each request as one JSON line:
 
     {"do": "watch", "fault": "f1", "since_ns": ...}
-        A fault begins: write to each partition at once, and often, until its first whole check.
+        A fault begins. Write to every partition at once, and at a higher rate until the fault's check is complete.
     {"do": "check", "since_ns": ..., "within_ms": ..., "about": {...}}
-        Say how long writes had to wait since then, read everything back, and say which losses have come to light since
-        then; null: waits from now on, and all losses. The answer is an event `records_checked` with the fields `about`,
-        once everything that was due is acknowledged and can be read, or after `within_ms`. If it is about a `fault`,
-        another one follows when the rest is over.
+        Read all records back, and report the waits and losses since `since_ns`; if that is null, the waits from now
+        on and all losses. The reply is a `records_checked` event that includes the fields in `about`. It is sent
+        once all due writes are acknowledged and readable, or after `within_ms`. If a check about a `fault` times
+        out, a second event follows when it is complete.
     {"do": "grow", "partitions": ...}
-        There are more brokers now, so the topic gets more partitions.
+        Add partitions to the topic, because brokers were added.
     {"do": "acks", "since_ns": ..., "number": ...}
-        The answer is `{"number": ..., "acks": [...]}`, see `ScheduledProducer.acks`.
+        Reply with `{"number": ..., "acks": [...]}`; see `ScheduledProducer.acks`.
 
-The prober sends events (`observe.events`) the same way. It ends when the supervisor does.
+The prober sends its events on the same socket, and exits when the supervisor does.
 """
 
 import json
@@ -51,10 +51,10 @@ from brokerdemo.prober.history import CheckResult, Reading
 from brokerdemo.prober.producer import Schedule, ScheduledProducer
 
 CLIENT_ID = "prober"
-EVENTS_MAX = 10_000  # a supervisor that does not read for so many events hangs
+EVENTS_MAX = 10_000  # a supervisor that leaves this many events unread is hung
 READ_WITHIN_S = 10.0
 READ_OFFLINE_WITHIN_S = 0.5
-"""For when a partition takes no writes. What it holds is looked for again when it does."""
+"""The read timeout while some partition accepts no writes. A later pass reads that partition again."""
 FETCH_BYTES_MAX = 1 << 20
 FETCH_WAIT_MS = 50
 RETRY_S = 0.02
@@ -63,7 +63,7 @@ RATE_INTERVAL_S = 2.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProberOptions:
-    """`brokers` are addresses to begin with; `channel_fd` is the socket to the supervisor."""
+    """The prober's options. `brokers` are bootstrap addresses, and `channel_fd` is the socket to the supervisor."""
 
     topic: str
     partitions: int
@@ -73,7 +73,7 @@ class ProberOptions:
 
 
 class _About(TypedDict, total=False):
-    """The fields that the supervisor wants to have in a `records_checked` event."""
+    """The fields that a `check` request asks to have copied into its `records_checked` event."""
 
     check: int
     fault: str
@@ -85,7 +85,7 @@ class _Waits(TypedDict):
 
 
 def run(options: ProberOptions) -> int:
-    """Write and report until the supervisor ends. Callable in a forked child."""
+    """Run the prober until the supervisor exits. This is safe to call in a forked child."""
     trio.run(_process, options)
     return 0
 
@@ -113,14 +113,14 @@ async def _listen(channel: trio.SocketStream, prober: "Prober") -> None:
         except trio.BrokenResourceError:
             data = b""
         if not data:
-            os._exit(0)  # the supervisor is gone, and nothing here is worth a clean end
+            os._exit(0)  # the supervisor has exited, and there is nothing to clean up
         *lines, buffer = (buffer + data).split(b"\n")
         for line in lines:
             prober.ask(json.loads(line))
 
 
 class Prober:
-    """The producer with its connections, and the requests of the supervisor. `send` gets events, `reply` answers."""
+    """Runs the producer and serves the supervisor's requests. Events go to `send`, and other replies to `reply`."""
 
     def __init__(
         self,
@@ -142,16 +142,16 @@ class Prober:
         self._reading = trio.Lock()
         self._passes = 0
         self._last = CheckResult()
-        """What the last pass has shown."""
+        """The result of the latest read-back pass."""
         self._found: list[tuple[int, CheckResult]] = []
-        """What was wrong in each pass, and when it ended."""
+        """The end time and the findings of each read-back pass that found a problem."""
 
     async def run(self) -> None:
         self._nursery.start_soon(self._report_rate)
         await self._sending.run()
 
     async def _report_rate(self) -> None:
-        """Report the rate of acknowledgements at intervals while writes are skipped, and once more after that."""
+        """Emit `load_limited` periodically while writes are being skipped, and once more when that stops."""
         producer, was_behind = self._producer, False
         while True:
             began_ns, acked, skipped = time.monotonic_ns(), producer.acked, producer.skipped
@@ -168,7 +168,7 @@ class Prober:
             was_behind = is_behind
 
     def ask(self, request: dict[str, Any]) -> None:
-        """Serve a request of the supervisor."""
+        """Handle one request from the supervisor."""
         if request["do"] == "watch":
             self._producer.watch(request["fault"], request["since_ns"], time.monotonic_ns())
             self._sending.recheck()
@@ -185,16 +185,19 @@ class Prober:
         self._send(cast("ProberEvent", event))
 
     async def _grow(self, partitions: int) -> None:
-        with suppress(KafkaError):  # then the new brokers lead nothing that is measured
+        with suppress(KafkaError):  # if this fails, faults of the new brokers are not measured
             await AdminClient(self._connections).create_partitions(self._producer.topic, partitions)
             self._producer.grow(partitions)
 
     async def _check(self, since_ns: int | None, within_s: float, check_fields: _About) -> None:
-        """Look until nobody waits and everything was read, and report that; and once before, if it takes too long."""
+        """Read back repeatedly until all writes are acknowledged and readable, then emit `records_checked`.
+
+        If that takes longer than `within_s`, emit a partial result. Only a check about a fault then continues.
+        """
         producer, deadline, reported = self._producer, trio.current_time() + within_s, False
         waits_since_ns = time.monotonic_ns() if since_ns is None else since_ns
         while True:
-            # An acknowledgement also tells where the log ends now.
+            # Write to every partition, because the acknowledgement reveals the current end of its log.
             due_ns = time.monotonic_ns()
             producer.write_everywhere(due_ns)
             self._sending.recheck()
@@ -214,13 +217,13 @@ class Prober:
                 return
 
     def _waits(self, since_ns: int) -> _Waits:
-        """The longest wait since then, and how long the oldest write waits that is not acknowledged."""
+        """Return the longest wait of a write since `since_ns`, and the age of the oldest pending write."""
         waiting_ns = self._producer.waiting_ns(since_ns, time.monotonic_ns())
         waited_ns = max(self._producer.waits.longest_ns(since_ns), waiting_ns)
         return {"unavailable_ms": round(waited_ns / 1e6, 3), "waiting_ms": round(waiting_ns / 1e6, 3)}
 
     async def _read_back(self, within_s: float) -> None:
-        """Have a pass over everything that begins now or later. Those who wait for one share it."""
+        """Wait for a read-back pass that starts after this call. Concurrent callers share one pass."""
         wanted = self._passes + 1
         async with self._reading:
             if self._passes >= wanted:
@@ -263,10 +266,10 @@ class Prober:
 
 
 async def read_back(producer: ScheduledProducer, connections: Connections, within_s: float) -> CheckResult:
-    """Read every partition up to its last acknowledged record, and judge what was found.
+    """Read every partition up to its last acknowledged record, and compare it with the acknowledged writes.
 
-    `connections` are the reader's own: on a shared one the acknowledgements would wait behind its data. What cannot be
-    read `within_s` counts as unreadable.
+    `connections` must not be shared with the producer, whose acknowledgements would queue behind the fetched data.
+    Records that cannot be read within `within_s` count as unreadable.
     """
     verdict = CheckResult()
 
@@ -283,7 +286,7 @@ async def read_back(producer: ScheduledProducer, connections: Connections, withi
 
 
 class _PartitionReader:
-    """Reads the prober's topic back, as a consumer does, and compares it with what was acknowledged."""
+    """Fetches one partition of the prober's topic, and compares its batches with the acknowledged writes."""
 
     def __init__(self, producer: ScheduledProducer, partition: int, connections: Connections) -> None:
         self._producer = producer
@@ -333,7 +336,7 @@ class _PartitionReader:
         found: Iterable[PartitionData] = (p for topic in response.responses for p in topic.partitions)
         for partition in found:
             if partition.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-                # The retention deleted it meanwhile, or this leader lacks what others had: begin again.
+                # Retention has deleted the offset, or the new leader's log is shorter: restart from the beginning.
                 self._reading = None
                 return False
             if partition.error_code != ErrorCode.NONE:

@@ -1,7 +1,7 @@
-"""Producer of the prober: writes that are due at a fixed rate, and a history of what was acknowledged.
+"""The prober's producer. It writes at a fixed rate and records which writes were acknowledged.
 
-While a fault is watched, writes are due at least WATCHING_PER_S times a second. So a wait is measured to a few
-milliseconds, at any load.
+During a fault it writes at least WATCHING_PER_S times a second, so an outage is measured to within a few milliseconds
+whatever the configured load is.
 """
 
 from brokerdemo.client.producer import NS_PER_MS, Action, Due, Producer, Send
@@ -15,16 +15,16 @@ NS_PER_S = 1_000_000_000
 CHECK_WITHIN_MS = 10_000
 """How long a check waits by default for all writes to be acknowledged and readable."""
 WATCHING_PER_S = 250
-"""Writes per second while a fault is watched, if the load is lower."""
+"""The minimum write rate while a fault is being measured."""
 BACKLOG_MAX = 100_000
-"""Writes that may wait at a time, about 25 MB. Later ones are skipped: the oldest write tells how long an outage is."""
+"""The maximum number of pending writes (about 25 MB). Further ones are skipped: the oldest measures the outage."""
 
 
 class Schedule:
-    """Due times on the monotonic clock, `rate_per_s` of them each second.
+    """Generates the times at which writes are due, `rate_per_s` each second, on the monotonic clock.
 
-    A client that waits for each reply before it sends again sends nothing during an outage, and its latencies then show
-    one slow write in place of all that would have been slow (coordinated omission). This schedule goes on regardless.
+    The schedule does not wait for responses. A client that did would send nothing during an outage, and would report
+    one slow write instead of all those that would have been slow (coordinated omission).
     """
 
     def __init__(self, rate_per_s: float, start_ns: int) -> None:
@@ -34,21 +34,21 @@ class Schedule:
         self._start_ns = start_ns
         self._taken = 0
         self.skipped = 0
-        """Due times that were not returned, or whose write was left out."""
+        """The number of scheduled writes that were dropped because the backlog was full."""
 
     def change_rate(self, rate_per_s: float, now_ns: int) -> None:
-        """Go on with another rate."""
+        """Continue the schedule at a new rate."""
         if rate_per_s != self.rate_per_s:
             self._start_ns, self._taken = min(self.next_ns, now_ns + round(NS_PER_S / rate_per_s)), 0
             self.rate_per_s = rate_per_s
 
     @property
     def next_ns(self) -> int:
-        """The first due time that `due` has not returned yet."""
+        """The time at which the next write is due."""
         return self._start_ns + round(self._taken * NS_PER_S / self.rate_per_s)
 
     def due(self, now_ns: int, most: int = BACKLOG_MAX) -> list[int]:
-        """Return each due time up to `now_ns` once. Beyond `most` of them, the rest is skipped."""
+        """Return the due times up to `now_ns` that were not returned before: at most `most`, skipping the rest."""
         times: list[int] = []
         while (next_ns := self.next_ns) <= now_ns:
             if len(times) >= most:
@@ -62,36 +62,37 @@ class Schedule:
 
 
 class Waits:
-    """Add the waits in the order in which they end.
+    """Finds the longest time that a write waited for its acknowledgement since any given moment.
 
-    A wait that ends before a longer one can never be the longest again, from whatever moment on one counts. So only a
-    few are kept, however long the prober runs, and the answer is exact.
+    Writes must be added in the order of their acknowledgement. A wait that ends before a longer one can never be the
+    longest again, from whatever moment one counts. So only a few are kept however long the prober runs, and the result
+    is still exact.
     """
 
     def __init__(self) -> None:
         self._kept: list[tuple[int, int]] = []
 
     def add(self, due_ns: int, acked_ns: int) -> None:
-        """A write that was due at `due_ns` is acknowledged."""
+        """Record that a write which was due at `due_ns` was acknowledged at `acked_ns`."""
         while self._kept and self._kept[-1][1] - self._kept[-1][0] <= acked_ns - due_ns:
             self._kept.pop()
         self._kept.append((due_ns, acked_ns))
 
     def longest_ns(self, since_ns: int) -> int:
-        """The longest wait since then; what a write had waited before does not count."""
+        """Return the longest wait since `since_ns`. Time that a write waited before that moment does not count."""
         return max(
             (acked_ns - max(due_ns, since_ns) for due_ns, acked_ns in self._kept if acked_ns > since_ns), default=0
         )
 
 
 WATCHED_NS_MAX = 10 * NS_PER_S
-"""A fault may last for hours. After this time the load is the usual one again."""
+"""How long the higher write rate lasts at most. It is limited because a fault can last for hours."""
 
 
 class ScheduledProducer(Producer):
-    """Writes to every partition of one topic in turn.
+    """A producer that writes to the partitions of one topic round-robin, according to a `Schedule`.
 
-    `wall_clock_ns` is the difference between the wall clock, which record timestamps need, and the clock of `now_ns`.
+    `wall_clock_ns` is the offset from the monotonic clock to the wall clock, which record timestamps use.
     """
 
     def __init__(self, topic: str, partitions: int, schedule: Schedule, wall_clock_ns: int) -> None:
@@ -101,7 +102,7 @@ class ScheduledProducer(Producer):
         self._schedule = schedule
         self._usual_per_s = schedule.rate_per_s
         self._watched: dict[str, int] = {}
-        """Until when each fault is watched."""
+        """For each fault that is being measured, the time at which the higher write rate ends."""
         self._wall_clock_ns = wall_clock_ns
         self._turn = 0
         self._written: list[int] = []
@@ -114,11 +115,11 @@ class ScheduledProducer(Producer):
 
     @property
     def skipped(self) -> int:
-        """Writes of the schedule that were left out because the backlog was full."""
+        """The number of scheduled writes that were dropped because the backlog was full."""
         return self._schedule.skipped
 
     def watch(self, fault: str, since_ns: int, now_ns: int) -> None:
-        """Write to each partition at once, and often from now on: a fault is measured from its first moment."""
+        """Start measuring a fault: write to every partition at once, and raise the write rate."""
         self._watched[fault] = now_ns + WATCHED_NS_MAX
         self.write_everywhere(since_ns)
 
@@ -126,12 +127,12 @@ class ScheduledProducer(Producer):
         self._watched.pop(fault, None)
 
     def write_everywhere(self, due_ns: int) -> None:
-        """Add one write for each partition."""
+        """Queue one write for each partition."""
         for partition in range(len(self.histories)):
             self._write(partition, due_ns)
 
     def written(self, until_ns: int) -> bool:
-        """Whether every write that was due until then is acknowledged."""
+        """Return True if every write that was due by `until_ns` has been acknowledged."""
         return all(p.waiting_since_ns is None or p.waiting_since_ns > until_ns for p in self._partitions)
 
     def _write(self, partition: int, due_ns: int) -> None:
@@ -149,13 +150,15 @@ class ScheduledProducer(Producer):
         was_current = partition.batch is batch
         super().produced(attempt, response, now_ns)
         if was_current and partition.batch is None and partition.producer is None:
-            # No leader will ever take this batch. Its records go on waiting, and another batch brings them.
+            # The batch has failed permanently. Queue its records again, with their original due time.
             records = reversed([*record_batch.records(batch.data)])
             partition.due.extendleft(Due(batch.due_ns, record) for record in records)
 
     def acks(self, since_ns: int, now_ns: int) -> list[list[tuple[float, float, int]]]:
-        """What was acknowledged since then, by partition, as in `AckedBatches.acks`. An entry of 0 records at the end
-        is a write that still waits now."""
+        """Return each partition's batches acknowledged since `since_ns`, as `AckedBatches.acks` does.
+
+        If a partition has a pending write, its list ends with an entry of 0 records for that write.
+        """
         found = [history.acks(since_ns) for history in self.histories]
         for acks, partition in zip(found, self._partitions, strict=True):
             if (due_ns := partition.waiting_since_ns) is not None:
