@@ -64,7 +64,7 @@ class CoordinationClient:
                 Code.ENVIRONMENT,
                 f"no coordination service answers at {self.connect}",
                 str(first_leaf(group)),
-                "start it, or leave out --connect for the embedded one",
+                "start it, or omit --connect to use the embedded one",
             )
             self._zk_ready.set()
 
@@ -115,7 +115,7 @@ class CoordinationClient:
                 Code.UNHEALTHY,
                 f"{what}: the coordination service does not answer",
                 str(error),
-                "brokerdemo status, then again",
+                "brokerdemo status, then try again",
             ) from error
 
     @property

@@ -34,8 +34,8 @@ class FellBehindError(ClusterError):
     def __init__(self, wanted: int, oldest: int) -> None:
         super().__init__(
             Code.TIMED_OUT,
-            f"this reader fell behind: event {wanted} is not kept any more, the oldest is {oldest}",
-            "a slow reader is dropped, it must not slow the cluster",
+            f"this reader fell behind: event {wanted} is no longer in memory, the oldest is {oldest}",
+            "slow readers are disconnected so that they do not slow the cluster down",
             "follow again; all events are in events.ndjson in the state directory",
         )
 

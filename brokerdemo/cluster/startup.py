@@ -80,7 +80,7 @@ class Startup:
             why = "the topics are not created" if "controller" in self._marks else "there is no controller"
         what = f"the cluster is not ready within {self._options.ready_within_ms} ms"
         return ClusterError(
-            Code.TIMED_OUT, what, why, f"a longer --wait, or read the logs in {context.paths.state_dir}"
+            Code.TIMED_OUT, what, why, f"increase --wait, or read the logs in {context.paths.state_dir}"
         )
 
     async def run(self) -> UpReply:
@@ -122,7 +122,9 @@ class Startup:
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
             await self._step("secure ports", f"{protocol}, {', '.join(addresses)}")
         if context.embedded and (absent := sorted(set(context.data.stored_brokers()) - set(options.ids))):
-            self._warnings.append(f"{_brokers_text(absent)} not started, but in the data: {self._up_with(absent)}")
+            self._warnings.append(
+                f"{_brokers_text(absent)} in the stored data, but not started: {self._up_with(absent)}"
+            )
         ms = self._ms(time.monotonic_ns())
         context.log.emit({"event": "cluster_ready", "ms": ms, "brokers": list(options.ids)})
         return self._result(brokers, controller, topics, ms)
@@ -297,7 +299,7 @@ class Startup:
         for topic in wanted:
             if topic.name in existed:
                 partitions = sum(name == topic.name for name, _ in self._context.coordination.last_known.partitions)
-                entry, detail = InitialTopic(name=topic.name, partitions=partitions, existed=True), "was there already"
+                entry, detail = InitialTopic(name=topic.name, partitions=partitions, existed=True), "already exists"
             else:
                 partitions = topic.partitions
                 entry, detail = InitialTopic(name=topic.name, partitions=partitions, rf=topic.rf), f"rf {topic.rf}"

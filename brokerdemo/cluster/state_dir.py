@@ -122,7 +122,7 @@ def check_private(directory: Path) -> None:
     if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.getuid():
         raise ClusterError(
             Code.ENVIRONMENT,
-            f"{directory} is not a directory of yours",
+            f"{directory} is not a directory that you own",
             f"it belongs to uid {info.st_uid}, and commands must not trust a socket in it",
             "remove it, or set BROKERDEMO_HOME to a directory of your own",
         )
@@ -288,7 +288,7 @@ def recorded_events(place: StateDir) -> list[dict[str, Any]]:
 
 def not_running(place: StateDir) -> ClusterError:
     """Return the error for a cluster that is not running. After a crash it suggests how to reopen the data."""
-    why, do = "none of that name was started, or it was stopped", "brokerdemo up -n 5 -d"
+    why, do = "it was never started, or it was stopped", "brokerdemo up -n 5 -d"
     if os.path.exists(place.cluster_json):
         # `down` removes cluster.json, so a supervisor that left one was killed.
         why = "its supervisor was killed; the processes of the cluster ended with it"
@@ -306,8 +306,8 @@ def already_running(place: StateDir) -> ClusterError:
     return ClusterError(
         Code.CONFLICT,
         f'cluster "{place.name}" is already running{pid}',
-        "one supervisor per name holds the lock",
-        "brokerdemo status, brokerdemo down, or another one: brokerdemo up --name two --base-port auto",
+        "cluster names must be unique",
+        "brokerdemo status, brokerdemo down, or start a second one: brokerdemo up --name two --base-port auto",
     )
 
 

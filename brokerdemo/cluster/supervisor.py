@@ -216,5 +216,7 @@ class Supervisor:
         if starting.cancelled_caught:
             raise startup.too_slow()
         if result is None:
-            raise ClusterError(Code.INTERRUPTED, "the start was interrupted", "the command that asked for it ended", "")
+            raise ClusterError(
+                Code.INTERRUPTED, "the start was interrupted", "the command that started it has exited", ""
+            )
         return result

@@ -214,7 +214,7 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
         case "coordination":
             if not view.coordination:
                 raise UnknownTargetError(
-                    "the coordination service is external: its processes are not this cluster's", view.valid()
+                    "the coordination service is external: this cluster does not control its processes", view.valid()
                 )
             if not part.ids:
                 return view.coordination
@@ -226,7 +226,7 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
             if len(view.coordination) == 1 and part.kind == "coordination-leader":
                 return view.coordination
             if view.coordination_leader is None:
-                raise UnknownTargetError("no coordination server of this cluster leads others now", view.valid())
+                raise UnknownTargetError("this cluster has no ensemble with a leader at the moment", view.valid())
             followers = [name for name in view.coordination if name != view.coordination_leader]
             return (view.coordination_leader,) if part.kind == "coordination-leader" else followers[:1]
         case "coordinator":

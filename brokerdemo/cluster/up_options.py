@@ -49,7 +49,10 @@ def parse_load(text: str) -> int:
     found = re.fullmatch(r"(\d{1,6})(/s)?", text.strip())
     if not found or int(found[1]) > LOAD_PER_S_MAX:
         raise ClusterError(
-            Code.USAGE, f"{text!r} is not a load", f"writes per second, at most {LOAD_PER_S_MAX}", "--load 200/s"
+            Code.USAGE,
+            f"{text!r} is not a load",
+            f"expected writes per second, at most {LOAD_PER_S_MAX}",
+            "--load 200/s",
         )
     return int(found[1])
 
@@ -127,7 +130,7 @@ def _port(text: str) -> int:
 
 def _unsafe(text: str) -> str:
     if text != NO_FENCE:
-        raise ValueError(f"{text!r} is no safety mechanism that can be switched off")
+        raise ValueError(f"{text!r} is not a safety mechanism that can be disabled")
     return text
 
 
@@ -162,37 +165,92 @@ class UpOptions:
     * `topics=None` creates `demo` with 6 partitions and up to 3 replicas. An empty tuple creates no topic.
     """
 
-    brokers: int = _option(5, _whole, "brokers", "N", "How many brokers (DEFAULT).", short="-n")
-    name: str = _option(state_dir.DEFAULT_NAME, str, "name", "NAME", "The cluster's name (DEFAULT).")
-    connect: str | None = _option(None, _addresses, "connect", "HOST:PORT,...", "Use this ZooKeeper.")
-    coordination: int = _option(
-        1, _whole, "coordination", "N", "Coordination servers: DEFAULT, or an ensemble of 3, 5."
+    brokers: int = _option(5, _whole, "brokers", "N", "Number of brokers (default: DEFAULT).", short="-n")
+    name: str = _option(state_dir.DEFAULT_NAME, str, "name", "NAME", "Name of the cluster (default: DEFAULT).")
+    connect: str | None = _option(
+        None, _addresses, "connect", "HOST:PORT,...", "Use an existing ZooKeeper ensemble instead of starting one."
     )
-    observers: int = _option(0, _whole, "observers", "N", "More coordination servers, without a vote (DEFAULT).")
+    coordination: int = _option(
+        1, _whole, "coordination", "N", "Number of coordination servers: 1, 3, 5 or 7 (default: DEFAULT)."
+    )
+    observers: int = _option(
+        0, _whole, "observers", "N", "Number of additional, non-voting coordination servers (default: DEFAULT)."
+    )
     topics: tuple[TopicSpec, ...] | None = _option(
-        None, _topics, "topic", "NAME:PARTS:RF", "A topic (demo:6:3), or none. Repeatable."
+        None,
+        _topics,
+        "topic",
+        "NAME:PARTS:RF",
+        "Topic to create, with its partition count and replication factor, or 'none'. Repeatable (default: demo:6:3).",
     )
     load_per_s: int = _option(
-        0, parse_load, "load", "N/s", "Writes per second of the prober (DEFAULT), or 0.", text="20/s"
+        0,
+        parse_load,
+        "load",
+        "N/s",
+        "Rate of the test writes that measure outages; 0 disables them (default: DEFAULT).",
+        text="20/s",
     )
     session_timeout_ms: int = _option(
-        1_500, parse_ms, "session-timeout", "DURATION", "How soon a hang is noticed (DEFAULT).", text="1500ms"
+        1_500,
+        parse_ms,
+        "session-timeout",
+        "DURATION",
+        "Time without a heartbeat after which a broker is declared dead (default: DEFAULT).",
+        text="1500ms",
     )
-    base_port: int = _option(DEFAULT_BASE_PORT, _port, "base-port", "PORT|auto", "First broker's port (DEFAULT).")
-    data: str | None = _option(None, _directory, "data", "DIR", "Keep the data here, also after down.")
-    seed: int | None = _option(None, _whole, "seed", "N", "Fixes what `random` chooses.")
-    certificates: bool = _option(True, _truth, "certificates", "", "Detect every death by the session timeout.")
-    racks: tuple[str, ...] = _option((), _words, "racks", "A,B,...", "Racks, given to the brokers in turn.")
-    broker_ids: tuple[int, ...] | None = _option(None, parse_broker_ids, "broker-ids", "1-3", "Instead of 1..N.")
-    host: str = _option("127.0.0.1", str, "host", "ADDRESS", "Address the brokers bind (DEFAULT).")
-    advertise: str | None = _option(None, str, "advertise", "HOST", "What brokers tell clients.")
-    tls: bool = _option(False, _truth, "tls", "", "A second port on each broker, with TLS.")
-    sasl: str = _option("", str, "sasl", "USER:PASSWORD", "Its clients authenticate (PLAIN, SCRAM).", secret=True)
-    unsafe: str = _option("", _unsafe, "unsafe", NO_FENCE, "To learn: a leader that was replaced goes on.")
+    base_port: int = _option(
+        DEFAULT_BASE_PORT,
+        _port,
+        "base-port",
+        "PORT|auto",
+        "Port of the first broker, or 'auto' for free ports (default: DEFAULT).",
+    )
+    data: str | None = _option(
+        None, _directory, "data", "DIR", "Store the data in this directory, and keep it after the cluster stops."
+    )
+    seed: int | None = _option(None, _whole, "seed", "N", "Seed for the target 'random', to make runs repeatable.")
+    certificates: bool = _option(
+        True,
+        _truth,
+        "certificates",
+        "",
+        "Death certificates end a crashed broker's session at once. "
+        "When they are turned off, crashes are detected only by the session timeout.",
+    )
+    racks: tuple[str, ...] = _option((), _words, "racks", "A,B,...", "Rack names, assigned to the brokers round-robin.")
+    broker_ids: tuple[int, ...] | None = _option(
+        None, parse_broker_ids, "broker-ids", "1-3", "Broker ids to use instead of 1 to N, as a list or range."
+    )
+    host: str = _option("127.0.0.1", str, "host", "ADDRESS", "Address to listen on (default: DEFAULT).")
+    advertise: str | None = _option(
+        None, str, "advertise", "HOST", "Host name to advertise to clients (default: the listen address)."
+    )
+    tls: bool = _option(False, _truth, "tls", "", "Add a TLS listener to each broker, with a generated certificate.")
+    sasl: str = _option(
+        "",
+        str,
+        "sasl",
+        "USER:PASSWORD",
+        "Add a listener that requires SASL (PLAIN or SCRAM) with these credentials.",
+        secret=True,
+    )
+    unsafe: str = _option(
+        "",
+        _unsafe,
+        "unsafe",
+        NO_FENCE,
+        "Disable fencing, so that a deposed leader keeps accepting writes (for teaching).",
+    )
     ready_within_ms: int = _option(
-        READY_WITHIN_MS, parse_ms, "wait", "DURATION", "Give up if not ready by then (DEFAULT).", text="30s"
+        READY_WITHIN_MS,
+        parse_ms,
+        "wait",
+        "DURATION",
+        "Maximum time to wait for the cluster to be ready (default: DEFAULT).",
+        text="30s",
     )
-    certifies: bool = _option(False, _truth, "log-requests", "", "Log the requests of clients, for `watch`.")
+    certifies: bool = _option(False, _truth, "log-requests", "", "Log client requests, which 'brokerdemo watch' needs.")
     """Whether brokers log client requests so that clients can be judged. It does not affect the responses."""
     coordination_port: int | None = None
     controller: int | None = None
@@ -210,7 +268,11 @@ class UpOptions:
         """Yield the problem, the reason and a suggestion for each invalid option."""
         count = self.brokers if self.broker_ids is None else len(self.broker_ids)
         if not 1 <= count <= BROKERS_MAX:
-            yield (f"{count} brokers cannot be started", f"1 to {BROKERS_MAX} can", "brokerdemo up -n 5")
+            yield (
+                f"{count} brokers cannot be started",
+                f"the number must be between 1 and {BROKERS_MAX}",
+                "brokerdemo up -n 5",
+            )
         ids = self.ids
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
             yield (f"broker id {twice[0]} is given twice", "", "brokerdemo up --broker-ids 1-3")
@@ -218,25 +280,25 @@ class UpOptions:
             from brokerdemo.znodes import PARTITIONS_MAX  # imported late: most commands do not need the znode codecs
 
             if (partitions := sum(topic.partitions for topic in self.topics)) > PARTITIONS_MAX:
-                why = f"the limit is {PARTITIONS_MAX:,} for all topics of a cluster together"
+                why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
                 yield (f"--topic asks for {partitions:,} partitions", why, "brokerdemo up --topic orders:12:3")
         for topic in self.topics or ():
             if self.connect is None and topic.rf > len(ids):
                 yield (
                     f"topic {topic.name} cannot have {topic.rf} replicas",
-                    f"each needs a broker of its own, and there are {len(ids)}",
+                    f"each replica needs its own broker, and there are only {len(ids)}",
                     f"brokerdemo up --topic {topic.name}:{topic.partitions}:{len(ids)}",
                 )
         if self.coordination not in (1, 3, 5, 7):
             yield (
                 f"{self.coordination} coordination servers cannot be started",
-                "an ensemble works while more than half of its members live: 3 survive one death, 5 survive two",
+                "use 1, 3, 5 or 7: an ensemble needs a majority, so 3 tolerate one failure and 5 tolerate two",
                 "brokerdemo up --coordination 3",
             )
         if self.observers and self.coordination == 1:
             yield (
-                "a coordination server that runs alone has no observers",
-                "an observer gets every change from an ensemble, and has no vote in it",
+                "a standalone coordination server cannot have observers",
+                "an observer is a non-voting member of an ensemble",
                 f"brokerdemo up --coordination 3 --observers {self.observers}",
             )
         if self.observers > OBSERVERS_MAX:
@@ -248,7 +310,7 @@ class UpOptions:
         if not 100 <= self.session_timeout_ms <= 60_000:
             yield (
                 f"session timeout {self.session_timeout_ms} ms is out of bounds",
-                "a dead host is noticed after it; below 100 ms healthy brokers would be lost, above 60 s nobody waits",
+                "it must be between 100 ms and 60 s; with less, the sessions of healthy brokers would expire",
                 "brokerdemo up --session-timeout 1500ms",
             )
         if self.unsafe and (
@@ -256,7 +318,7 @@ class UpOptions:
         ):
             yield (
                 f"--unsafe {self.unsafe} works on loopback only",
-                "such a cluster loses records, so nobody else may come to rely on it",
+                "such a cluster can lose records, so other hosts must not use it",
                 f"brokerdemo up --unsafe {self.unsafe}",
             )
         highest = self.base_port + len(ids) + (SECURE_PORT_DISTANCE - 1 if self.tls or self.sasl else 0)

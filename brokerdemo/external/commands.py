@@ -49,7 +49,7 @@ class ExternalOptions:
             command = getattr(self, name)
             if command and BROKER not in command:
                 raise ClusterError(
-                    Code.USAGE, f"--{name} {command!r} has no {BROKER}", "it must say which broker is meant",
+                    Code.USAGE, f"--{name} {command!r} has no {BROKER}", "it is replaced by the id of the broker",
                     f"--{name} 'docker {name} kafka-{BROKER}'",
                 )  # fmt: skip
 
@@ -92,7 +92,7 @@ class ExternalOptions:
                     await process.wait()
                 raise ClusterError(
                     Code.ENVIRONMENT, f"{command!r} has not ended after {COMMAND_WITHIN_S} s",
-                    "a command returns when it is done, and does not wait for the broker to end",
+                    "the command must exit when its work is done, and not run as long as the broker",
                     f"--{name} '... &'",
                 )  # fmt: skip
             errors.seek(0)

@@ -89,7 +89,7 @@ class ExternalCluster:
         if len(self._metadata.live) < brokers:
             raise _unfit(f"this needs {brokers} brokers, and the cluster has {len(self._metadata.live)}")
         if short := [partition_name(*key) for key, p in state.partitions.items() if set(p.replicas) - set(p.isr)]:
-            raise _unfit(f"the cluster is not whole: {some(short, 3)} lack replicas in sync")
+            raise _unfit(f"the cluster is not healthy: {some(short, 3)} are under-replicated")
         self._check_quorum(away)
         self._leaders = {key: p.leader for key, p in state.partitions.items()}
         settings = await self._admin.settings(f"broker:{min(self._metadata.live)}", by_hand=False)
@@ -102,7 +102,7 @@ class ExternalCluster:
         left, needed = len(voters) - min(away, len(voters & self._metadata.addresses.keys())), len(voters) // 2 + 1
         if voters and left < needed:
             raise _unfit(
-                f"this takes {away} brokers away at once, which could leave {left} of {len(voters)} controllers",
+                f"this stops {away} brokers at once, which could leave {left} of {len(voters)} controllers",
                 f"their quorum needs {needed}",
             )
 
@@ -217,7 +217,7 @@ class ExternalCluster:
     async def _inject(self, kind: str, brokers: list[int]) -> FaultsReply:
         """Record a fault for each broker, and run the user's `kill` or `pause` command for all of them concurrently."""
         if gone := sorted(self._metadata.away & set(brokers)):
-            raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is away already", "", f"restart {gone[0]}")
+            raise ClusterError(Code.CONFLICT, f"broker {gone[0]} is already killed or paused", "", f"restart {gone[0]}")
         self._check_quorum(len((self._metadata.away | set(brokers)) & self.observer.voters))
         reports = []
         for broker in brokers:
@@ -340,7 +340,7 @@ class ExternalCluster:
         """Make the prober read its records back, and return its `records_checked` event."""
         since_ns, within_ms = request.whole("since_ns"), request.ms("within_ms", CHECK_WITHIN_MS)
         if self._prober is None:
-            raise ClusterError(Code.CONFLICT, "the prober does not run", "the load is 0", "@scenario(load='200/s')")
+            raise ClusterError(Code.CONFLICT, "the prober is not running", "the load is 0", "@scenario(load='200/s')")
         since = self.log.last_seq
         self._read_back(self._prober, since_ns, within_ms)
         async for record in self.log.follow(since):
@@ -358,7 +358,7 @@ class ExternalCluster:
     async def create_topic(self, request: Request) -> JSON:
         name, partitions, rf = request.text("name"), request.whole("partitions", 6), request.whole("rf", 3)
         if not await self._make_topic(name, partitions, rf, request.mapping("configs")):
-            raise ClusterError(Code.CONFLICT, f"there is a topic {name} already", "", "another name")
+            raise ClusterError(Code.CONFLICT, f"topic {name} exists already", "", "choose another name")
         return {"topic": name}
 
     async def _make_topic(self, name: str, partitions: int, rf: int, config: dict[str, str]) -> bool:
@@ -377,7 +377,7 @@ class ExternalCluster:
     async def delete_topic(self, request: Request) -> JSON:
         name = request.text("name")
         if name not in self._made:
-            raise only_here(f"the deletion of {name}, a topic that was there before")
+            raise only_here(f"the deletion of {name}, a topic that existed before the run")
         await self._admin.delete_topics([name])
         self._made.discard(name)
         return {"deleted": name}

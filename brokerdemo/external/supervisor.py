@@ -44,7 +44,7 @@ class NotRestored(ClusterError):
 
     def __init__(self, problems: list[str]) -> None:
         why = "\n  ".join(problems)
-        super().__init__(Code.UNHEALTHY, "the cluster is not as it was before", why, "repair it by hand")
+        super().__init__(Code.UNHEALTHY, "the cluster could not be restored", why, "repair it by hand")
 
 
 @contextmanager
@@ -123,7 +123,7 @@ async def _end_with_owner(place: StateDir, cluster: ExternalCluster, stopped: tr
     """Restore the cluster and stop if the owner process exits. No client is left, so problems go to stderr."""
     await trio.to_thread.run_sync(state_dir.wait_owner, place, abandon_on_cancel=True)
     for problem in await cluster.leave():
-        print(f"the cluster is not as it was before: {problem}", file=sys.stderr, flush=True)
+        print(f"the cluster could not be restored: {problem}", file=sys.stderr, flush=True)
     shutil.rmtree(place.state_dir, ignore_errors=True)
     stopped.set()
 

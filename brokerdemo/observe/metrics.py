@@ -30,34 +30,36 @@ class Metric(NamedTuple):
     missing: str
 
 
-_REPLACED = "nobody was replaced"
+_REPLACED = "there was no failover"
 _READ = "there is no load, or a record cannot be read"
 
 BUILT_IN: Final[Mapping[str, Metric]] = {
     # One value for each fault that the scenario waits for with `recovered`.
-    "detect_ms": Metric("ms", "the signal", "the controller knows that the broker is gone", _REPLACED),
-    "elect_ms": Metric("ms", "detection", "a controller acts: at once if the old one lived", _REPLACED),
+    "detect_ms": Metric("ms", "the signal", "the controller has detected the loss of the broker", _REPLACED),
+    "elect_ms": Metric("ms", "detection", "a controller is active; 0 if the controller survived", _REPLACED),
     "reassign_ms": Metric("ms", "detection or election", "the last new leader is written", _REPLACED),
-    "serve_ms": Metric("ms", "the write of the last new leader", "the last one is at work", _REPLACED),
+    "serve_ms": Metric("ms", "the write of the last new leader", "the last new leader is serving", _REPLACED),
     "recovery_ms": Metric("ms", "the signal", "the last affected partition is served again", _REPLACED),
     "first_ack_ms": Metric(
         "ms", "the signal", "the last new leader has acknowledged a write", f"there is no load, or {_REPLACED}"
     ),
     "unavailable_ms": Metric(
         "ms",
-        "the signal, or when a write is due later",
+        "the signal, or the due time of a later write",
         "that write is acknowledged; the longest wait counts",
-        "there is no load, or a write still waits",
+        "there is no load, or a write is still pending",
     ),
     # One value for each run.
-    "acked_lost": Metric("count", "the load", "all brokers are back; acknowledged records that are gone", _READ),
-    "duplicates": Metric("count", "the load", "all brokers are back; records that are stored twice", _READ),
-    "leader_moves": Metric("count", "the story", "it ends; each new leader of a partition of users", ""),
-    "epoch_changes": Metric("count", "the story", "it ends; elections of a controller", ""),
-    "registrations": Metric("count", "the story", "it ends; new sessions of brokers", ""),
+    "acked_lost": Metric(
+        "count", "the load", "all brokers are back; counts acknowledged records that are missing", _READ
+    ),
+    "duplicates": Metric("count", "the load", "all brokers are back; counts records that are stored twice", _READ),
+    "leader_moves": Metric("count", "the scenario", "it ends; counts leader changes of user partitions", ""),
+    "epoch_changes": Metric("count", "the scenario", "it ends; counts controller elections", ""),
+    "registrations": Metric("count", "the scenario", "it ends; counts broker registrations", ""),
     # One value for each broker.
     "rejoin_ms": Metric("ms", "the request to restart it", "the broker is registered again", "it did not restart"),
-    "in_sync_ms": Metric("ms", "the request to restart it", "every ISR of the broker is full", "it did not restart"),
+    "in_sync_ms": Metric("ms", "the request to restart it", "all its replicas are in sync", "it did not restart"),
     "config_delay_ms": Metric("ms", "the writing of a setting", "the broker has applied it", "nothing was set"),
 }
 

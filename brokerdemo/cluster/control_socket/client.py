@@ -114,8 +114,8 @@ def _too_old(error: ClusterError, started_by: str) -> ClusterError:
         return error
     return ClusterError(
         Code.CONFLICT,
-        f"version {started_by} has started this cluster, and cannot do that",
-        f"this command is of version {brokerdemo.__version__}",
+        f"version {started_by} has started this cluster, and does not support this request",
+        f"this command is version {brokerdemo.__version__}",
         "brokerdemo down, then brokerdemo up as before",
     )
 

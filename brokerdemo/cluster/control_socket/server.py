@@ -87,7 +87,7 @@ class Request:
         return bool(self._read(name, (bool,), default, "true or false"))
 
     def text(self, name: str, default: str | None = None) -> str:
-        return str(self._read(name, (str,), _REQUIRED if default is None else default, "a text"))
+        return str(self._read(name, (str,), _REQUIRED if default is None else default, "a string"))
 
     @overload
     def whole(self, name: str, default: int, *, least: int = ..., most: int = ...) -> int: ...

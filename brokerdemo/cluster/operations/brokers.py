@@ -221,7 +221,7 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
     count, within_ms = request.whole("brokers", 1, least=1, most=BROKERS_MAX), request.ms("within_ms")
     local = context.brokers.by_id
     if len(local) + count > BROKERS_MAX:
-        why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} are there"
+        why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} exist already"
         raise ClusterError(Code.USAGE, f"{len(local) + count} brokers are too many", why, "brokerdemo add")
     host.check_open_files(len(local) + count)
     if context.options.base_port:
@@ -337,8 +337,8 @@ async def _drain(context: ClusterContext, ids: frozenset[int], within_ms: float,
     raise ClusterError(
         Code.TIMED_OUT,
         f"{len(held)} partitions still have replicas on the brokers to remove after {within_ms:.0f} ms",
-        "no broker was stopped; the move goes on",
-        "brokerdemo status --wide, then the same command again",
+        "no broker was stopped; the reassignment continues",
+        "brokerdemo status --wide, then run the same command again",
     )
 
 

@@ -45,11 +45,11 @@ async def kill(context: ClusterContext, request: Request) -> FaultsReply:
     damage = request.text("damage", "")
     if damage not in ("", LOSE_DISK, POWER_CUT):
         raise ClusterError(
-            Code.USAGE, f"{damage!r} is not a damage", f"use {LOSE_DISK} or {POWER_CUT}", "brokerdemo kill 3"
+            Code.USAGE, f"{damage!r} is not a kind of damage", f"use {LOSE_DISK} or {POWER_CUT}", "brokerdemo kill 3"
         )
     if damage and name != "KILL":
         raise ClusterError(
-            Code.USAGE, f"--{damage} cannot be combined with the signal {name}", "it ends the broker without warning",
+            Code.USAGE, f"--{damage} cannot be combined with the signal {name}", "it requires SIGKILL",
             f"brokerdemo kill 3 --{damage}",
         )  # fmt: skip
     targets, state = await _find_live(context, request)
@@ -210,8 +210,8 @@ async def disk(context: ClusterContext, request: Request) -> FaultsReply:
     delay_ms = request.whole("delay_ms", least=1, most=DELAY_MS_MAX)
     if f"disk {kind}" not in KINDS or (kind == "slow") != (delay_ms is not None):
         raise ClusterError(
-            Code.USAGE, "a disk is slow by some time, full or failing", f"kind {kind!r}, delay_ms {delay_ms}",
-            "brokerdemo disk 2 slow 200ms",
+            Code.USAGE, "a disk fault must be slow (with a delay), full or failing",
+            f"kind {kind!r}, delay_ms {delay_ms}", "brokerdemo disk 2 slow 200ms",
         )  # fmt: skip
     for_ms = request.whole("for_ms", most=FOR_MS_MAX)
     targets, state = await context.find_fault_targets(request.targets())
@@ -242,7 +242,7 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
             raise ClusterError(
                 Code.USAGE,
                 f"{_text(targets)} cannot be cut off from everybody",
-                "the coordination service is external, and its processes take part in no fault",
+                "the coordination service is external, so faults cannot be injected into it",
                 f"brokerdemo {kind} {_text(targets)} clients",
             )
         everybody: list[Target] = [*brokers, *servers, CLIENTS]

@@ -69,7 +69,7 @@ async def create(
         except coordination.MultiError as error:
             if not isinstance(error.error, coordination.NodeExistsError):
                 raise
-            there = "topic" if error.index == 0 else "a configuration of topic"
+            there = "topic" if error.index == 0 else "a configuration for topic"
             raise ClusterError(
                 Code.CONFLICT, f"{there} {name} exists already", "", f"brokerdemo topics describe {name}"
             ) from None
@@ -122,7 +122,7 @@ async def topics_create(context: ClusterContext, request: Request) -> CreatedTop
     result: CreatedTopic = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
     if scope.cancelled_caught:
         raise ClusterError(
-            Code.TIMED_OUT, f"topic {name} is created, but not all of it is led within {within_ms:.0f} ms",
+            Code.TIMED_OUT, f"topic {name} is created, but some partitions got no leader within {within_ms:.0f} ms",
             "there may be no controller now", "brokerdemo status --wide", result=result,
         )  # fmt: skip
     return result
@@ -162,8 +162,8 @@ async def topics_delete(context: ClusterContext, request: Request) -> DeletedTop
                         break
     if scope.cancelled_caught:
         raise ClusterError(
-            Code.TIMED_OUT, f"topic {name} is not gone within {within_ms:.0f} ms",
-            "its deletion stays asked for; a controller is needed", "brokerdemo status",
+            Code.TIMED_OUT, f"topic {name} was not deleted within {within_ms:.0f} ms",
+            "the deletion remains pending until a controller performs it", "brokerdemo status",
         )  # fmt: skip
     return {"name": name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 3)}
 
@@ -194,7 +194,7 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Rebalan
     if left != 0:
         raise ClusterError(
             Code.TIMED_OUT, f"the replicas have not all moved within {within_ms:.0f} ms",
-            "the controller goes on with it", "brokerdemo status --wide",
+            "the controller continues the reassignment", "brokerdemo status --wide",
         )  # fmt: skip
     changed = {
         partition_name(*key): list(p.replicas)
@@ -212,8 +212,8 @@ async def _request_rebalance(context: ClusterContext) -> None:
             await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(rebalance=True).encode())
         except coordination.NodeExistsError:
             raise ClusterError(
-                Code.CONFLICT, "another request to move replicas is there already",
-                f"the controller has not answered {znodes.REASSIGN_PARTITIONS} yet", "brokerdemo status",
+                Code.CONFLICT, "another request to move replicas is pending",
+                f"the controller has not processed {znodes.REASSIGN_PARTITIONS} yet", "brokerdemo status",
             ) from None  # fmt: skip
         async with zk.watch_exists(znodes.REASSIGN_PARTITIONS) as changes:
             async for stat in changes:

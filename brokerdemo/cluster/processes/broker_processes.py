@@ -225,7 +225,7 @@ class LocalBroker(Process):
             event = cast("Event", {**message, "event": str(message["event"]), "t_ns": int(message["t_ns"])})
         except (ValueError, KeyError, TypeError):
             # Do not log the line: it may contain a password.
-            print(f"{self.name} sent {len(line)} bytes that are no event", file=sys.stderr)
+            print(f"{self.name} sent {len(line)} bytes that are not an event", file=sys.stderr)
             return
         event["source"] = self.name
         run.says_goodbye |= event["event"] == "broker_stopping"
@@ -333,8 +333,8 @@ def being_changed(broker: LocalBroker) -> ClusterError:
     return ClusterError(
         Code.CONFLICT,
         f"{broker.name} is being changed by another command ({broker.changed_by})",
-        "one command at a time stops or starts a broker",
-        "the same command again, when the other one is done",
+        "only one command at a time can stop or start a broker",
+        "try again when the other command has finished",
     )
 
 

@@ -107,7 +107,7 @@ def check_open_files(brokers: int) -> str:
     raise ClusterError(
         Code.ENVIRONMENT,
         f"a process may open only {soft} files here",
-        f"with {brokers} brokers each needs up to {files}, and the hard limit is {hard}",
+        f"with {brokers} brokers each process needs up to {files}, and the hard limit is {hard}",
         do,
     )
 

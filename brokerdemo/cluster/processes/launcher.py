@@ -126,7 +126,7 @@ def start(options: "UpOptions") -> Generator[dict[str, Any], None, None]:
         raise ClusterError(
             Code.BUG,
             "the cluster ended while it was starting",
-            "its supervisor died before it could say why",
+            "its supervisor exited without reporting an error",
             "read supervisor.log in the state directory",
         )
     finally:

@@ -118,7 +118,7 @@ class ProberProcess(Process):
                     return event
                 if event["event"] == "process_exited" and event["process"] == "prober":
                     break
-        raise ClusterError(Code.CONFLICT, "the prober does not run", "the load is 0", "brokerdemo up --load 20/s")
+        raise ClusterError(Code.CONFLICT, "the prober is not running", "the load is 0", "brokerdemo up --load 20/s")
 
     async def acks(self, since_ns: int) -> list[list[Ack]]:
         """Return each partition's batches acknowledged since `since_ns`; empty if there is no reply within a second."""

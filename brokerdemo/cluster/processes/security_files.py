@@ -31,7 +31,10 @@ def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
             import trustme
         except ModuleNotFoundError:
             raise ClusterError(
-                Code.ENVIRONMENT, "there is no package that makes certificates", "", "pip install 'brokerdemo[tls]'"
+                Code.ENVIRONMENT,
+                "--tls needs the package trustme to generate certificates",
+                "",
+                "pip install 'brokerdemo[tls]'",
             ) from None
         authority = trustme.CA(organization_name="brokerdemo")
         own = dict.fromkeys(name for name in [*names, "localhost", "127.0.0.1", "::1"] if name not in ("0.0.0.0", "::"))
@@ -41,7 +44,10 @@ def make(directory: Path, names: Sequence[str], options: UpOptions) -> None:
             try:
                 certificate = authority.issue_cert(*own)
             except ValueError:
-                what, why = f"a certificate cannot have the name {names[-1]}", "it may have letters, digits, - and dots"
+                what, why = (
+                    f"a certificate cannot have the name {names[-1]}",
+                    "only letters, digits, - and . are allowed",
+                )
                 raise ClusterError(Code.USAGE, what, why, "--advertise with another name or an IP address") from None
         _write(directory / CERTIFICATE, certificate.private_key_and_cert_chain_pem.bytes().decode())
         _write(directory / CA, authority.cert_pem.bytes().decode())

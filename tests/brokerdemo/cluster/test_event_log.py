@@ -54,7 +54,7 @@ async def test_a_slow_follower_is_dropped_and_nobody_waits_for_it() -> None:
     assert (await anext(follower)).event["seq"] == 1
     for _ in range(50):
         log.emit({"event": "more"})  # never waits
-    with pytest.raises(FellBehindError, match="event 2 is not kept any more, the oldest is 42"):
+    with pytest.raises(FellBehindError, match="event 2 is no longer in memory, the oldest is 42"):
         await anext(follower)
 
 
