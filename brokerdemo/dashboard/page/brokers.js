@@ -1,7 +1,7 @@
-// The picture of the cluster: a column for each broker, a row for each partition. Leadership is seen to move.
+// Draws the cluster as a table with a column for each broker and a row for each partition, and animates leader changes.
 //
-// The ring around a broker's number is its session. It is full while heartbeats come, and runs down when they stop.
-// Each mark has one meaning: a crown is the controller, a blue disc a leader, a green square a replica in sync.
+// The ring around a broker's id shows its session: full while heartbeats arrive, and draining when they stop.
+// A crown marks the controller, a blue disc a leader, and a green square an in-sync replica.
 "use strict";
 
 const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
@@ -20,7 +20,7 @@ const ROLES = {
 const STATES = { live: "live", starting: "starts", paused: "hangs", stale: "leads?", fenced: "fenced", dead: "dead" };
 
 class Brokers {
-  /** `act(verb, target)` is called by the buttons; null: there are none. */
+  /** The buttons call `act(verb, target)`. If `act` is null, no buttons are shown. */
   constructor(section, act) {
     this.act = act;
     this.table = element("table", { class: "partitions" });
@@ -46,9 +46,9 @@ class Brokers {
     if (act) section.append(this.buildMore());
   }
 
-  /** The dialog for the other faults. A list to select from would cause each fault that an arrow key passes. */
+  /** Build the dialog for the less common faults. A <select> would inject each fault that an arrow key passes. */
   buildMore() {
-    // The title has the focus first: a second press of a key must do no harm.
+    // Focus the title first, so that a repeated key press does not inject a fault.
     this.moreTitle = element("h2", { id: "more-title", tabindex: -1, autofocus: true });
     this.choices = element("div", { class: "choices" });
     const close = element("form", { method: "dialog" }, element("button", { class: "main" }, "Close"));
@@ -70,10 +70,10 @@ class Brokers {
     this.more.showModal();
   }
 
-  /** Draw the state at `nowMs`, a time on the clock of the events. If not all partitions have room, those in `first`
-   * come first. During a `replay` the legend stays as it is. */
+  /** Draw the state at `nowMs` on the events' clock. If not all partitions fit, show those in `first` at the top.
+   * During a `replay` the legend does not change. */
   draw(values, nowMs, first = new Set(), replay = null) {
-    this.kinds = values.fault_kinds ?? this.kinds; // a replay has none
+    this.kinds = values.fault_kinds ?? this.kinds; // a replay's values do not include them
     const brokers = keysOf(values, "broker ").map(Number);
     const all = keysOf(values, "partition ");
     const isLong = all.length > Math.min(ROWS_MAX, this.rowsMax);
@@ -159,7 +159,7 @@ class Brokers {
     const choices =
       broker.state === "dead" ? [heal, choice("restart", "Restart")] : [choice("kill", "Kill"), process, heal ?? more];
     buttons.replaceChildren(...choices.filter(Boolean));
-    if (hadFocus) buttons.lastChild.focus(); // never "Kill": a second press must do no harm
+    if (hadFocus) buttons.lastChild.focus(); // never focus "Kill": a repeated key press must be harmless
   }
 
   drawPartition(name, values, isMoving) {
@@ -180,7 +180,7 @@ class Brokers {
     if (before !== undefined && before !== leader) this.move(name, before, leader);
   }
 
-  /** Let the new leader's token come from the column of the old one. */
+  /** Animate a partition's leader mark from the old leader's column to the new leader's. */
   move(name, from, to) {
     const [old, now] = [this.cells.get(`${name} ${from}`), this.cells.get(`${name} ${to}`)];
     if (!old || !now || still.matches) return;
@@ -194,7 +194,7 @@ class Brokers {
     );
   }
 
-  /** Draw the sessions that run down. */
+  /** Redraw the rings of the sessions that are about to expire. */
   tick(nowMs) {
     for (const part of this.heads?.values() ?? []) {
       const leftMs = part.session ? Math.max(0, part.session.until_ms - nowMs) : null;
@@ -208,7 +208,7 @@ class Brokers {
   }
 }
 
-/** What a broker is for a partition: one of ROLES, or nothing. */
+/** Return a broker's role in a partition as a key of ROLES, if it has one. */
 function roleOf(id, name, values) {
   const { away: gone, state, led } = values[`broker ${id}`];
   const partition = values[`partition ${name}`];
@@ -219,7 +219,7 @@ function roleOf(id, name, values) {
   return "";
 }
 
-/** The roles that replicas of these partitions have in a replay. */
+/** Return the roles that the replicas of these partitions have at any time during a replay. */
 function rolesIn({ before, steps }, partitions) {
   const values = { ...before };
   const roles = new Set();

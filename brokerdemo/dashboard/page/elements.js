@@ -1,17 +1,17 @@
 // Small helpers that the other files share.
 "use strict";
 
-/** An element with attributes and children: `element("td", {class: "leader"}, "3")`. Null and false are left out. */
+/** Create an element: `element("td", {class: "leader"}, "3")`. Null and false attributes and children are skipped. */
 function element(tag, attributes = {}, ...children) {
   return filled(document.createElement(tag), attributes, children);
 }
 
-/** The same for SVG. */
+/** Create an SVG element, like `element`. */
 function shape(tag, attributes = {}, ...children) {
   return filled(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 }
 
-/** A button; `onclick` is one of its attributes. */
+/** Create a button. Pass its handler as the attribute `onclick`. */
 function button(attributes, ...children) {
   return element("button", { type: "button", ...attributes }, ...children);
 }
@@ -25,18 +25,18 @@ function filled(node, attributes, children) {
   return node;
 }
 
-/** Write only what has changed, so that the focus, a selection and a running animation stay. */
+/** Set an element's text only if it differs, which preserves focus, selection and running animations. */
 function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
-/** Milliseconds for people: 31.4 ms, 118 ms, 1.65 s. */
+/** Format milliseconds for display: 31.4 ms, 118 ms, 1.65 s. */
 function duration(ms) {
   if (ms >= 1000) return `${(ms / 1000).toFixed(2)} s`;
   return `${ms < 100 ? ms.toFixed(1) : Math.round(ms)} ms`;
 }
 
-/** "broker 3", or "coordination server". */
+/** Return the display name of a fault's target, such as "broker 3" or "coordination server". */
 function targetName(target) {
   return typeof target === "number" ? `broker ${target}` : `${target}`.replace("coordination", "coordination server");
 }
@@ -45,7 +45,7 @@ const still = matchMedia("(prefers-reduced-motion: reduce)");
 
 // ---- the state of a cluster: values by keys like `partition demo/0`, as page_state.py explains them -------------------
 
-/** What follows the prefix in the keys that have it, demo/2 before demo/10. */
+/** Return the keys that start with `prefix`, without that prefix, sorted so that demo/2 precedes demo/10. */
 function keysOf(values, prefix) {
   const keys = Object.keys(values).filter((key) => key.startsWith(prefix));
   return keys.map((key) => key.slice(prefix.length)).sort(naturally);
@@ -55,7 +55,7 @@ function naturally(a, b) {
   return a.localeCompare(b, "en", { numeric: true });
 }
 
-/** Take changed values over into `values`; null removes one. */
+/** Apply changes to `values`. A null value deletes its key. */
 function apply(values, changes) {
   for (const [key, value] of Object.entries(changes)) {
     if (value === null) delete values[key];

@@ -1,6 +1,6 @@
-// The coordination servers of an ensemble: who leads, and while there is no leader, who votes for whom.
+// Draws the ensemble of coordination servers: its leader, or the votes while an election is in progress.
 //
-// The bar in a server is its history. The longest one wins, and among equals the highest number.
+// The bar in a server shows the length of its history. The longest history wins, and the highest id breaks ties.
 "use strict";
 
 const [WIDE, HIGH, NODE, BAR] = [400, 224, 27, 30];
@@ -13,7 +13,7 @@ class Ensemble {
     section.append(this.box);
   }
 
-  /** Draw the values `server NAME`. A single server is no ensemble. */
+  /** Draw the `server NAME` values. Nothing is drawn for a standalone server. */
   draw(values) {
     const servers = keysOf(values, "server ");
     this.box.hidden = servers.length < 2;
@@ -36,7 +36,7 @@ class Ensemble {
     );
   }
 
-  /** A server. Its first vote has told its history, so it is known during an election only. */
+  /** Draw one server. Its last zxid comes from its first vote, so it is shown only during an election. */
   node({ name, state, role, zxid, x, y }, newest) {
     const hasHistory = isLooking({ state, role }) && zxid !== undefined;
     return shape(
@@ -55,7 +55,7 @@ class Ensemble {
 const isLooking = (member) => !["dead", "paused"].includes(member.state) && member.role === "looking";
 const takesPart = (member) => !["dead", "paused"].includes(member.state) && (member.vote || member.leader);
 
-/** How far the election is, or its result. */
+/** Describe the progress or the result of the election in a sentence. */
 function sentence(members) {
   const number = (name) => name.split(":")[1];
   const voters = members.filter((member) => member.role !== "observer").length;
@@ -71,7 +71,7 @@ function sentence(members) {
   return `${first[1]} vote${plural} for ${number(first[0])}${more} (a quorum is ${Math.floor(voters / 2) + 1})`;
 }
 
-/** From a voter to its candidate, or from a follower to its leader. */
+/** Draw an arrow from a voter to its candidate, or from a follower to its leader. */
 function arrow(from, to) {
   const kind = from.vote ? "vote" : "follows";
   if (!to || (from === to && !from.vote)) return null;

@@ -1,15 +1,15 @@
-// The connection to a running cluster: its changes as server-sent events, and the commands of the buttons.
+// The connection to the dashboard's server: receives changes as server-sent events, and sends the buttons' commands.
 "use strict";
 
-const SILENT_AFTER_MS = 6000; // the server says something every two seconds
+const SILENT_AFTER_MS = 6000; // the server sends a heartbeat every two seconds
 const AGAIN_AFTER_MS = 500;
 
 class Live {
-  /** `heard(message)` takes each message, `connected(isConnected)` the state of the connection. */
+  /** `heard(message)` is called with each message, and `connected(isConnected)` with the state of the connection. */
   constructor({ heard, connected }) {
     this.heard = heard;
     this.connected = connected;
-    // The token comes with the link that the command prints, and must not stay in the address bar.
+    // The token arrives in the link that `brokerdemo dashboard` prints. Remove it from the address bar.
     const token = new URLSearchParams(location.hash.slice(1)).get("t");
     if (token) {
       sessionStorage.setItem("token", token);
@@ -30,7 +30,7 @@ class Live {
     this.watch();
   }
 
-  /** A server that hangs does not close its connections. */
+  /** Restart the timer that reconnects after a long silence. A hung server does not close its connections. */
   watch() {
     clearTimeout(this.timer);
     this.timer = setTimeout(() => this.again(), SILENT_AFTER_MS);
@@ -43,13 +43,13 @@ class Live {
     this.timer = setTimeout(() => this.open(), AGAIN_AFTER_MS);
   }
 
-  /** The replay of a fault; null if the dashboard does not answer. */
+  /** Fetch the replay of a fault. Return null if the server does not respond. */
   async replay(fault) {
     const answer = await fetch(`replays/${fault}`).catch(() => null);
     return answer?.ok ? answer.json() : null;
   }
 
-  /** Run a command; its error {what, do}, or null. */
+  /** Send a command. Return its error as {what, do}, or null on success. */
   async command(verb, target) {
     const answer = await fetch("commands", {
       method: "POST",

@@ -1,6 +1,6 @@
-// Puts the page together. It shows the present, or a moment of a replay; both are drawn by the same code.
+// Assembles the page. The same code draws the live state and any moment of a replay.
 //
-// A report has its recording in the element `recording`. Without one, the page asks the server that it came from.
+// A report embeds its data in the element `recording`. Without that element, the page connects to its server.
 "use strict";
 
 const at = (id) => document.getElementById(id);
@@ -8,13 +8,13 @@ const recording = JSON.parse(at("recording")?.textContent ?? null);
 
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0 };
 let connected = false;
-let opened = new Map(); // how many acts of each fault were over when the page was opened, or were shown by themselves
-let upcoming = null; // {id, timer} of the replay that is about to begin
-let awaited = null; // the fault whose replay begins as soon as it is complete
-let notice = null; // {title, detail} in place of the headline, for some seconds
+let opened = new Map(); // by fault: how many of its acts predate this page or were played automatically
+let upcoming = null; // {id, timer} of the replay that is about to start
+let awaited = null; // the fault whose replay should start as soon as it is complete
+let notice = null; // a {title, detail} that replaces the headline for a few seconds
 
 const live = recording ? null : new Live({ heard, connected: drawConnection });
-const command = live?.token ? act : null; // without the token of the link, a page can only watch
+const command = live?.token ? act : null; // without a token the page is read-only
 const brokers = new Brokers(at("brokers"), command);
 const znodes = new Znodes(at("znodes"), command);
 const writes = new Writes(at("writes"));
@@ -27,11 +27,11 @@ const player = new Player(at("track"), at("controls"), {
 });
 const predict = new Predict();
 
-/** The time on the clock of the events. */
+/** Return the current time on the clock that events use. */
 const nowMs = () => performance.now() + present.clockMs;
 const faultOf = (id) => present.values[`fault ${id}`];
 
-// ---- the present ----------------------------------------------------------------------------------------------------
+// ---- the live view --------------------------------------------------------------------------------------------------
 
 function heard(message) {
   present.clockMs = message.now_ms - performance.now();
@@ -49,7 +49,7 @@ function heard(message) {
   }
 }
 
-/** A fault has changed. When an act of it is over, its replay begins by itself. */
+/** Handle an update of a fault. When one of its acts is complete, start the replay automatically. */
 function heardOf(id) {
   const { acts, total_ms, verdict } = faultOf(id);
   const shown = opened.get(id) ?? 0;
@@ -57,9 +57,9 @@ function heardOf(id) {
   if (acts <= shown) return;
   opened.set(id, acts);
   if (player.open && player.replay.fault === id) extend(id);
-  if (still.matches || player.open || upcoming?.id === id) return; // that replay shows both acts
+  if (still.matches || player.open || upcoming?.id === id) return; // the upcoming replay will show both acts
   if (awaited === id) watch(id);
-  if (predict.isOn && !shown) return; // it begins when the questions are answered
+  if (predict.isOn && !shown) return; // the replay starts once the questions are answered
   announce(verdict, total_ms ? 2400 : 5000);
   if (!total_ms) return; // no broker was replaced
   clearTimeout(upcoming?.timer);
@@ -109,9 +109,9 @@ function drawConnection(isConnected) {
   document.body.classList.toggle("lost", !connected && !player.open);
   if (player.open) return;
   setText(at("connection"), !connected ? "no answer" : present.values.cluster ? "live" : "waiting");
-  if (connected || performance.now() < 1000) return; // a page that has just been opened waits for its first answer
+  if (connected || performance.now() < 1000) return; // give a newly opened page time for its first message
   const state = present.values.cluster?.state;
-  const isStopped = state && state !== "up"; // `up --dashboard` ends both
+  const isStopped = state && state !== "up"; // with `up --dashboard`, the server exits with the cluster
   setText(at("title"), isStopped ? "The cluster is stopped." : "The dashboard does not answer.");
   setText(at("detail"), `Start it again: brokerdemo ${isStopped ? "up --dashboard" : "dashboard"}`);
 }
@@ -122,7 +122,7 @@ async function act(verb, target) {
   if (error) announce({ title: `${error.what}.`, detail: error.do && `Try: ${error.do}` }, 5000);
 }
 
-/** Show something in place of the headline for a while. */
+/** Replace the headline with `text` for `forMs` milliseconds. */
 function announce(text, forMs) {
   notice = text;
   if (!player.open) drawPresent();
@@ -135,7 +135,7 @@ function announce(text, forMs) {
 
 // ---- replays --------------------------------------------------------------------------------------------------------
 
-/** Show the replay of a fault, from its first act or from the second one on. */
+/** Play the replay of a fault, starting at its first or its second act. */
 async function watch(id, act = 0) {
   const { happened, questions, complete } = faultOf(id);
   if (predict.isOn && !predict.answers.has(id)) {
@@ -148,7 +148,7 @@ async function watch(id, act = 0) {
   if (replay) player.load(replay, act && replay.steps.find((step) => step.event === "fault_healed")?.at_s);
 }
 
-/** The replay that is open has got its second act. */
+/** Reload the open replay, because its second act is now complete. */
 async function extend(id) {
   const replay = await live.replay(id);
   if (replay && player.open && player.replay.fault === id) player.load(replay, player.atS, player.playing);
@@ -210,7 +210,7 @@ at("predict-first").onclick = () => {
   predict.isOn = !predict.isOn;
   at("predict-first").setAttribute("aria-pressed", predict.isOn);
 };
-/** Show only the brokers, the partitions that matter, the explanation and the clock, as large as the screen allows. */
+/** Toggle the projector view: only the brokers, the relevant partitions, the caption and the clock, at full size. */
 at("projector").onclick = () => {
   const isOn = document.body.classList.toggle("projector");
   at("projector").setAttribute("aria-pressed", isOn);
@@ -247,7 +247,7 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
 });
 
-// ---- the beginning --------------------------------------------------------------------------------------------------
+// ---- start-up -------------------------------------------------------------------------------------------------------
 
 if (recording) {
   present.values = recording.values;
@@ -262,9 +262,9 @@ if (recording) {
   tick();
 }
 
-/** A report begins with its verdict and the replay of its last fault. */
+/** Draw a report: its verdict, and the replay of its last fault. */
 function drawReport({ title, status, message, thresholds, fault, comparison, diagram, external }) {
-  at("znodes").hidden = Boolean(external); // others have none
+  at("znodes").hidden = Boolean(external); // an external cluster has no znodes to show
   drawName(title);
   setText(at("connection"), "recorded");
   at("verdict").hidden = !status;
@@ -285,7 +285,7 @@ function drawReport({ title, status, message, thresholds, fault, comparison, dia
   }
 }
 
-/** A threshold, its value, and the way to the fault that it comes from. */
+/** Create a button that shows a threshold and its value, and opens the fault with the worst value. */
 function thresholdButton({ metric, expr, value, passed, worst }) {
   const id = [`${worst?.run}-${worst?.fault}`, worst?.fault].find((name) => recording.replays[name]);
   return button(

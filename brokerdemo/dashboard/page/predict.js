@@ -1,4 +1,4 @@
-// "Predict first": questions before a replay, and at its end the answers beside the truth.
+// "Predict first": asks questions before a replay, and afterwards compares the answers with the outcome.
 "use strict";
 
 class Predict {
@@ -12,7 +12,7 @@ class Predict {
     document.body.append(this.dialog);
   }
 
-  /** Say what has `happened`, ask about its consequences, and call `then` when the questions are closed. */
+  /** Show what `happened`, ask about its consequences, and call `then` when the dialog is closed. */
   ask(id, happened, questions, then) {
     const chosen = [];
     this.answers.set(id, chosen);
@@ -33,12 +33,12 @@ class Predict {
     );
   }
 
-  /** Show what was predicted, and what happened. */
+  /** Show the predictions next to the actual outcome. */
   compare(id, questions) {
     const chosen = this.answers.get(id) ?? [];
     const answered = questions.filter(({ truth }, number) => truth !== null && chosen[number] !== undefined);
     if (!answered.length) return;
-    this.answers.set(id, []); // once is enough
+    this.answers.set(id, []); // compare only once
     this.open(
       "Was it so?",
       "Close",

@@ -1,12 +1,12 @@
-// Plays the replay of one fault about a hundred times slower than it was, and can stop at each of its events.
+// Plays the replay of one fault about a hundred times slower than real time, and can pause at each event.
 "use strict";
 
 const SPEEDS = { "1/100": 1, "1/200": 0.5, "1/50": 2 };
-const SOON_S = 0.001; // a slider rounds
+const SOON_S = 0.001; // tolerance for the slider's rounding
 
 class Player {
-  /** `show({causes, step, ms})` draws a moment, with the event behind each change since the last one, or null.
-   * `ended(id)` follows the last moment, and `leave()` returns to the present. */
+  /** `show({causes, step, ms})` draws a moment; `causes` has the event behind each new change, or is null.
+   * `ended(id)` is called at the end of the replay, and `leave()` to return to the live view. */
   constructor(track, controls, { show, leave, save, ended }) {
     this.parts = [track, controls];
     this.show = show;
@@ -38,13 +38,13 @@ class Player {
     return !this.parts[0].hidden;
   }
 
-  /** Open a replay at this second. */
+  /** Load a replay and go to the playback time `atS`. */
   load(replay, atS = 0, plays = !still.matches) {
     this.replay = replay;
     const last = replay.steps.at(-1);
     this.endS = last.at_s + last.stands_s;
     const served = replay.steps.findLast((step) => step.title && step.event === "first_ack");
-    this.endMs = served ? served.ms * 1.25 : last.ms; // of the records that are shown
+    this.endMs = served ? served.ms * 1.25 : last.ms; // the end of the time range of the writes chart
     this.slider.max = this.endS;
     this.captioned = replay.steps.filter((step) => step.title);
     this.moved = movedIn(replay);
@@ -66,7 +66,7 @@ class Player {
         const share = `${(step.at_s / this.endS) * 100}%`;
         mark.style.left = share;
         if (step.label) mark.append(element("span", {}, step.label, element("small", {}, duration(step.ms))));
-        if (step.label) mark.lastChild.style.translate = `-${share}`; // none stands out at an end
+        if (step.label) mark.lastChild.style.translate = `-${share}`; // keep labels within the track
         return mark;
       }),
     );
@@ -118,7 +118,7 @@ class Player {
     for (const name of ["aria-label", "title"]) this.speed.setAttribute(name, `Speed ${next}`);
   }
 
-  /** To the next event that has a sentence, or to the one before. */
+  /** Step to the next or the previous event that has a caption. */
   step(direction) {
     this.stop();
     const next = this.captioned.findLastIndex((step) => step.at_s <= this.atS + SOON_S) + direction;
@@ -126,13 +126,13 @@ class Player {
     this.seek(this.captioned[Math.min(this.captioned.length - 1, Math.max(0, next))].at_s);
   }
 
-  /** Draw this second again, by default the present one. */
+  /** Redraw the replay from scratch at the playback time `atS`, by default the current one. */
   redraw(atS = this.atS) {
     this.index = -1;
     this.seek(atS);
   }
 
-  /** Show the replay at this second. */
+  /** Show the replay at the playback time `atS`. */
   seek(atS) {
     this.atS = Math.max(0, Math.min(atS, this.endS));
     this.slider.value = this.atS;
@@ -150,22 +150,22 @@ class Player {
     this.show({ causes, step: captioned, ms });
   }
 
-  /** Bring `values` to a step. Returns the event behind each change. */
+  /** Update `values` to the state at step `index`. Return the event behind each change. */
   go(index) {
-    // Backwards, the replay begins again: a step only knows what it has changed.
+    // To go backwards, start again from the beginning: steps record only their changes.
     const goesOn = index > this.index && this.index >= 0;
     if (!goesOn) this.values = { ...this.replay.before };
     let causes = {};
     for (const step of this.replay.steps.slice(goesOn ? this.index + 1 : 0, index + 1)) {
       apply(this.values, step.changes);
-      if (step.title) causes = {}; // after a leap, only the last event is news
+      if (step.title) causes = {}; // after a jump, highlight only the last captioned event
       for (const key in step.changes) causes[key] = step.event;
     }
     this.index = index;
     return causes;
   }
 
-  /** The milliseconds since the fault: time stands still at a sentence, and runs in between. */
+  /** Return the real milliseconds since the fault. The clock stops at each caption and runs between them. */
   msAt(index) {
     const { steps } = this.replay;
     const [here, next] = [steps[index], steps[index + 1]];
@@ -176,7 +176,7 @@ class Player {
   }
 }
 
-/** The partitions that get another leader. */
+/** Return the partitions whose leader changes during a replay. */
 function movedIn({ before, steps }) {
   const moved = new Set();
   for (const { changes } of steps)

@@ -1,4 +1,4 @@
-// The stages of every recovery on one axis, so that a death can be compared with a hang.
+// Draws the stages of all recoveries on one time axis, so that a crash can be compared with a hang.
 "use strict";
 
 const STAGES = {
@@ -10,7 +10,7 @@ const STAGES = {
 };
 
 class Waterfall {
-  /** `choose(id)` is called for the fault whose replay the user wants to see. */
+  /** `choose(id)` is called when the user selects a fault to replay. */
   constructor(section, choose) {
     this.choose = choose;
     this.list = element("ol");
@@ -54,7 +54,7 @@ class Waterfall {
   }
 }
 
-/** How long it took, or why there is no time. */
+/** Return a fault's recovery time as text, or the reason why it has none. */
 function outcome(fault) {
   if (fault.recovered) return fault.total_ms ? duration(fault.total_ms) : "no failover";
   return ["slow", "disk"].includes(fault.kind) ? "lasts" : "not recovered";

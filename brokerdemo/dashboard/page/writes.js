@@ -1,11 +1,11 @@
-// What clients notice: every acknowledged record as a dot.
+// Draws what clients experience: each acknowledged write is a dot.
 "use strict";
 
 const LIVE_WINDOW_MS = 20_000;
 const NEWS_EVERY_MS = 250;
-const WAIT_MIN_MS = 15; // a shorter wait is an ordinary write
+const WAIT_MIN_MS = 15; // shorter waits are normal and are not highlighted
 
-/** One row for each partition of the prober. A record that had to wait drags a red line behind it: that is the gap. */
+/** A chart with a row for each partition of the prober. A red line before a dot shows how long that write waited. */
 class Writes {
   constructor(section) {
     this.rate = element("span", { class: "figure" });
@@ -33,11 +33,11 @@ class Writes {
     );
   }
 
-  /** The last seconds of a running cluster, which move to the left until the next call. */
+  /** Draw the last seconds of a running cluster. The chart scrolls left until the next call. */
   drawLive(partitions, startMs, nowMs) {
     const counted = partitions.flat().filter(([, acked]) => startMs + acked > nowMs - 3000);
     setText(this.rate, `${Math.round(counted.reduce((sum, [, , records]) => sum + records, 0) / 3)} per second`);
-    // On a slow machine, an ordinary write takes longer. An entry without records still waits.
+    // Scale the threshold to this machine's usual latency. An entry with 0 records is a pending write.
     const waits = partitions.flat().flatMap(([due, acked, records]) => (records ? [acked - due] : []));
     const usualMs = waits.sort((a, b) => a - b)[waits.length >> 2] ?? 0;
     const labels = [`${LIVE_WINDOW_MS / 1000} s ago`, "now"];
@@ -53,7 +53,7 @@ class Writes {
     });
   }
 
-  /** The records around a fault. What happened later than `ms` after it is covered, so that a wait is seen to grow. */
+  /** Draw the writes around a fault, hiding everything later than `ms` after it, so that waits grow during playback. */
   drawFault(partitions, ms, endMs) {
     const { clientWidth } = this.drawing;
     if (partitions !== this.shownFault || clientWidth !== this.shownWidth) {
@@ -68,7 +68,7 @@ class Writes {
     this.hand.style.transform = `translateX(${this.faultWidth * share}px)`;
   }
 
-  /** Draw [due_ms, acked_ms, records] of each partition between two times, and waits from `longMs` on in red.
+  /** Draw each partition's [due_ms, acked_ms, records] between two times. Waits of at least `longMs` are red.
    * Returns the width in pixels. */
   draw(partitions, fromMs, toMs, longMs, labels) {
     const has = partitions.length > 0;
@@ -86,8 +86,8 @@ class Writes {
       rows += `M0 ${y}H${width}`;
       for (const [since, acked, records] of acks) {
         if (acked < fromMs) continue;
-        const due = Math.max(since, fromMs < 0 ? 0 : since); // the gap of a fault begins with the fault
-        if (records) dots += `M${x(acked).toFixed(1)} ${y}h0`; // else it still waits
+        const due = Math.max(since, fromMs < 0 ? 0 : since); // count an outage from the fault at the earliest
+        if (records) dots += `M${x(acked).toFixed(1)} ${y}h0`; // a pending write has no dot
         if (acked - due < longMs) continue;
         waits += `M${Math.max(0, x(due)).toFixed(1)} ${y}H${x(acked).toFixed(1)}`;
         if (!longest || acked - due > longest.ms) longest = { ms: acked - due, x: x(acked), y: Number(y) };

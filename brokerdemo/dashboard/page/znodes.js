@@ -1,4 +1,4 @@
-// The coordination server and its znodes. A znode lights up when it changes; the event that changed it stands above.
+// Draws the coordination server and its znodes. A changed znode flashes, and the event that changed it is shown above.
 "use strict";
 
 class Znodes {
@@ -14,11 +14,11 @@ class Znodes {
     this.rows = new Map();
   }
 
-  /** `causes` has the event behind each changed znode. */
+  /** Draw the znodes. `causes` has the event behind each one that changed. */
   draw(values, causes = {}) {
     this.ensemble.draw(values);
     this.drawServers(values);
-    // An ephemeral znode that is gone keeps its row: its absence is the news.
+    // Keep the row of a deleted ephemeral znode, so that its absence is visible.
     const expected = ["/master", "/master_epoch", ...keysOf(values, "broker ").map((id) => `/workers/${id}`)];
     const paths = [...new Set([...expected, ...keysOf(values, "znode ")])];
     if (`${paths}` !== `${[...this.rows.keys()]}`) this.build(paths);
@@ -90,11 +90,11 @@ const stateOf = ({ state, role }) => (state === "paused" ? "hangs" : (state === 
 
 function light(node) {
   node.classList.remove("lit");
-  void node.offsetWidth; // starts the animation again
+  void node.offsetWidth; // force a reflow, which restarts the animation
   node.classList.add("lit");
 }
 
-/** `/topics/demo/partitions/0/state` as its parent and a short name. */
+/** Split a path such as `/topics/demo/partitions/0/state` into its parent and a short name. */
 function split(path) {
   const state = path.match(/^(.*)\/(\d+\/state)$/);
   if (state) return [state[1], state[2]];
