@@ -302,10 +302,13 @@ class PageState:
                 serving = known["serving"] and known["leader"] == leader  # a re-elected leader keeps serving
                 self._partition(name, leader=leader, epoch=epoch, serving=serving)
         self._knows_replicas |= "replicas" in event
+        created = {(topic, number) for topic, number, _leader, epoch in event.get("changes", ()) if epoch == 0}
         for topic, number, replicas in event.get("replicas", ()):
             name = partition_name(topic, number)
-            # All replicas of a new partition are in the ISR, and no event says so.
-            self._partition(name, replicas=sorted(replicas), isr=self._known(name)["isr"] or sorted(replicas))
+            # A new partition has all its replicas in the ISR, and no event says so. An ISR that is known already was
+            # inferred from the brokers that started their replicas before this event arrived, and may be incomplete.
+            isr = None if (topic, number) in created else self._known(name)["isr"]
+            self._partition(name, replicas=sorted(replicas), isr=isr or sorted(replicas))
 
     def _on_replica_moves_finished(self, event: ReplicaMovesFinished) -> None:
         for name in () if self._knows_replicas else event["partitions"]:

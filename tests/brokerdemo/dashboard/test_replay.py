@@ -2,6 +2,7 @@
 
 import json
 import re
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -226,6 +227,21 @@ def test_a_broker_that_learns_late_of_a_move_is_no_replica() -> None:
     view.apply({"event": "replica_moves_finished", "t_ns": 0, "partitions": ["demo/0"]})
     view.apply({**about, "event": "follower_started", "broker": 2, "leader_epoch": 1})
     assert view.values["partition demo/0"]["replicas"] == [1, 3]
+
+
+def test_a_new_partition_has_a_full_isr_whichever_process_reports_first() -> None:
+    where = {"topic": "demo", "partition": 0, "leader_epoch": 0}
+    events: list[Any] = [
+        {"event": "assignment_written", "changes": [["demo", 0, 4, 0]], "replicas": [["demo", 0, [4, 5, 1]]]},
+        {"event": "leader_started", "broker": 4, **where},
+        {"event": "follower_started", "broker": 5, **where},
+        {"event": "follower_started", "broker": 1, **where},
+    ]
+    for order in permutations(events):
+        state = PageState({})
+        for event in order:
+            state.apply(event)
+        assert state.values["znode /topics/demo/partitions/0/state"] == "leader 4, epoch 0, isr 1,4,5", order
 
 
 def test_the_headline_says_who_has_to_wait() -> None:
