@@ -15,9 +15,10 @@ from brokerdemo import znodes
 from brokerdemo.broker.controller_context import ControllerContext, side_by_side
 from brokerdemo.cluster.replies import PartitionStatus, RejectedSetting, ScheduledMove, TopicStatus
 from brokerdemo.controller import log_recovery
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import ConfigRejected, Controller, Event
-from brokerdemo.observe.events import NS_PER_MS, partition_name
+from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.fault_report import Degraded
 
 Key = tuple[str, int]

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.replies import ActiveFault
 from brokerdemo.cluster.targets import COORDINATION, Target, brokers_among
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event, FaultHealed, FaultInjected, FaultRecovered, TargetRoles
-from brokerdemo.observe.events import NS_PER_MS
 from brokerdemo.observe.fault_kinds import details_of, kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.recovery_stages import timeline_of

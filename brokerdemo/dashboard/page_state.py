@@ -23,6 +23,7 @@ Znodes are also derived from events. That needs no session with the coordination
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import (
     AssignmentWritten,
@@ -40,7 +41,7 @@ from brokerdemo.observe.event_types import (
     ReplicaMovesFinished,
     TopicDeleted,
 )
-from brokerdemo.observe.events import NS_PER_MS, SafetyOff, partition_name, partition_of
+from brokerdemo.observe.events import SafetyOff, partition_name, partition_of
 from brokerdemo.observe.fault_kinds import fill, kind_of
 
 Values = dict[str, Any]

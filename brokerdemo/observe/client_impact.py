@@ -10,8 +10,8 @@ while some records are unreadable.
 
 from typing import Final
 
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.event_types import FaultInjected, GroupResumed, GroupStoodStill, RecordsChecked
-from brokerdemo.observe.events import NS_PER_MS
 from brokerdemo.observe.fault_report import ClientReport, GroupImpact
 
 AT_ONCE: Final = ("KILL", "STOP")

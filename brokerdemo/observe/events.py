@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
 JSON: TypeAlias = Mapping[str, Any]
 """A JSON object that has no more specific type, such as a line read from a recorded event log."""
 
-NS_PER_MS: Final = 1_000_000
 EVERY: Final = ("event", "t_ns", "source")
 """The fields that every event has. The supervisor adds `seq`."""
 

@@ -9,9 +9,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Action, Point
-from brokerdemo.observe.events import NS_PER_MS, some
+from brokerdemo.observe.events import some
 from brokerdemo.observe.sequence_diagram import Kind, Message
 
 Line = Mapping[str, Any]

@@ -30,6 +30,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeVar
 
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.observe.client_impact import ClientImpact
 from brokerdemo.observe.event_types import (
     Controller,
@@ -39,7 +40,7 @@ from brokerdemo.observe.event_types import (
     FaultInjected,
     ProcessExited,
 )
-from brokerdemo.observe.events import JSON, NS_PER_MS
+from brokerdemo.observe.events import JSON
 from brokerdemo.observe.fault_kinds import details_of, kind_of
 from brokerdemo.observe.fault_report import FaultReport, MovedLeader, ReplicaMovesReport
 

@@ -10,6 +10,7 @@ from bisect import bisect_left
 from dataclasses import dataclass, field
 
 from brokerdemo.kafka.record_batch import BatchHeader
+from brokerdemo.observe.event_types import Ack
 
 PROBLEMS_MAX = 5
 ACKS_MAX = 500
@@ -73,7 +74,7 @@ class AckedBatches:
         self._due_ns.insert(at, due_ns)
         self._acked_ns.insert(at, acked_ns)
 
-    def acks(self, since_ns: int) -> list[tuple[float, float, int]]:
+    def acks(self, since_ns: int) -> list[Ack]:
         """Return up to ACKS_MAX batches acknowledged since `since_ns`, oldest first.
 
         Each entry has the time at which the batch's first record was due, the time of its acknowledgement (both in ms

@@ -4,14 +4,17 @@ During a fault it writes at least WATCHING_PER_S times a second, so an outage is
 whatever the configured load is.
 """
 
-from brokerdemo.client.producer import NS_PER_MS, Action, Due, Producer, Send
+from typing import NamedTuple
+
+from brokerdemo.client.producer import Action, Due, Producer, Send
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.observe.event_types import Ack
 from brokerdemo.prober.history import AckedBatches
 
-NS_PER_S = 1_000_000_000
 CHECK_WITHIN_MS = 10_000
 """How long a check waits by default for all writes to be acknowledged and readable."""
 WATCHING_PER_S = 250
@@ -61,6 +64,11 @@ class Schedule:
         return times
 
 
+class _Wait(NamedTuple):
+    due_ns: int
+    acked_ns: int
+
+
 class Waits:
     """Finds the longest time that a write waited for its acknowledgement since any given moment.
 
@@ -70,13 +78,13 @@ class Waits:
     """
 
     def __init__(self) -> None:
-        self._kept: list[tuple[int, int]] = []
+        self._kept: list[_Wait] = []
 
     def add(self, due_ns: int, acked_ns: int) -> None:
         """Record that a write which was due at `due_ns` was acknowledged at `acked_ns`."""
-        while self._kept and self._kept[-1][1] - self._kept[-1][0] <= acked_ns - due_ns:
+        while self._kept and self._kept[-1].acked_ns - self._kept[-1].due_ns <= acked_ns - due_ns:
             self._kept.pop()
-        self._kept.append((due_ns, acked_ns))
+        self._kept.append(_Wait(due_ns, acked_ns))
 
     def longest_ns(self, since_ns: int) -> int:
         """Return the longest wait since `since_ns`. Time that a write waited before that moment does not count."""
@@ -154,7 +162,7 @@ class ScheduledProducer(Producer):
             records = reversed([*record_batch.records(batch.data)])
             partition.due.extendleft(Due(batch.due_ns, record) for record in records)
 
-    def acks(self, since_ns: int, now_ns: int) -> list[list[tuple[float, float, int]]]:
+    def acks(self, since_ns: int, now_ns: int) -> list[list[Ack]]:
         """Return each partition's batches acknowledged since `since_ns`, as `AckedBatches.acks` does.
 
         If a partition has a pending write, its list ends with an entry of 0 records for that write.
@@ -167,7 +175,7 @@ class ScheduledProducer(Producer):
 
     def take(self, now_ns: int) -> list[Action]:
         watching = any(until_ns > now_ns for until_ns in self._watched.values())
-        self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S * watching), now_ns)
+        self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S) if watching else self._usual_per_s, now_ns)
         waiting_max = BACKLOG_MAX // len(self.histories)  # so that one offline partition does not stop the others
         room = sum(max(0, waiting_max - len(partition.due)) for partition in self._partitions)
         for due_ns in self._schedule.due(now_ns, room):

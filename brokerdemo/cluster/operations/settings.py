@@ -4,6 +4,7 @@ A change is merged into the /config znode by compare-and-set, as any ZooKeeper c
 every live broker of this host has reported that it applied the new version.
 """
 
+import shlex
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -79,7 +80,7 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     within_ms = request.ms("within_ms", ANSWER_WITHIN_MS)
     if not asked or not all(asked):
         raise ClusterError(
-            Code.USAGE, "config set needs KEY=VALUE", "", f"brokerdemo config set {scope} log.level=debug"
+            Code.USAGE, "config set needs KEY=VALUE", "", f"brokerdemo config set {shlex.quote(scope)} log.level=debug"
         )
     given = {name: value for name, value in asked.items() if value is not None}
     texts = checked(scope, given) if request.flag("check", True) else as_texts(given)
@@ -220,7 +221,8 @@ def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
 
 def _usage(scope: str, one: Rejected) -> ClusterError:
     what = f"{one.name}={one.value} cannot be set" if one.value else f"{one.name} is not a setting of {scope}"
-    do = f"brokerdemo config set {scope} {one.hint}=..." if one.hint else f"brokerdemo config get {scope}"
+    quoted = shlex.quote(scope)
+    do = f"brokerdemo config set {quoted} {one.hint}=..." if one.hint else f"brokerdemo config get {quoted}"
     return ClusterError(Code.USAGE, what, one.reason, do)
 
 

@@ -4,6 +4,7 @@ They read and write znodes, as any ZooKeeper client could, and wait for the effe
 of a new topic with the controller's algorithm; the controller elects the leaders.
 """
 
+import shlex
 import time
 import uuid
 from collections import Counter
@@ -169,9 +170,8 @@ async def topics_delete(context: ClusterContext, request: Request) -> DeletedTop
 
 
 def no_topic(name: str, known: list[str]) -> ClusterError:
-    return ClusterError(
-        Code.NOT_FOUND, f"no topic {name}", f"topics: {', '.join(known) or 'none'}", f"brokerdemo topics create {name}"
-    )
+    create = f"brokerdemo topics create {shlex.quote(name)}"
+    return ClusterError(Code.NOT_FOUND, f"no topic {name}", f"topics: {', '.join(known) or 'none'}", create)
 
 
 async def topics_rebalance(context: ClusterContext, request: Request) -> RebalanceReply:

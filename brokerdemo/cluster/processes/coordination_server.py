@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, Literal, cast
+from typing import Any, Final, Literal, NamedTuple, cast
 
 import trio
 
@@ -48,6 +48,12 @@ _ROLES: Final[Mapping[str, Literal["leader", "follower", "observer"]]] = {
 }
 
 
+class _Ports(NamedTuple):
+    client: int
+    quorum: int
+    election: int
+
+
 class Ensemble:
     """The ports and settings of an embedded ensemble of coordination servers: `up --coordination 3`.
 
@@ -62,10 +68,10 @@ class Ensemble:
         self._host = "127.0.0.1" if host in ("0.0.0.0", "::") else host
         self._bind = host
         free = _free_ports(self._host)
-        self._ports: dict[Coordination, tuple[int, ...]] = {
-            member(number): (port, port + QUORUM_PORTS, port + ELECTION_PORTS) if port else tuple(islice(free, 3))
-            for number, port in enumerate(client_ports, 1)
-        }
+        self._ports: dict[Coordination, _Ports] = {}
+        for number, port in enumerate(client_ports, 1):
+            ports = (port, port + QUORUM_PORTS, port + ELECTION_PORTS) if port else islice(free, 3)
+            self._ports[member(number)] = _Ports(*ports)
         self._voters = len(client_ports) - observers
 
     @property
@@ -74,7 +80,7 @@ class Ensemble:
 
     def port(self, name: Coordination) -> int:
         """Return the client port of a member."""
-        return self._ports[name][0]
+        return self._ports[name].client
 
     def ports(self, name: Coordination) -> list[int]:
         """Return the client port, the quorum port and the election port of a member."""
@@ -257,7 +263,7 @@ class CoordinationServer(Process):
 
         def handle(line: bytes) -> None:
             if line.startswith(b"ready "):
-                self._ready_port = int(line[6:])
+                self._ready_port = int(line.removeprefix(b"ready "))
                 answered.set()
             else:
                 self._report_election(json.loads(line))
@@ -320,6 +326,7 @@ class CoordinationServer(Process):
             except OSError:  # its directory or its zoo.cfg cannot be written
                 self._disk_failed = True
             except ClusterError:
-                failed += not self._disk_failed
+                if not self._disk_failed:
+                    failed += 1
             else:
                 return

@@ -129,8 +129,10 @@ def check_ports_free(host: str, users: Mapping[int, str]) -> None:
 
 
 def _busy(port: int, user: str) -> ClusterError:
-    who = owner(port)
-    by = f" by pid {who[0]} ({who[1]})" if who else ""
+    by = ""
+    if listener := owner(port):
+        pid, name = listener
+        by = f" by pid {pid} ({name})"
     return ClusterError(
         Code.CONFLICT,
         f"port {port} is in use{by}",
