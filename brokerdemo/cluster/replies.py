@@ -198,7 +198,7 @@ class ExternalStatus(TypedDict):
 
 
 class PingReply(TypedDict):
-    """The reply to `ping`."""
+    """The identity of a running supervisor."""
 
     cluster: str
     pid: int
@@ -273,7 +273,7 @@ class RestartedServer(TypedDict):
 
 
 class RestartReply(TypedDict):
-    """The reply to `restart`."""
+    """The processes that `brokerdemo restart` has restarted."""
 
     restarted: list[RestartedBroker | RestartedServer]
 
@@ -288,13 +288,13 @@ class AddedBroker(TypedDict):
 
 
 class AddReply(TypedDict):
-    """The reply to `add`."""
+    """The brokers that `brokerdemo add` has started."""
 
     added: list[AddedBroker]
 
 
 class RemoveReply(TypedDict):
-    """The reply to `remove`."""
+    """The ids of the brokers that `brokerdemo remove` has removed."""
 
     removed: list[int]
 
@@ -303,7 +303,7 @@ class RemoveReply(TypedDict):
 
 
 class FaultsReply(TypedDict):
-    """The reply to `kill`, `pause`, `cut`, `slow`, `disk` and `strikes`: one report for each fault."""
+    """A report for each fault that a command such as `brokerdemo kill` has injected."""
 
     faults: list[FaultReport]
 
@@ -315,7 +315,7 @@ class Reregistered(TypedDict):
 
 
 class ResumeReply(TypedDict):
-    """The reply to `resume`."""
+    """The processes that `brokerdemo resume` has resumed."""
 
     resumed: list[int | str]
     faults: NotRequired[list[str]]
@@ -325,13 +325,13 @@ class ResumeReply(TypedDict):
 
 
 class HealReply(TypedDict):
-    """The reply to `heal`: the ids of the faults that were still active."""
+    """The ids of the faults that `brokerdemo heal` has ended."""
 
     healed: list[str]
 
 
 class AcksReply(TypedDict):
-    """The reply to `acks`: for each of the prober's partitions, the batches acknowledged since `since_ns`."""
+    """For each of the prober's partitions, the batches acknowledged since `since_ns`."""
 
     since_ns: int
     partitions: list[list[Ack]]
@@ -353,7 +353,7 @@ class SettingValue(TypedDict):
 
 
 class ConfigGetReply(TypedDict):
-    """The reply to `config_get`."""
+    """The settings of a scope, as printed by `brokerdemo config get`."""
 
     scope: str
     znode: str
@@ -371,7 +371,7 @@ class AppliedSetting(TypedDict):
 
 
 class ConfigSetReply(TypedDict):
-    """The reply to `config_set`."""
+    """A change of settings by `brokerdemo config set`, and the brokers' responses to it."""
 
     scope: str
     znode: str
@@ -386,33 +386,33 @@ class ConfigSetReply(TypedDict):
 
 
 class CreatedTopic(TopicStatus):
-    """The reply to `topics_create`."""
+    """A topic that `brokerdemo topics create` has created."""
 
     ms: float
     """The time until every partition had a leader."""
 
 
 class DescribedTopic(TopicStatus):
-    """The reply to `topics_describe`."""
+    """A topic with its own settings, as printed by `brokerdemo topics describe`."""
 
     config: dict[str, str]
 
 
 class TopicsReply(TypedDict):
-    """The reply to `topics_list`."""
+    """The user topics, as printed by `brokerdemo topics list`."""
 
     topics: list[TopicStatus]
 
 
 class DeletedTopic(TypedDict):
-    """The reply to `topics_delete`."""
+    """A topic that `brokerdemo topics delete` has deleted, and how long that took."""
 
     name: str
     ms: float
 
 
 class RebalanceReply(TypedDict):
-    """The reply to `topics_rebalance`."""
+    """The replica moves that `brokerdemo topics rebalance` has completed, and how long they took."""
 
     moves: int
     partitions: dict[str, list[int]]

@@ -20,6 +20,7 @@ from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSet
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import JSON
+from brokerdemo.observe.events import some
 from brokerdemo.settings.definitions import BROKER_RACK, SESSION_TIMEOUT_MS, SETTINGS
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
@@ -260,5 +261,5 @@ async def _check_exists(context: ClusterContext, scope: str) -> None:
         known = ", ".join(map(str, sorted(brokers)))
         raise ClusterError(Code.NOT_FOUND, f"no broker {name}", f"brokers: {known}", "brokerdemo status")
     if kind == TOPIC and name not in state.topics:
-        known = ", ".join(state.topics) or "none"
+        known = some(state.topics, 20) or "none"
         raise ClusterError(Code.NOT_FOUND, f"no topic {name}", f"topics: {known}", "brokerdemo topics list")

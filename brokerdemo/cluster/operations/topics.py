@@ -24,7 +24,7 @@ from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopi
 from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import partition_name
+from brokerdemo.observe.events import partition_name, some
 
 REBALANCE_WITHIN_MS = 600_000
 
@@ -171,7 +171,7 @@ async def topics_delete(context: ClusterContext, request: Request) -> DeletedTop
 
 def no_topic(name: str, known: list[str]) -> ClusterError:
     create = f"brokerdemo topics create {shlex.quote(name)}"
-    return ClusterError(Code.NOT_FOUND, f"no topic {name}", f"topics: {', '.join(known) or 'none'}", create)
+    return ClusterError(Code.NOT_FOUND, f"no topic {name}", f"topics: {some(known, 20) or 'none'}", create)
 
 
 async def topics_rebalance(context: ClusterContext, request: Request) -> RebalanceReply:
