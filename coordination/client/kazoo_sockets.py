@@ -1,17 +1,16 @@
-"""Buffered sockets for kazoo's connection thread: the connection to the server, and the socket pair that wakes the
-thread.
+"""Buffered sockets for kazoo's connection thread: the server connection, and the socket pair that wakes the thread.
 
 ZooKeeper counterpart: ClientCnxnSocketNIO, with its buffers and wakeupCnxn.
 
-kazoo makes four system calls for each request and five for each answer, and each system call hands the interpreter to
-the other thread and back. These sockets need fewer:
+kazoo makes four system calls per request and five per reply, and each one passes the GIL to the other thread and back.
+These sockets need fewer:
 
-(1) Written data is buffered until the thread is about to wait, or the buffer is large. Many requests leave in one call.
-(2) Reads are larger than kazoo asks for. Many answers arrive in one call.
-(3) A wake-up is a system call only while the thread waits. None is lost, because the thread looks for requests once
-    more after it has declared that it waits.
+* Writes are buffered until the thread is about to block or the buffer is large, so one call sends many requests.
+* Reads fetch more than kazoo asks for, so one call receives many replies.
+* Waking the thread takes a system call only while it is blocked. No wake-up is lost, because the thread checks for
+  requests once more after announcing that it will block.
 
-With 2,000 reads at once this gives 1.8 to 2.6 times kazoo's own rate, and 1.1 times without these buffers.
+With 2,000 concurrent reads, the client reaches 1.8 to 2.6 times kazoo's own rate; without these buffers, 1.1 times.
 """
 
 import select
@@ -27,12 +26,12 @@ from coordination.faults.sockets import TcpSocket
 from coordination.tls_connection import TlsConnection
 
 READ_AHEAD_BYTES = 64 * 1024
-# With more than this in the buffer it is sent at once, so that the server can begin.
+# Flush once this much is buffered, so that the server can start working.
 WRITE_BEHIND_BYTES = 32 * 1024
 
 
 class BufferedSocket(TcpSocket):
-    """The connection to the server. `heard` is called whenever bytes have arrived."""
+    """A TCP socket to the server with read and write buffers. It calls `heard` whenever bytes arrive."""
 
     def __init__(self, family: int, heard: Callable[[], None]) -> None:
         super().__init__(family, socket.SOCK_STREAM)
@@ -43,11 +42,11 @@ class BufferedSocket(TcpSocket):
         self._closing = threading.Lock()
 
     def pending(self) -> int:
-        """Return the number of buffered bytes.  kazoo asks for it before it waits, as it does for TLS."""
+        """Return the number of unread bytes in the buffer. kazoo checks this before it blocks, as for an SSL socket."""
         return len(self._ahead) - self._at
 
     def begin(self, timeout_s: float) -> None:
-        """Called once, when the connection is there."""
+        """Prepare a newly connected socket for use. Subclasses perform their handshake here."""
 
     def recv(self, bufsize: int, flags: int = 0) -> bytes:
         if self._at == len(self._ahead):
@@ -60,7 +59,7 @@ class BufferedSocket(TcpSocket):
         return piece
 
     def send(self, data: bytes | bytearray | memoryview, _flags: int = 0) -> int:  # type: ignore[override]
-        """Buffer all of `data`. `flush` raises the errors of the connection."""
+        """Append `data` to the write buffer. Connection errors are raised later, by `flush`."""
         self._behind += data
         return len(data)
 
@@ -69,7 +68,7 @@ class BufferedSocket(TcpSocket):
         return len(self._behind) >= WRITE_BEHIND_BYTES
 
     def flush(self, timeout_s: float) -> None:
-        """Send the buffered data. OSError: the connection is broken, or takes nothing for `timeout_s`."""
+        """Send the buffered data. Raise OSError if the connection is broken or accepts no data for `timeout_s`."""
         while self._behind:
             try:
                 del self._behind[: super().send(self._behind)]
@@ -83,7 +82,7 @@ class BufferedSocket(TcpSocket):
         return received
 
     def cut(self) -> None:
-        """End the connection from any thread. The connection thread then reads the end of the stream."""
+        """Shut down the connection, from any thread. The connection thread then reads EOF."""
         with self._closing, suppress(OSError):  # not connected yet, or closed already
             self.shutdown(socket.SHUT_RDWR)
 
@@ -138,7 +137,7 @@ class EncryptedSocket(BufferedSocket):
 
 
 class WakeupTokens:
-    """Both ends of kazoo's socket pair, with one token for each request in its queue."""
+    """Replaces both ends of kazoo's wake-up socket pair, with one in-memory token per queued request."""
 
     def __init__(self) -> None:
         self._tokens: deque[None] = deque()
@@ -148,7 +147,7 @@ class WakeupTokens:
         self._write.setblocking(False)
 
     def send(self, data: bytes) -> int:
-        """Add a token, from any thread."""
+        """Add a token, and wake the connection thread if it is blocked. Safe to call from any thread."""
         self._tokens.append(None)
         if self._waiting:
             self._waiting = False
@@ -167,7 +166,7 @@ class WakeupTokens:
         return len(self._tokens)
 
     def about_to_wait(self) -> bool:
-        """Declare that the connection thread is about to wait. False: a token has arrived meanwhile."""
+        """Announce that the connection thread is about to block. Return False if a token is already waiting."""
         self._waiting = True
         if self._tokens:
             self._waiting = False
