@@ -26,11 +26,11 @@ def decode(data: bytes) -> str:
 
 def parse_properties(text: str) -> dict[str, str]:
     """Parse a properties file into a dict, with whitespace stripped. Invalid escapes are taken literally."""
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for _, _, line in _logical_lines(text):
         key, value = _split(line)
-        found[_unescape(key).strip(_BLANKS)] = _unescape(value).strip(_BLANKS)
-    return found
+        values[_unescape(key).strip(_BLANKS)] = _unescape(value).strip(_BLANKS)
+    return values
 
 
 def lines_of(text: str) -> dict[str, int]:

@@ -98,9 +98,9 @@ def settings_from(values: Mapping[str, str]) -> TlsSettings:
         raise TlsError(f"ssl.clientAuth={client_auth}: use one of {', '.join(_VERIFY)}")
     key = "ssl.enabledProtocols" if values.get("ssl.enabledProtocols") else "ssl.protocol"
     protocols = _list(values.get(key, ""))
-    wrong = [each for each in protocols if each not in _VERSIONS]
-    if wrong:
-        raise TlsError(f"{key}: {', '.join(wrong)} is not supported. Use {' or '.join(_VERSIONS)} or both")
+    unsupported = [each for each in protocols if each not in _VERSIONS]
+    if unsupported:
+        raise TlsError(f"{key}: {', '.join(unsupported)} is not supported. Use {' or '.join(_VERSIONS)} or both")
     verify_host = _true(values, "ssl.hostnameVerification", "true")
     return TlsSettings(
         key_store=_path(values, "ssl.keyStore.location"),
@@ -252,19 +252,19 @@ def _read(path: Path, where: str) -> bytes:
 def _type_of(data: bytes, configured: str, where: str) -> str:
     """Detect whether a store is PEM or PKCS12. Raise `TlsError` for a Java key store, or if `configured` differs."""
     if data[:4] == b"\xfe\xed\xfe\xed":
-        found = JKS
+        detected = JKS
     elif data[:1] == b"\x30":
-        found = PKCS12
+        detected = PKCS12
     else:
-        found = PEM
-    if found == JKS or configured in (JKS, "BCFKS"):
+        detected = PEM
+    if detected == JKS or configured in (JKS, "BCFKS"):
         raise TlsError(
-            f"{where}: a Java key store ({configured or found}), which this server does not read. Convert it: "
+            f"{where}: a Java key store ({configured or detected}), which this server does not read. Convert it: "
             "keytool -importkeystore -srckeystore OLD.jks -destkeystore NEW.p12 -deststoretype PKCS12"
         )
-    if configured and configured != found:
-        raise TlsError(f"{where}: the type given is {configured}, the file looks like {found}. Correct one of them")
-    return found
+    if configured and configured != detected:
+        raise TlsError(f"{where}: the type given is {configured}, the file looks like {detected}. Correct one of them")
+    return detected
 
 
 @contextmanager

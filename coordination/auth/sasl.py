@@ -50,22 +50,22 @@ def parse_directives(token: bytes) -> dict[bytes, list[bytes]]:
     """
     if len(token) > TOKEN_BYTES_MAX:
         raise SaslError(f"the token has {len(token)} bytes; at most {TOKEN_BYTES_MAX} are allowed")
-    found: dict[bytes, list[bytes]] = {}
+    directives: dict[bytes, list[bytes]] = {}
     pos = 0
     while True:
         blank = _BLANK.match(token, pos)
         assert blank is not None
         pos = blank.end()
         if pos == len(token):
-            return found
+            return directives
         match = _DIRECTIVE.match(token, pos)
         if match is None:
             raise SaslError(f"the token is not a list of name=value at byte {pos}")
         name, quoted = match["name"].lower(), match["quoted"]
         value = match["plain"] if quoted is None else _ESCAPE.sub(rb"\1", quoted)
-        if name in found and name in _ONLY_ONCE:
+        if name in directives and name in _ONLY_ONCE:
             raise SaslError(f"the token says {name.decode()} twice")
-        found.setdefault(name, []).append(value)
+        directives.setdefault(name, []).append(value)
         pos = match.end()
 
 
@@ -122,12 +122,12 @@ class DigestMd5Server:
             self.state = CHALLENGED
             return b'realm="%s",nonce="%s",charset=utf-8,algorithm=md5-sess' % (REALM, self._nonce)
         if state is CHALLENGED:
-            answer = self._judge(parse_directives(token))
+            answer = self._verify_response(parse_directives(token))
             self.state = DONE
             return answer
         raise SaslError(f"a token after the exchange was {state}")
 
-    def _judge(self, fields: Mapping[bytes, list[bytes]]) -> bytes:
+    def _verify_response(self, fields: Mapping[bytes, list[bytes]]) -> bytes:
         utf8 = fields.get(b"charset", [b""])[0].lower() == b"utf-8"
         if b"charset" in fields and not utf8:
             raise SaslError("charset may only be utf-8")
@@ -316,16 +316,16 @@ class _Tokens:
 def _scan(text: str) -> Iterator[_Token]:
     pos, line = 0, 1
     while pos < len(text):
-        found = _TOKEN.match(text, pos)
-        if found is None:
+        match = _TOKEN.match(text, pos)
+        if match is None:
             what = "unterminated string" if text[pos] in "\"'" else "unterminated comment"
             raise JaasError(f"line {line}: {what}")
-        kind, piece = str(found.lastgroup), found.group()
+        kind, piece = str(match.lastgroup), match.group()
         if kind == "quoted":
             yield _Token(kind, _ESCAPED.sub(lambda each: _ESCAPES.get(each[1], each[1]), piece[1:-1]), line)
         elif kind != "skip":
             yield _Token(kind, piece, line)
         line += piece.count("\n")
-        pos = found.end()
+        pos = match.end()
     yield _Token("end", "", line)
     raise JaasError(f"line {line}: the file ends too early")

@@ -100,13 +100,13 @@ async def exactly_once(
     """
     await zk.wait_for(ConnectionState.CONNECTED)
     counter = await _take_counter(zk)
-    has_gone = False  # whether the caller was cancelled
+    is_cancelled = False  # whether the caller was cancelled
 
     async def execute() -> Executed | None:
         try:
             if session_id not in (None, counter.session_id):
                 raise SessionExpiredError(operations[0].path)
-            return await _execute(zk, counter, operations, lambda: has_gone)
+            return await _execute(zk, counter, operations, lambda: is_cancelled)
         finally:
             _unused[zk].append(counter)
 
@@ -117,7 +117,7 @@ async def exactly_once(
     try:
         executed = await uninterrupted(zk, execute, undo_executed)
     except trio.Cancelled:
-        has_gone = True
+        is_cancelled = True
         raise
     assert executed is not None, "the result is None only after the caller was cancelled"
     return executed
@@ -153,7 +153,7 @@ async def _create(zk: Client, counter: _Counter) -> _Counter:
 
 
 async def _execute(
-    zk: Client, counter: _Counter, operations: Sequence[Operation], caller_has_gone: Callable[[], bool]
+    zk: Client, counter: _Counter, operations: Sequence[Operation], caller_is_cancelled: Callable[[], bool]
 ) -> Executed | None:
     """Send the multi until its outcome is known. Return None if it was not applied and the caller was cancelled."""
     too_large: RequestTooLargeError | None = None
@@ -187,7 +187,7 @@ async def _execute(
             return Executed(stat.mzxid, stat.mtime_ms, counter.session_id, created)
         if too_large is not None:
             raise too_large
-        if caller_has_gone():
+        if caller_is_cancelled():
             return None
     raise SessionExpiredError(counter.path)
 

@@ -41,7 +41,7 @@ from coordination.faults.sockets import network
 from coordination.secret import Secret
 
 # During a burst of requests, poll the server's socket after every this many requests.
-REQUESTS_PER_LOOK = 32
+REQUESTS_PER_POLL = 32
 # As fractions of the session timeout:
 SILENCE = 2 / 3  # disconnect after this long without a reply (ZooKeeper: readTimeout)
 TICK = 1 / 6  # the longest that the connection thread blocks
@@ -103,7 +103,7 @@ class KazooHandler:
         self._end_wait = threading.Event()
         self._finish_by_s: float | None = None
         self._socket: BufferedSocket | None = None
-        self._requests_since_look = 0
+        self._requests_since_poll = 0
         self._waiting_since_s = self._received_s = self.last_heard_s
 
     # --- callable from any thread
@@ -192,10 +192,10 @@ class KazooHandler:
                 return [], [], []
             return [server], [], []
         requests = rlist[1]
-        if requests.pending() and self._requests_since_look < REQUESTS_PER_LOOK and not server.must_flush:
-            self._requests_since_look += 1
+        if requests.pending() and self._requests_since_poll < REQUESTS_PER_POLL and not server.must_flush:
+            self._requests_since_poll += 1
             return ([server, requests] if server.pending() else [requests]), [], []
-        self._requests_since_look = 0
+        self._requests_since_poll = 0
         wait_s = 0.0 if server.pending() else self._bounded(timeout, True)
         ready = self._poll(server, requests, wait_s)
         if server.pending() and server not in ready:
@@ -301,7 +301,7 @@ class KazooConnection(ConnectionHandler):
         self._kazoo_handler = handler
         self._callbacks = callbacks
         self._watches = watches
-        self._has_proven_itself = False
+        self._has_authenticated = False
         self._last_ping_s = 0.0
         self._untrusted: set[str] = set()  # servers whose certificates are not trusted
 
@@ -389,12 +389,12 @@ class KazooConnection(ConnectionHandler):
         try:
             header, buffer, offset = self._read_header(timeout)
         except ConnectionDropped:
-            if self._has_proven_itself:
+            if self._has_authenticated:
                 raise
             raise AuthFailedError from None  # ZooKeeper simply drops the connection
         if header.err or SASL.deserialize(buffer, offset)[0] != proof:
             raise AuthFailedError
-        self._has_proven_itself = True
+        self._has_authenticated = True
 
     def _send_ping(self, connect_timeout: float) -> None:
         # kazoo subtracts up to 0.4 s from the ping interval, so with a session timeout below 1.2 s it would ping

@@ -36,49 +36,49 @@ class BufferedSocket(TcpSocket):
     def __init__(self, family: int, heard: Callable[[], None]) -> None:
         super().__init__(family, socket.SOCK_STREAM)
         self._heard = heard
-        self._ahead = b""
+        self._read_buffer = b""
         self._at = 0
-        self._behind = bytearray()
+        self._write_buffer = bytearray()
         self._closing = threading.Lock()
 
     def pending(self) -> int:
         """Return the number of unread bytes in the buffer. kazoo checks this before it blocks, as for an SSL socket."""
-        return len(self._ahead) - self._at
+        return len(self._read_buffer) - self._at
 
     def begin(self, timeout_s: float) -> None:
         """Prepare a newly connected socket for use. Subclasses perform their handshake here."""
 
     def recv(self, bufsize: int, flags: int = 0) -> bytes:
-        if self._at == len(self._ahead):
+        if self._at == len(self._read_buffer):
             received = super().recv(READ_AHEAD_BYTES, flags)
             if received:
                 self._heard()
-            self._ahead, self._at = self._opened(received), 0
-        piece = self._ahead[self._at : self._at + bufsize]
+            self._read_buffer, self._at = self._decrypt(received), 0
+        piece = self._read_buffer[self._at : self._at + bufsize]
         self._at += len(piece)
         return piece
 
     def send(self, data: bytes | bytearray | memoryview, _flags: int = 0) -> int:  # type: ignore[override]
         """Append `data` to the write buffer. Connection errors are raised later, by `flush`."""
-        self._behind += data
+        self._write_buffer += data
         return len(data)
 
     @property
     def must_flush(self) -> bool:
-        return len(self._behind) >= WRITE_BEHIND_BYTES
+        return len(self._write_buffer) >= WRITE_BEHIND_BYTES
 
     def flush(self, timeout_s: float) -> None:
         """Send the buffered data. Raise OSError if the connection is broken or accepts no data for `timeout_s`."""
-        while self._behind:
+        while self._write_buffer:
             try:
-                del self._behind[: super().send(self._behind)]
+                del self._write_buffer[: super().send(self._write_buffer)]
             except BlockingIOError:
                 full = select.poll()
                 full.register(self, select.POLLOUT)
                 if not full.poll(timeout_s * 1000):
                     raise TimeoutError("the server does not read") from None
 
-    def _opened(self, received: bytes) -> bytes:
+    def _decrypt(self, received: bytes) -> bytes:
         return received
 
     def cut(self) -> None:
@@ -120,13 +120,13 @@ class EncryptedSocket(BufferedSocket):
             self._tls.receive_data(received)
 
     def flush(self, timeout_s: float) -> None:
-        if self._behind:
-            self._tls.encrypt(self._behind)
-            self._behind.clear()
+        if self._write_buffer:
+            self._tls.encrypt(self._write_buffer)
+            self._write_buffer.clear()
         self._tls.flush(self.send)  # puts the encrypted bytes into the buffer
         super().flush(timeout_s)
 
-    def _opened(self, received: bytes) -> bytes:
+    def _decrypt(self, received: bytes) -> bytes:
         if not received:
             return b""
         self._tls.receive_data(received)

@@ -58,7 +58,7 @@ class Reader(Protocol):
     def recheck(self) -> None: ...
 
 
-class _Spot:
+class _PathWatches:
     """The watches that are set on the server for one path, and the iterators that share them."""
 
     def __init__(self) -> None:
@@ -80,55 +80,57 @@ class WatchTable:
     def __init__(self, send: Callable[..., object], servers: ConnectString) -> None:
         self._send = send  # sends a request without waiting for the reply
         self._servers = servers
-        self._spots: dict[str, _Spot] = {}
+        self._by_path: dict[str, _PathWatches] = {}
 
     def __len__(self) -> int:
-        return len(self._spots)
+        return len(self._by_path)
 
     def enter(self, reader: Reader) -> None:
-        self._spots.setdefault(reader.path, _Spot()).readers.add(reader)
+        self._by_path.setdefault(reader.path, _PathWatches()).readers.add(reader)
 
     def leave(self, reader: Reader) -> None:
-        spot = self._spots.get(reader.path)
-        if spot is None or reader not in spot.readers:
+        watches = self._by_path.get(reader.path)
+        if watches is None or reader not in watches.readers:
             return
-        spot.readers.remove(reader)
-        if not spot.readers:
-            del self._spots[reader.path]
-        if spot.mode > max((other.mode for other in spot.readers), default=ONCE) or (spot.once and not spot.readers):
+        watches.readers.remove(reader)
+        if not watches.readers:
+            del self._by_path[reader.path]
+        if watches.mode > max((other.mode for other in watches.readers), default=ONCE) or (
+            watches.once and not watches.readers
+        ):
             self._send(reader.path, RemoveWatches, opcodes.WATCHES_ANY)
-            self._end(spot)
+            self._reset(watches)
 
     def set_once(self, path: str, kind: str) -> bool:
         """Return whether the next read of `path` must set a one-shot watch, and if so record that watch."""
-        spot = self._spots.get(path)
-        if spot is None or spot.mode != ONCE:
+        watches = self._by_path.get(path)
+        if watches is None or watches.mode != ONCE:
             return False
-        spot.once.add(kind)
+        watches.once.add(kind)
         return True
 
     def not_set(self, path: str, kind: str) -> None:
         """Forget a one-shot watch that the server did not set because the znode does not exist."""
-        if path in self._spots:
-            self._spots[path].once.discard(kind)
+        if path in self._by_path:
+            self._by_path[path].once.discard(kind)
 
     def set_persistent(self, path: str) -> int:
         """Record and return the mode of the persistent watch to set: the strongest that any iterator of
         `path` needs.
         """
-        spot = self._spots[path]
-        spot.mode = max(reader.mode for reader in spot.readers)
-        return spot.mode
+        watches = self._by_path[path]
+        watches.mode = max(reader.mode for reader in watches.readers)
+        return watches.mode
 
     def fired(self, event: int, server_path: str) -> None:
         """Deliver a watch event to the znode's iterators, and to those of ancestors with a recursive watch."""
         top = path = self._servers.client_path(server_path)
         while True:
-            spot = self._spots.get(top)
-            if spot is not None and (top == path or spot.mode == opcodes.MODE_PERSISTENT_RECURSIVE):
+            watches = self._by_path.get(top)
+            if watches is not None and (top == path or watches.mode == opcodes.MODE_PERSISTENT_RECURSIVE):
                 if top == path:
-                    spot.once -= _FIRED_BY.get(event, set())
-                for reader in spot.readers:
+                    watches.once -= _FIRED_BY.get(event, set())
+                for reader in watches.readers:
                     reader.changed(path)
             if top == "/":
                 return
@@ -136,13 +138,13 @@ class WatchTable:
 
     def recheck(self) -> None:
         """Forget all watches and make every iterator read again. Called when the connection or session ends."""
-        for spot in self._spots.values():
-            self._end(spot)
+        for watches in self._by_path.values():
+            self._reset(watches)
 
-    def _end(self, spot: _Spot) -> None:
-        spot.once.clear()
-        spot.mode = ONCE
-        for reader in spot.readers:
+    def _reset(self, watches: _PathWatches) -> None:
+        watches.once.clear()
+        watches.mode = ONCE
+        for reader in watches.readers:
             reader.recheck()
 
 

@@ -20,7 +20,7 @@ from coordination.client.connection_state import Changes, ConnectionState
 from coordination.client.operations import Set
 from coordination.discovery.instance import ServiceInstance, ServiceType, decode, encode
 from coordination.errors import BadVersionError, NoAuthError, NoNodeError, SessionExpiredError
-from coordination.recipes.base import Block, OwnZnode, all_at_once, beside, children_of, in_each_session
+from coordination.recipes.base import Block, OwnZnode, all_at_once, background_task, children_of, in_each_session
 from coordination.recipes.cache import CacheView, Change, ChildrenCache, Kind
 
 BASE_PATH = "/services"
@@ -139,7 +139,7 @@ class ServiceDiscovery(Block):
     @asynccontextmanager
     async def _run(self) -> AsyncIterator[None]:
         try:
-            async with beside(partial(in_each_session, self.zk, self._stay_registered)):
+            async with background_task(partial(in_each_session, self.zk, self._stay_registered)):
                 yield
         finally:
             mine = [

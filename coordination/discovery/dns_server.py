@@ -31,7 +31,7 @@ import trio
 from coordination.client.client import Client
 from coordination.discovery.discovery import BASE_PATH
 from coordination.discovery.instance import ServiceInstance, decode
-from coordination.recipes.base import beside
+from coordination.recipes.base import background_task
 from coordination.recipes.cache import TreeCache, Znode
 
 UDP_ANSWER_BYTES = 512  # the limit in RFC 1035; resolvers retry over TCP if a response is truncated
@@ -72,10 +72,10 @@ def answer(query: dns.message.Message, domain: dns.name.Name, lookup: Lookup, tt
         response.set_rcode(dns.rcode.REFUSED)
         return response
     response.flags |= dns.flags.AA
-    asked = name.relativize(domain)
-    instances = _find(asked.labels, lookup)
+    relative_name = name.relativize(domain)
+    instances = _find(relative_name.labels, lookup)
     if instances is None:
-        if asked.labels:
+        if relative_name.labels:
             response.set_rcode(dns.rcode.NXDOMAIN)
         return response
 
@@ -100,9 +100,9 @@ def answer(query: dns.message.Message, domain: dns.name.Name, lookup: Lookup, tt
 
 
 def _find(labels: tuple[bytes, ...], lookup: Lookup) -> list[ServiceInstance] | None:
-    found = lookup(_text(dns.name.Name(labels)))
-    if found is not None or len(labels) < 2:
-        return found
+    instances = lookup(_text(dns.name.Name(labels)))
+    if instances is not None or len(labels) < 2:
+        return instances
     if labels[-1].lower() == b"_tcp" and labels[0].startswith(b"_") and len(labels[0]) > 1:
         return lookup(_text(dns.name.Name([labels[0][1:], *labels[1:-1]])))
     below = lookup(_text(dns.name.Name(labels[1:]))) or []
@@ -171,7 +171,7 @@ async def serve(
     async with cache:
         udp, listeners = await _bind(host, port)
         with udp:
-            async with beside(partial(trio.serve_listeners, partial(_serve_tcp, ask), listeners)):
+            async with background_task(partial(trio.serve_listeners, partial(_serve_tcp, ask), listeners)):
                 task_status.started(udp.getsockname()[1])
                 while True:
                     with suppress(OSError):  # a client that cannot be reached

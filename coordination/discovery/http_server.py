@@ -112,23 +112,23 @@ class _Routes:
         return JSONResponse([{"name": name} for name in await self._discovery.query_for_names()])
 
     async def instances(self, request: Request) -> Response:
-        found = await self._discovery.query_for_instances(request.path_params["name"])
-        return JSONResponse([shown(instance) for instance in found])
+        instances = await self._discovery.query_for_instances(request.path_params["name"])
+        return JSONResponse([shown(instance) for instance in instances])
 
     async def any_instance(self, request: Request) -> Response:
-        found = await self._discovery.query_for_instances(request.path_params["name"])
-        return JSONResponse(shown(random.choice(found))) if found else Response(status_code=404)
+        instances = await self._discovery.query_for_instances(request.path_params["name"])
+        return JSONResponse(shown(random.choice(instances))) if instances else Response(status_code=404)
 
     async def instance(self, request: Request) -> Response:
         name, id_ = request.path_params["name"], request.path_params["id"]
         if request.method == "PUT":
             return await self._put(request, name, id_)
-        found = await self._discovery.query_for_instance(name, id_)
+        instance = await self._discovery.query_for_instance(name, id_)
         if request.method == "DELETE":
-            if found is not None:
-                await self._discovery.unregister(found)
+            if instance is not None:
+                await self._discovery.unregister(instance)
             return Response()
-        return JSONResponse(shown(found)) if found is not None else Response(status_code=404)
+        return JSONResponse(shown(instance)) if instance is not None else Response(status_code=404)
 
     async def _put(self, request: Request, name: str, id_: str) -> Response:
         body = b""

@@ -171,10 +171,10 @@ def check_ports(instance: ServiceInstance) -> ServiceInstance:
 
 def _parts(uri_spec: str) -> list[tuple[str, bool]]:
     """Split a URI template into (text, is_variable) pairs."""
-    found = re.findall(r"\{([^{}]*)\}|([^{}]+)", uri_spec)
-    if "".join(text or f"{{{name}}}" for name, text in found) != uri_spec:
+    matches = re.findall(r"\{([^{}]*)\}|([^{}]+)", uri_spec)
+    if "".join(text or f"{{{name}}}" for name, text in matches) != uri_spec:
         raise ValueError(f"the braces of the URI template {uri_spec!r} do not match")
-    return [(text, False) if text else (name.strip(), True) for name, text in found]
+    return [(text, False) if text else (name.strip(), True) for name, text in matches]
 
 
 def _typed(payload: Any) -> Any:

@@ -83,8 +83,8 @@ def round_of(names: Iterable[str], mine: str) -> tuple[int, int] | None:
 def ended_rounds(names: Iterable[str]) -> list[str]:
     """Return the names of the `ready` znodes whose rounds have no members left."""
     rounds = {round_of(names, name) for name in names if name.startswith(MEMBER)}
-    found = [ready for name in names if (ready := READY_NAME.fullmatch(name))]
-    return [ready.string for ready in found if (int(ready["first"]), int(ready["last"])) not in rounds]
+    matches = [ready for name in names if (ready := READY_NAME.fullmatch(name))]
+    return [ready.string for ready in matches if (int(ready["first"]), int(ready["last"])) not in rounds]
 
 
 def full_round(names: list[str], size: int) -> str | None:

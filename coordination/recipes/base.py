@@ -75,7 +75,7 @@ async def in_each_session(zk: Client, work: Callable[[], Awaitable[T]]) -> T:
 
 
 @asynccontextmanager
-async def beside(task: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+async def background_task(task: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
     """Run `task` in the background while the block runs.
 
     The first exception from either one cancels the other, and is raised without the ExceptionGroup that a plain nursery
@@ -125,8 +125,8 @@ async def values_below(zk: Client, directory: str, names: Iterable[str]) -> dict
         except NoNodeError:
             return None
 
-    found = await all_at_once(read, [paths.join(directory, name) for name in names])
-    return {paths.name_of(path): value for path, value in found if value is not None}
+    values = await all_at_once(read, [paths.join(directory, name) for name in names])
+    return {paths.name_of(path): value for path, value in values if value is not None}
 
 
 async def all_at_once(read: Callable[[str], Awaitable[T]], wanted: list[str]) -> list[tuple[str, T]]:
@@ -278,7 +278,7 @@ class OwnZnode:
             NoNodeError: Another client deleted the znode.
         """
         with self.zk.while_connected(ends_on=ConnectionState.LOST) as scope:
-            async with beside(self._until_gone):
+            async with background_task(self._until_gone):
                 yield
         if scope.cancelled_caught:
             raise SessionExpiredError(

@@ -21,7 +21,7 @@ from coordination.client.client import Client
 from coordination.client.connection_state import Changes, Publisher
 from coordination.client.operations import Stat
 from coordination.errors import NoAuthError, NoNodeError
-from coordination.recipes.base import Block, all_at_once, beside, in_each_session
+from coordination.recipes.base import Block, all_at_once, background_task, in_each_session
 
 T = TypeVar("T")
 
@@ -139,7 +139,7 @@ class TreeCache(Block):
     async def _run(self) -> AsyncIterator[None]:
         self._loaded = trio.Event()
         with self._publisher.publishing():
-            async with beside(partial(in_each_session, self._zk, self._follow)):
+            async with background_task(partial(in_each_session, self._zk, self._follow)):
                 await self._loaded.wait()
                 yield
 
@@ -155,11 +155,11 @@ class TreeCache(Block):
     def _depth(self, path: str) -> int:
         return path.rstrip("/").count("/") - self.path.rstrip("/").count("/")
 
-    def _apply(self, found: dict[str, Znode | None]) -> None:
+    def _apply(self, znodes: dict[str, Znode | None]) -> None:
         """Update the cache and publish the changes. Parents are added before their children and removed after them."""
-        removed = sorted((path for path, znode in found.items() if znode is None), reverse=True)
-        for path in [*removed, *sorted(path for path, znode in found.items() if znode is not None)]:
-            new = found[path]
+        removed = sorted((path for path, znode in znodes.items() if znode is None), reverse=True)
+        for path in [*removed, *sorted(path for path, znode in znodes.items() if znode is not None)]:
+            new = znodes[path]
             changes = list(differences(self._znodes.get(path), new))
             if new is None:
                 self._znodes.pop(path, None)
@@ -172,16 +172,16 @@ class TreeCache(Block):
 
     async def _read_all(self) -> dict[str, Znode | None]:
         """Read the whole subtree, breadth first. Cached paths that no longer exist map to None."""
-        found: dict[str, Znode | None] = dict.fromkeys(self._znodes)
+        subtree: dict[str, Znode | None] = dict.fromkeys(self._znodes)
         level = [self.path]
         while level:
             znodes = await self._read(level)
-            found |= znodes
+            subtree |= znodes
             parents = [znode.path for znode in znodes.values() if znode is not None and znode.stat.num_children]
             if not parents or self._depth(parents[0]) >= self._max_depth:
                 break
             level = [paths.join(parent, name) for parent, names in await self._names(parents) for name in names]
-        return found
+        return subtree
 
     async def _read(self, wanted: list[str]) -> dict[str, Znode | None]:
         async def read(path: str) -> Znode | None:

@@ -22,7 +22,7 @@ from coordination.client.connection_state import Changes, Publisher
 from coordination.client.exactly_once import exactly_once
 from coordination.client.operations import Create, Delete, Set
 from coordination.errors import BadVersionError, NodeExistsError, NoNodeError
-from coordination.recipes.base import Block, OwnZnode, beside, in_each_session
+from coordination.recipes.base import Block, OwnZnode, background_task, in_each_session
 from coordination.recipes.cache import TreeCache, Znode
 from coordination.recipes.lock import SimpleLock
 from coordination.recipes.persistent_node import PersistentNode
@@ -134,7 +134,7 @@ class MasterWorker(Block):
                 me = PersistentNode(self._zk, paths.join(self._at("workers"), self.name), self._address)
                 await stack.enter_async_context(me)
             if self._is_candidate:
-                await stack.enter_async_context(beside(partial(in_each_session, self._zk, self._be_master)))
+                await stack.enter_async_context(background_task(partial(in_each_session, self._zk, self._be_master)))
             yield
 
     async def _be_master(self) -> None:
@@ -187,7 +187,7 @@ class MasterWorker(Block):
 def _decode(znode: Znode | None) -> Assignments:
     """Parse the assignments znode. Treat a missing or malformed znode as empty."""
     try:
-        found = json.loads(b"{}" if znode is None else znode.value)
-        return {worker: [str(task) for task in tasks] for worker, tasks in found.items()}
+        stored = json.loads(b"{}" if znode is None else znode.value)
+        return {worker: [str(task) for task in tasks] for worker, tasks in stored.items()}
     except (ValueError, AttributeError, TypeError, RecursionError):
         return {}

@@ -9,7 +9,7 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.operations import Set
-from coordination.recipes.base import Block, OwnZnode, beside, in_each_session
+from coordination.recipes.base import Block, OwnZnode, background_task, in_each_session
 
 
 class PersistentNode(Block):
@@ -49,7 +49,7 @@ class PersistentNode(Block):
     async def _run(self) -> AsyncIterator[None]:
         self._present = trio.Event()
         try:
-            async with beside(partial(in_each_session, self._zk, self._keep)):
+            async with background_task(partial(in_each_session, self._zk, self._keep)):
                 await self._present.wait()
                 yield
         finally:

@@ -322,14 +322,14 @@ class LockingQueue:
             raise
 
     async def _next(self) -> tuple[Item, OwnZnode]:
-        found = await self._claim_free()
-        if found is not None:
-            return found
+        claimed = await self._claim_free()
+        if claimed is not None:
+            return claimed
         async with self._zk.watch_tree(self._path) as changes:
             async for _ in changes:
-                found = await self._claim_free()
-                if found is not None:
-                    return found
+                claimed = await self._claim_free()
+                if claimed is not None:
+                    return claimed
         raise AssertionError("a tree watch only ends by raising")
 
     async def _claim_free(self) -> tuple[Item, OwnZnode] | None:

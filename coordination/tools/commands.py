@@ -97,10 +97,10 @@ def fail(message: str, hint: str = "", exit_code: int = Exit.USAGE, as_json: boo
 
 def duration_ms(text: str, bare: str = "") -> int:
     """Parse a duration into milliseconds. Raise ValueError if it is invalid or too large for a session timeout."""
-    found = parse_ms(text, bare=bare)
-    if found > JAVA_INT_MAX:
+    milliseconds = parse_ms(text, bare=bare)
+    if milliseconds > JAVA_INT_MAX:
         raise ValueError(f'"{text}" is longer than {JAVA_INT_MAX}ms, the maximum session timeout')
-    return found
+    return milliseconds
 
 
 def port_number(text: str) -> int:
@@ -165,8 +165,8 @@ def context_of_file(path: str) -> "ssl.SSLContext | None":
     """
     from coordination import tls
 
-    found = parse_properties(read_text(path, legacy=JAVA))
-    values = {key.removeprefix("zookeeper."): value for key, value in found.items()}
+    properties = parse_properties(read_text(path, legacy=JAVA))
+    values = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
     if values.get("client.secure", "false").lower() != "true":
         return None
     try:

@@ -91,8 +91,10 @@ async def _register(options: argparse.Namespace, zk: coordination.Client) -> int
     command = recipe_commands.command_of(options)
     if command:
         return await recipe_commands.run_while(zk, registered(), command)
-    async with registered() as made:
-        recipe_commands.print_result(options, {"id": made.id}, f"registered {made.id}; press Ctrl-C to stop")
+    async with registered() as registration:
+        recipe_commands.print_result(
+            options, {"id": registration.id}, f"registered {registration.id}; press Ctrl-C to stop"
+        )
         await trio.Event().wait()  # until Ctrl-C
     return 0
 

@@ -30,7 +30,7 @@ _FREE_SHARE_WARN = 0.05
 _FILE = re.compile(r"(log|snapshot)\.[0-9a-f]+(\.gz|\.snappy)?")
 _NUMBER = re.compile(r"[0-9]{1,19}")
 # Files that normally sit next to the version-2 directory.
-_BESIDE = frozenset({LOCK_FILE, "zookeeper_server.pid", "myid"})
+_NORMAL_FILES = frozenset({LOCK_FILE, "zookeeper_server.pid", "myid"})
 _DESCRIPTION = """\
 Check whether a server can start from a data directory. The checks cover the lock,
 permissions, free space, logs, snapshots and epoch files. Nothing is modified."""
@@ -93,8 +93,8 @@ def _examine(data_dir: Path, log_dir: Path | None) -> Iterator[Finding]:
     for directory in directories:
         yield _lock(directory)
         yield from _permissions(directory)
-        yield _room(directory)
-    yield from _places(data_dir, logs_in, log_dir is not None)
+        yield _free_space(directory)
+    yield from _layout(data_dir, logs_in, log_dir is not None)
     yield from _leftovers(data_dir, logs_in)
     logs = list(_reports(log_scan.scan_log, log_scan.log_files(logs_in)))
     snapshots = list(_reports(log_scan.scan_snapshot, log_scan.snapshots_in(data_dir)))
@@ -104,7 +104,7 @@ def _examine(data_dir: Path, log_dir: Path | None) -> Iterator[Finding]:
     else:
         yield from _logs(logs, data_dir, logs_in)
     yield from _snapshots(snapshots)
-    yield from _together(logs, snapshots)
+    yield from _recovery(logs, snapshots)
     yield from _epochs(data_dir, logs)
 
 
@@ -121,7 +121,7 @@ def _reports(scan: Callable[[Path], Report], paths: list[Path]) -> Iterator[Repo
 def _lock(directory: Path) -> Finding:
     path = directory / LOCK_FILE
     pid_file = directory / "zookeeper_server.pid"
-    if pid_file.exists() and (pid := _pid_in(pid_file)) and _runs(pid):
+    if pid_file.exists() and (pid := _pid_in(pid_file)) and _is_running(pid):
         return Finding("lock", WARN, f"Apache ZooKeeper seems to serve from {directory} (pid {pid}); it takes no lock",
                        "stop it before another server starts here")  # fmt: skip
     if not path.exists():
@@ -145,7 +145,7 @@ def _lock(directory: Path) -> Finding:
     return Finding("lock", OK, f"no server uses {directory}")
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except (ProcessLookupError, OverflowError):
@@ -199,7 +199,7 @@ def _permissions(directory: Path) -> Iterator[Finding]:
         yield Finding("permissions", WARN, text, f"chmod o-rwx {directory}")
 
 
-def _room(directory: Path) -> Finding:
+def _free_space(directory: Path) -> Finding:
     status = os.statvfs(directory)
     free, size = status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize
     text = f"{free / (1 << 30):.1f} GiB free of {size / (1 << 30):.1f} GiB under {directory}"
@@ -214,11 +214,11 @@ def _room(directory: Path) -> Finding:
     return Finding("space", OK, text)
 
 
-def _places(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
+def _layout(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
     version = data_dir / VERSION_DIRECTORY
     if not version.is_dir():
         # Ignore the lock file, because even a server that fails to start leaves one.
-        names = sorted(path.name for path in data_dir.iterdir() if path.name not in _BESIDE)
+        names = sorted(path.name for path in data_dir.iterdir() if path.name not in _NORMAL_FILES)
         if any(_FILE.fullmatch(name) for name in names):
             yield Finding("layout", FAIL, f"{data_dir} contains log or snapshot files; they belong in {version}",
                           f"coordination doctor {data_dir.parent}")  # fmt: skip
@@ -234,22 +234,22 @@ def _places(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
             (version, "log", "dataLogDir"),
             (log_dir / VERSION_DIRECTORY, "snapshot", "dataDir"),
         ):
-            found = next(directory.glob(f"{kind}.*"), None) if directory.is_dir() else None
-            if found is not None:
-                text = f"{found} is a {kind} in the wrong directory: a server might start empty (ZOOKEEPER-2967)"
+            misplaced = next(directory.glob(f"{kind}.*"), None) if directory.is_dir() else None
+            if misplaced is not None:
+                text = f"{misplaced} is a {kind} in the wrong directory: a server might start empty (ZOOKEEPER-2967)"
                 yield Finding("layout", FAIL, text, f"are dataDir and dataLogDir swapped? move it to {other}/version-2")
                 return
     yield Finding("layout", OK, f"the data files are in {version}")
 
 
 def _leftovers(data_dir: Path, log_dir: Path) -> Iterator[Finding]:
-    found = []
+    partial = []
     for directory in dict.fromkeys((data_dir / VERSION_DIRECTORY, log_dir / VERSION_DIRECTORY)):
         if directory.is_dir():
-            found += [path for path in sorted(directory.iterdir()) if path.name.endswith(".tmp")]
-    if found:
-        names = ", ".join(path.name for path in found[:3])
-        yield Finding("leftovers", WARN, f"{len(found)} unfinished files: {names} (a crash while writing; harmless)",
+            partial += [path for path in sorted(directory.iterdir()) if path.name.endswith(".tmp")]
+    if partial:
+        names = ", ".join(path.name for path in partial[:3])
+        yield Finding("leftovers", WARN, f"{len(partial)} unfinished files: {names} (a crash while writing; harmless)",
                       "a server removes its own when it starts")  # fmt: skip
 
 
@@ -314,7 +314,7 @@ def _snapshots(snapshots: list[SnapshotReport]) -> Iterator[Finding]:
         yield Finding("snapshots", OK, text)
 
 
-def _together(logs: list[LogReport], snapshots: list[SnapshotReport]) -> Iterator[Finding]:
+def _recovery(logs: list[LogReport], snapshots: list[SnapshotReport]) -> Iterator[Finding]:
     base = max((report.zxid for report in snapshots if not report.fault), default=0)
     newest = max((report.zxid for report in snapshots), default=0)
     last = max((report.last_zxid for report in logs), default=0)

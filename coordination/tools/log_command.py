@@ -151,12 +151,12 @@ def _report_end(report: LogReport) -> int:
             f"warning: {where}. A server truncates a torn tail at startup; it holds no acknowledged write.\n"
         )
         return Exit.OK
-    behind = f"; valid txns resume at 0x{report.resumes_zxid:x}" if report.resumes_zxid else ""
+    resumes = f"; valid txns resume at 0x{report.resumes_zxid:x}" if report.resumes_zxid else ""
     log_dir = report.path.absolute().parent.parent
     # If there are no snapshots next to the logs, they are in a separate dataDir, which must be truncated too.
     data_dir = log_dir if log_scan.snapshots_in(report.path.parent) else Path("DATADIR")
     return fail(
-        where + behind,
+        where + resumes,
         "restore the file from a backup or another member; else: "
         + repair_command(report.sound_to_zxid, data_dir, log_dir),
         Exit.DAMAGED,
@@ -192,26 +192,26 @@ def _verify(options: Namespace) -> int:
             )
         # A gap inside a log is harmless only if a snapshot covers it.
         paths = log_scan.snapshots_in(place) if place.is_dir() and any(report.gaps for report in reports) else ()
-        newest = next((found.zxid for found in map(log_scan.scan_snapshot, paths) if not found.fault), 0)
+        newest = next((check.zxid for check in map(log_scan.scan_snapshot, paths) if not check.fault), 0)
         for report, zxid, following in log_scan.unexplained(reports, newest):
             sys.stderr.write(f"warning: {Gap(report.path, zxid, following)}\n")
         if code == Exit.OK and any(report.digests for report in reports):
-            found = log_scan.check_digests(place, reports)
-            if found is not None:
-                digests.append(found.fields())
-                code = _judge_digests(found, options.json)
+            check = log_scan.check_digests(place, reports)
+            if check is not None:
+                digests.append(check.fields())
+                code = _report_digests(check, options.json)
     if options.json:
         verdict = {"schema": "coordination.log_verify/1", "sound": not code, "files": files, "gaps": missing}
         print(json.dumps({**verdict, "digests": digests}))
     return code
 
 
-def _judge_digests(found: DigestCheck, as_json: bool) -> int:
-    where = f"{found.compared} digests compared, from {found.snapshot.name} on"
-    if found.mismatches:
+def _report_digests(check: DigestCheck, as_json: bool) -> int:
+    where = f"{check.compared} digests compared, from {check.snapshot.name} on"
+    if check.mismatches:
         return fail(
-            f"{where}: {found.mismatches} do not match the tree rebuilt from these files, the first at zxid "
-            f"0x{found.first_zxid:x}",
+            f"{where}: {check.mismatches} do not match the tree rebuilt from these files, the first at zxid "
+            f"0x{check.first_zxid:x}",
             exit_code=Exit.DAMAGED,
         )
     if not as_json:
@@ -240,18 +240,18 @@ def _truncate(options: Namespace) -> int:
     if not logs_in.is_dir():
         return fail(f"{logs_in} is not a directory", "the dataLogDir of zoo.cfg")
     directories = list(dict.fromkeys(log_scan.version_directory(each.absolute()) for each in (place, logs_in)))
-    with ExitStack() as held:
+    with ExitStack() as locks:
         if not options.dry_run:
             for each in directories:
                 owner = each.parent if each.name == VERSION_DIRECTORY else each
-                held.callback(DirectoryLock(owner).release)
+                locks.callback(DirectoryLock(owner).release)
         plan = _Plan(directories[-1], after, directories[0])
         if not options.json:
             print(plan.text())
         if plan.fault:
             return fail(plan.fault, "coordination log verify " + str(place), Exit.REJECTED, options.json)
         done = not options.dry_run and not plan.nothing
-        if done and not options.yes and (options.json or not _agreed()):  # --json never prompts
+        if done and not options.yes and (options.json or not _confirmed()):  # --json never prompts
             return fail(
                 "not confirmed, so nothing was changed",
                 "coordination log truncate --yes ...",
@@ -267,7 +267,7 @@ def _truncate(options: Namespace) -> int:
     return Exit.OK
 
 
-def _agreed() -> bool:
+def _confirmed() -> bool:
     if not sys.stdin.isatty():
         return False
     return input("truncate? [y/N] ").strip().lower() in ("y", "yes")

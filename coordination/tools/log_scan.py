@@ -157,9 +157,9 @@ def _used_bytes(fd: int) -> int:
     step = 1 << 20
     for stop in range(size, 0, -step):
         low = max(0, stop - step)
-        found = len(os.pread(fd, stop - low, low).rstrip(b"\0"))
-        if found:
-            return max(low + found, min(size, HEADER.size))
+        length = len(os.pread(fd, stop - low, low).rstrip(b"\0"))
+        if length:
+            return max(low + length, min(size, HEADER.size))
     return min(size, HEADER.size)
 
 
@@ -203,11 +203,11 @@ def scan_log(path: Path) -> LogReport:
                     report.digests += 1
             except RemoteProtocolError as error:
                 report.undecodable.append(f"zxid 0x{zxid:x}: {error}")
-        _judge_end(report, buffer, end[0])
+        _classify_end(report, buffer, end[0])
     return report
 
 
-def _judge_end(report: LogReport, buffer: Buffer, end: End) -> None:
+def _classify_end(report: LogReport, buffer: Buffer, end: End) -> None:
     used = len(buffer)
     next_good = find_record(buffer, end.offset, used, end.last_zxid)
     if next_good is not None:
@@ -284,15 +284,15 @@ def gaps(reports: list[LogReport]) -> list[tuple[LogReport, LogReport, int]]:
 
     The number is -1 if the zxids go backwards.
     """
-    found = []
-    held = [report for report in reports if report.txns]
-    for before, after in pairwise(held):
+    missing = []
+    non_empty = [report for report in reports if report.txns]
+    for before, after in pairwise(non_empty):
         lowest_allowed = before.last_zxid if after.repeats else before.last_zxid + 1
         if after.first_zxid < lowest_allowed:
-            found.append((before, after, -1))
+            missing.append((before, after, -1))
         elif before.last_zxid >> 32 == after.first_zxid >> 32 and after.first_zxid > before.last_zxid + 1:
-            found.append((before, after, after.first_zxid - before.last_zxid - 1))
-    return found
+            missing.append((before, after, after.first_zxid - before.last_zxid - 1))
+    return missing
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,6 +352,6 @@ def check_digests(place: Path, reports: list[LogReport]) -> DigestCheck | None:
                 digest.after_replay(zxid, logged)
                 if logged is not None and logged.version == DIGEST_VERSION:
                     compared += 1
-        wrong = digest.first_mismatch
-        return DigestCheck(path, compared, digest.mismatches, wrong.zxid if wrong else 0) if compared else None
+        mismatch = digest.first_mismatch
+        return DigestCheck(path, compared, digest.mismatches, mismatch.zxid if mismatch else 0) if compared else None
     return None

@@ -9,7 +9,7 @@ from functools import partial
 
 import trio
 
-from coordination.recipes.base import beside
+from coordination.recipes.base import background_task
 
 PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 KILL_S = 1.0
@@ -51,7 +51,7 @@ async def run_group(
         exited_normally = False
         try:
             give_terminal(process.pid)
-            async with beside(partial(_pass_signals_on, process.pid, signals)):
+            async with background_task(partial(_pass_signals_on, process.pid, signals)):
                 status = await process.wait()
             exited_normally = status >= 0 and not signals
         finally:

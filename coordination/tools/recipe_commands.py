@@ -19,7 +19,7 @@ import trio
 import coordination
 from coordination.durations import parse_ms
 from coordination.recipes import Barrier, Counter, Election, Lock, Party, Queue
-from coordination.recipes.base import beside
+from coordination.recipes.base import background_task
 from coordination.text_files import TextFileError
 from coordination.tools.commands import (
     AUTH_HELP,
@@ -96,7 +96,7 @@ def run(options: argparse.Namespace, work: Callable[[coordination.Client], Await
                     scope.cancel()  # unwind cleanly, so that no znode lingers until the session timeout
 
             async with (
-                beside(wait_for_signal),
+                background_task(wait_for_signal),
                 coordination.connect(
                     options.connect,
                     session_timeout_ms=timeout_ms,

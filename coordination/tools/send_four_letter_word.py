@@ -68,7 +68,7 @@ def ask(address: tuple[str, int], word: str, timeout_s: float, tls: ssl.SSLConte
 
 def fields(word: str, answer: str) -> dict[str, object]:
     """Parse a reply's `key<tab>value` (mntr), `key=value` or `Key: value` lines into a dict."""
-    found: dict[str, object] = {}
+    parsed: dict[str, object] = {}
     separators = {"mntr": r"\t", "conf": "=", "envi": "=", "isro": None, "ruok": None}
     separator = separators.get(word, r":\s+")
     if separator is None:
@@ -76,8 +76,8 @@ def fields(word: str, answer: str) -> dict[str, object]:
     for line in answer.splitlines():
         parts = re.split(separator, line.strip(), maxsplit=1)
         if len(parts) == 2 and parts[0] and not line.startswith((" ", "/")):
-            found[parts[0]] = _typed(parts[1].strip())
-    return found
+            parsed[parts[0]] = _typed(parts[1].strip())
+    return parsed
 
 
 def _typed(text: str) -> object:

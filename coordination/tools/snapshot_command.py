@@ -61,12 +61,12 @@ def run(argv: list[str]) -> int:
 
 
 def _newest(place: Path) -> Path:
-    found = log_scan.snapshots_in(place)
-    if not found:
+    snapshots = log_scan.snapshots_in(place)
+    if not snapshots:
         raise StorageError(f"{place} holds no snapshot")
-    if not found[0].name.startswith("snapshot."):
-        raise StorageError(f"{found[0]} is not named like a snapshot, snapshot.<zxid in hex>")
-    return found[0]
+    if not snapshots[0].name.startswith("snapshot."):
+        raise StorageError(f"{snapshots[0]} is not named like a snapshot, snapshot.<zxid in hex>")
+    return snapshots[0]
 
 
 def _acl_of(snapshot: Snapshot, acl_id: int) -> tuple[Acl, ...]:
@@ -152,10 +152,10 @@ def _verify(options: Namespace) -> int:
     reports: list[SnapshotReport] = []
     code = Exit.OK
     for place in options.places:
-        found = log_scan.snapshots_in(place)
-        if not found:
+        snapshots = log_scan.snapshots_in(place)
+        if not snapshots:
             code = fail(f"{place} holds no snapshot", f"ls {place}")
-        reports += [log_scan.scan_snapshot(path) for path in found]
+        reports += [log_scan.scan_snapshot(path) for path in snapshots]
     for report in reports:
         if report.fault:
             code = Exit.DAMAGED
@@ -208,13 +208,13 @@ def _diff(options: Namespace) -> int:
 def _what_changed(was: _Node | None, now: _Node, show: Show) -> dict[str, object]:
     if was is None:
         return {"dataLength": len(now.data or b"")}
-    found: dict[str, object] = {}
+    changes: dict[str, object] = {}
     if was.data != now.data:
-        found["dataLength"] = [len(was.data or b""), len(now.data or b"")]
+        changes["dataLength"] = [len(was.data or b""), len(now.data or b"")]
     if was.acl != now.acl:
-        found["acl"] = [acl_text(was.acl, show), acl_text(now.acl, show)]
+        changes["acl"] = [acl_text(was.acl, show), acl_text(now.acl, show)]
     old, new = _stat_json(was.stat), _stat_json(now.stat)
-    return found | {name: [old[name], new[name]] for name in old if old[name] != new[name]}
+    return changes | {name: [old[name], new[name]] for name in old if old[name] != new[name]}
 
 
 def _print_difference(as_json: bool, mark: str, path: str, changed: dict[str, object]) -> None:

@@ -72,7 +72,7 @@ def txn_line(header: TxnHeader, body: TxnBody, show: Show, digest: TxnDigest | N
 
 
 def txn_json(header: TxnHeader, body: TxnBody, show: Show, digest: TxnDigest | None = None) -> dict[str, object]:
-    behind = {} if digest is None else {"digest": {"version": digest.version, "digest": digest.digest}}
+    digest_field = {} if digest is None else {"digest": {"version": digest.version, "digest": digest.digest}}
     return {
         "zxid": zkcli_texts.hex_of(header.zxid),
         "time_ms": header.time_ms,
@@ -80,7 +80,7 @@ def txn_json(header: TxnHeader, body: TxnBody, show: Show, digest: TxnDigest | N
         "cxid": header.cxid,
         "type": OPERATIONS.get(header.type, str(header.type)),
         **_body_json(body, show),
-        **behind,
+        **digest_field,
     }
 
 
@@ -149,22 +149,22 @@ def _body_text(body: TxnBody, show: Show) -> str:
 
 def _body_json(body: TxnBody, show: Show) -> dict[str, object]:
     """Return the fields of a txn body as a JSON object with the same field names."""
-    found: dict[str, object] = {}
+    values: dict[str, object] = {}
     for field in fields(body):
         value = getattr(body, field.name)
         if field.name == "data":
-            found |= zkcli_texts.data_json(value)
+            values |= zkcli_texts.data_json(value)
         elif field.name == "acl":
-            found["acl"] = zkcli_texts.acl_json(masked(value, show))
+            values["acl"] = zkcli_texts.acl_json(masked(value, show))
         elif field.name == "parts":
-            found["parts"] = [
+            values["parts"] = [
                 {"type": OPERATIONS.get(kind, str(kind)), **_body_json(part, show)} for kind, part in value
             ]
         else:
-            found[field.name] = value
+            values[field.name] = value
     if isinstance(body, ErrorTxn):
-        found["error"] = _code_name(body.code)
-    return found
+        values["error"] = _code_name(body.code)
+    return values
 
 
 def _code_name(code: int) -> str:

@@ -172,11 +172,11 @@ def multi(buf: bytes, pos: int, end: int) -> list[WriteResult]:
             results.append(created)
         elif kind == opcodes.CREATE2:
             created, pos = get_string(buf, pos, end)
-            of_it, pos = get_stat(buf, pos, end)
-            results.append((created, of_it))
+            znode_stat, pos = get_stat(buf, pos, end)
+            results.append((created, znode_stat))
         elif kind == opcodes.SET_DATA:
-            of_it, pos = get_stat(buf, pos, end)
-            results.append(of_it)
+            znode_stat, pos = get_stat(buf, pos, end)
+            results.append(znode_stat)
         elif kind in (opcodes.DELETE, opcodes.CHECK):
             results.append(None)
         else:
@@ -195,8 +195,8 @@ def multi_read(buf: bytes, pos: int, end: int) -> list[ReadResult]:
             results.append(errors.from_code(code))
         elif kind == opcodes.GET_DATA:
             value, pos = get_buffer(buf, pos, end)
-            of_it, pos = get_stat(buf, pos, end)
-            results.append((value, of_it))
+            znode_stat, pos = get_stat(buf, pos, end)
+            results.append((value, znode_stat))
         elif kind == opcodes.GET_CHILDREN:
             names, pos = get_strings(buf, pos, end)
             results.append(names)

@@ -42,8 +42,8 @@ _WORD = re.compile(r"""\s*([^"']\S*|"[^"]*"|'[^']*')\s*""")
 
 def split_line(line: str) -> list[str]:
     """Split a line into words, and remove their quotes (source: MyCommandOptions.parseCommand)."""
-    found = (match[1] for match in _WORD.finditer(line.strip()))
-    return [each[1:-1] if len(each) > 1 and each[0] in "\"'" and each[0] == each[-1] else each for each in found]
+    words = (match[1] for match in _WORD.finditer(line.strip()))
+    return [each[1:-1] if len(each) > 1 and each[0] in "\"'" and each[0] == each[-1] else each for each in words]
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,8 +244,8 @@ class Shell:
 
 def _without_secret(line: str) -> str:
     """Return a history line with the credential of an `addauth` command masked."""
-    found = split_line(line)
-    return " ".join([*found[:2], "***"]) if found[:1] == ["addauth"] and len(found) > 2 else line
+    words = split_line(line)
+    return " ".join([*words[:2], "***"]) if words[:1] == ["addauth"] and len(words) > 2 else line
 
 
 def _nearest(name: str) -> str:

@@ -94,7 +94,7 @@ def run(argv: list[str]) -> int:
     if terminal:
         print(f"Connecting to {options.connect}")
     try:
-        return _converse(shell, options.auth, command, terminal)
+        return _connect_and_run(shell, options.auth, command, terminal)
     except KeyboardInterrupt:
         return Exit.INTERRUPTED
     finally:
@@ -103,7 +103,7 @@ def run(argv: list[str]) -> int:
         shell.close()
 
 
-def _converse(shell: Shell, auths: list[str], command: list[str], terminal: bool) -> int:
+def _connect_and_run(shell: Shell, auths: list[str], command: list[str], terminal: bool) -> int:
     as_json = shell.out.as_json
     try:
         shell.connect(shell.host)
@@ -203,13 +203,13 @@ def _set_up(readline, shell: Shell) -> None:  # type: ignore[no-untyped-def]
     readline.set_history_length(_HISTORY_LINES)
     with suppress(OSError):
         readline.read_history_file(str(history_path()))
-    found: list[str] = []
+    completions: list[str] = []
 
     def completer(text: str, at: int) -> str | None:
         if at == 0:
             line = readline.get_line_buffer()[: readline.get_endidx()]
-            found[:] = complete(line, text, lambda path: _children(shell, path))
-        return found[at] if at < len(found) else None
+            completions[:] = complete(line, text, lambda path: _children(shell, path))
+        return completions[at] if at < len(completions) else None
 
     readline.set_completer(completer)
     readline.set_completer_delims(" \t\n")

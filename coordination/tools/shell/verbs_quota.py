@@ -28,25 +28,25 @@ def _set_quota(call: Call) -> None:
     path, client = call.path, call.client
     if path.startswith(quotas.QUOTA_ROOT):
         raise VerbError(f"cannot set a quota under the path: {quotas.QUOTA_ROOT}")
-    asked: dict[str, int] = {}
+    requested: dict[str, int] = {}
     for option, (key, least, word) in _LIMITS.items():
         value = call.integer(option, -1, "NumberFormatException happens when parsing the option value", bits=64)
         if call.has(option) and value < least:
             raise VerbError(word)
-        asked[key] = value
+        requested[key] = value
     if client.exists(path) is None:
         raise VerbError(f"{path} does not exist.", Exit.NO_NODE, f"create it first: create {path}")
     _check_no_other(client, path)
     _make_parents(client, path)
     limit_path, usage_path = quotas.limits_path(path), quotas.usage_path(path)
     if client.exists(limit_path) is None:
-        client.create(limit_path, quotas.encode(asked))
+        client.create(limit_path, quotas.encode(requested))
         with suppress(NodeExistsError):
             client.create(usage_path, quotas.encode({quotas.COUNT: 0, quotas.BYTES: 0}))
-        limits = asked
+        limits = requested
     else:
         limits = _read(client, limit_path)
-        limits.update({key: value for key, value in asked.items() if value > -1})
+        limits.update({key: value for key, value in requested.items() if value > -1})
         client.set(limit_path, quotas.encode(limits))
     _warn(call, limits, _read(client, usage_path))
     call.out.put(path=path, limits=limits)
@@ -108,9 +108,9 @@ def _list_quota(call: Call) -> None:
 def _del_quota(call: Call) -> None:
     path, client = call.path, call.client
     limit_path = quotas.limits_path(path)
-    there = client.exists(limit_path) is not None
-    call.out.put(path=path, existed=there)
-    if not there:
+    existed = client.exists(limit_path) is not None
+    call.out.put(path=path, existed=existed)
+    if not existed:
         call.out.line(f"Quota does not exist for {path}")
         return
     lifted = [key for option, (key, _, _) in _LIMITS.items() if call.has(option)]

@@ -33,16 +33,16 @@ def walk(client: Client, top: str, watch: bool = False) -> Iterator[str]:
     client.get(top, watch)
     yield top
     stack = [top]
-    asked: dict[str, PendingRequest] = {}
+    pending: dict[str, PendingRequest] = {}
     while stack:
-        if stack[-1] not in asked:
+        if stack[-1] not in pending:
             # Pipeline the requests, because one round trip per znode would be slow for a large tree.
             for path in stack[-READS_IN_FLIGHT_MAX:]:
-                if path not in asked:
-                    asked[path] = client.submit_children(path, watch)
+                if path not in pending:
+                    pending[path] = client.submit_children(path, watch)
         path = stack.pop()
         try:
-            names = client.names_of(asked.pop(path))
+            names = client.names_of(pending.pop(path))
         except NoNodeError:
             continue
         under = [join(path, name) for name in sorted(names)]
@@ -54,12 +54,12 @@ def _ls(call: Call) -> None:
     watch = call.has("w")
     call.out.put(path=call.path)
     if call.has("R"):
-        found = []
+        subtree = []
         for path in walk(call.client, call.path, watch):
             call.out.line(path)
             if call.out.as_json:
-                found.append(path)
-        call.out.put(paths=found)
+                subtree.append(path)
+        call.out.put(paths=subtree)
         return
     names, stat = call.client.children(call.path, watch)
     names.sort()
@@ -97,9 +97,9 @@ def _get_acl(call: Call) -> None:
 
 
 def _get_ephemerals(call: Call) -> None:
-    found = call.client.ephemerals(call.argument(0) or "/")
-    call.out.line(f"[{', '.join(found)}]")
-    call.out.put(ephemerals=found)
+    ephemerals = call.client.ephemerals(call.argument(0) or "/")
+    call.out.line(f"[{', '.join(ephemerals)}]")
+    call.out.put(ephemerals=ephemerals)
 
 
 def _get_all_children_number(call: Call) -> None:
@@ -115,11 +115,11 @@ def _sync(call: Call) -> None:
 
 
 def _who_am_i(call: Call) -> None:
-    found = call.client.who_am_i()
+    identities = call.client.who_am_i()
     call.out.line("Auth scheme: User")
-    for scheme, user in found:
+    for scheme, user in identities:
         call.out.line(f"{scheme}: {user}")
-    call.out.put(identities=[{"scheme": scheme, "user": user} for scheme, user in found])
+    call.out.put(identities=[{"scheme": scheme, "user": user} for scheme, user in identities])
 
 
 def _config(call: Call) -> None:
@@ -132,7 +132,7 @@ def _config(call: Call) -> None:
 
 def client_config(text: str) -> str:
     """Format an ensemble's configuration as `version host:port,...` (source: ConfigUtils.getClientConfigStr)."""
-    version, found = "", []
+    version, addresses = "", []
     for line in text.splitlines():
         key, _, value = line.partition("=")
         if key.strip() == "version":
@@ -140,8 +140,8 @@ def client_config(text: str) -> str:
         elif key.strip().startswith("server."):
             address = value.rpartition(";")[2].strip() if ";" in value else ""
             # The entry of a member without a client address is empty.
-            found.append(f"0.0.0.0:{address}" if address and ":" not in address else address)
-    return f"{version} {','.join(found)}"
+            addresses.append(f"0.0.0.0:{address}" if address and ":" not in address else address)
+    return f"{version} {','.join(addresses)}"
 
 
 def _add_watch(call: Call) -> None:

@@ -105,22 +105,22 @@ def _delete_all(call: Call) -> None:
 
 def _breadth_first(call: Call) -> list[str]:
     client, top = call.client, call.path
-    found = [top]
-    asked: deque[PendingRequest] = deque()
+    subtree = [top]
+    pending: deque[PendingRequest] = deque()
     at = 0  # the index of the first znode whose children have not been requested yet
-    for seen, path in enumerate(found, 1):  # the loop appends to `found`
-        while at < len(found) and len(asked) < READS_IN_FLIGHT_MAX:
-            asked.append(client.submit_children(found[at]))
+    for seen, path in enumerate(subtree, 1):  # the loop appends to `subtree`
+        while at < len(subtree) and len(pending) < READS_IN_FLIGHT_MAX:
+            pending.append(client.submit_children(subtree[at]))
             at += 1
         try:
-            names = client.names_of(asked.popleft())
+            names = client.names_of(pending.popleft())
         except NoNodeError:
             if path == top:
                 raise
             continue
-        found.extend(join(path, name) for name in names)
-        call.out.progress(seen, len(found), "listed")
-    return found
+        subtree.extend(join(path, name) for name in names)
+        call.out.progress(seen, len(subtree), "listed")
+    return subtree
 
 
 def _delete_tree(client: Client, tree: list[str], batch: int) -> Iterator[KeeperError | None]:

@@ -26,9 +26,9 @@ class LocalPathError(LocalProtocolError):
 
 def check_path(path: str, sequential: bool = False) -> str:
     """Return `path` unchanged. Raise LocalPathError if it is not a valid znode path."""
-    wrong = paths.why_invalid(path + "1" if sequential else path)
-    if wrong:
-        raise LocalPathError(wrong)
+    reason = paths.why_invalid(path + "1" if sequential else path)
+    if reason:
+        raise LocalPathError(reason)
     return path
 
 
@@ -75,8 +75,8 @@ class Client(Session):
 
     def ephemerals(self, prefix: str = "/") -> list[str]:
         """Return the paths of this session's ephemeral znodes under `prefix`."""
-        found = self._call(requests.GetEphemerals(0, self._checked(prefix)), prefix).decode(replies.children)
-        return [self.connect_string.client_path(each) for each in found]
+        server_paths = self._call(requests.GetEphemerals(0, self._checked(prefix)), prefix).decode(replies.children)
+        return [self.connect_string.client_path(each) for each in server_paths]
 
     def all_children_number(self, path: str) -> int:
         return self._call(requests.GetAllChildrenNumber(0, self._checked(path)), path).decode(replies.number)
