@@ -21,10 +21,9 @@ up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
 	@trap : INT; $(BIN)/brokerdemo up -n $(N) || [ $$? -eq 130 ]  # Ctrl-C is not an error
 
-test: $(STAMP)  ## run the whole suite; the scenarios come last, with less load, because they assert times
+test: $(STAMP)  ## run the whole suite: unit tests, real processes, and each scenario once
 	@$(COMPILE)
-	$(PYTEST) -n $(WORKERS) --dist worksteal
-	$(PYTEST) scenarios/ -n 2
+	$(PYTEST) -n $(WORKERS) --dist worksteal --scenario-repeat 1 tests scenarios
 
 unit: $(STAMP)  ## test the sans-IO cores only, without their long simulations
 	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
