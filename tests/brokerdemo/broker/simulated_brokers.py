@@ -185,6 +185,18 @@ async def _await(later: Any) -> None:
     await later
 
 
+class SignallingReplicaManager(ReplicaManager):
+    """Sets `has_news` whenever followers have something to fetch, so that the simulated follower need not poll."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.has_news = trio.Event()
+
+    def notify_followers(self, replica: Replica) -> None:
+        super().notify_followers(replica)
+        self.has_news.set()
+
+
 class Node:
     """One simulated broker. It also stands in for its own coordination session and inter-broker client."""
 
@@ -201,7 +213,7 @@ class Node:
         data_dir = directory / str(number)
         data_dir.mkdir()
         live, clock = LiveSettings({}, number), timers.Timers()
-        self.replicas = ReplicaManager(
+        self.replicas = SignallingReplicaManager(
             number, str(data_dir), Channel(number), self.metadata, live, nursery, may_serve=lambda: True
         )
         self.replicas.registered(BROKER_EPOCH)
@@ -279,6 +291,7 @@ class Node:
     async def _replicate(self) -> None:
         """Act as the follower of every partition: fetch up to the log end shortly after each append."""
         while True:
+            await self.replicas.has_news.wait()
             await trio.sleep(self.world.random.uniform(0, 0.02))
             await self.awake.wait()
             topics = [
@@ -297,7 +310,9 @@ class Node:
                 for replica in self.replicas.replicas.values()
                 if replica.partition.high_watermark < replica.log.log_end_offset
             ]
-            if topics:
+            if not topics:
+                self.replicas.has_news = trio.Event()
+            else:
                 follower = ReplicaState(replica_id=FOLLOWER, replica_epoch=1)
                 body = FetchRequest(replica_state=follower, max_wait_ms=0, min_bytes=0, topics=topics)
                 HANDLERS[FETCH](self.apis, Request(FETCH, 15, 0, "follower", body), cast("Any", Reply(Connection())))

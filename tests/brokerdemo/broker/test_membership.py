@@ -122,8 +122,8 @@ async def test_a_registration_deleted_by_hand_is_recreated(cluster: Any) -> None
     assert running.events.heard[since]["event"] == "broker_fenced"
 
 
-async def test_an_expired_session_is_reported_and_replaced(cluster: Any) -> None:
-    """The broker's death certificate is valid: another client can close the session with it."""
+async def test_a_broker_outlives_its_session_but_not_its_supervisor(cluster: Any) -> None:
+    """Another client closes the session with the broker's death certificate. Later, the supervisor dies."""
     child = cluster.child(1)
     first = await child.events.first(event="broker_registered")
     await child.events.first(event="controller_elected")
@@ -136,6 +136,8 @@ async def test_an_expired_session_is_reported_and_replaced(cluster: Any) -> None
     again = await child.events.first(since, event="broker_registered")
     assert again["zxid"] > first["zxid"]
     assert child.events.heard[since]["event"] == "broker_fenced"
+    child.channel.shutdown(socket.SHUT_RDWR)
+    assert await child.ended() == 0
 
 
 async def test_a_paused_controller_is_fenced_before_anything_else(cluster: Any) -> None:
@@ -197,13 +199,6 @@ async def test_a_broker_killed_and_started_again_does_not_wait_for_its_old_sessi
     await again.events.first(event="controller_elected", controller_epoch=2)
     assert registered["replaced"] is True
     assert registered["zxid"] > first["zxid"]
-
-
-async def test_a_dead_supervisor_ends_the_broker_at_once(cluster: Any) -> None:
-    child = cluster.child(1)
-    await child.events.first(event="broker_registered")
-    child.channel.shutdown(socket.SHUT_RDWR)
-    assert await child.ended() == 0
 
 
 @pytest.mark.parametrize("how", ["signal", "channel"])
