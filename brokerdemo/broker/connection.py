@@ -305,7 +305,7 @@ class Connection:
         length = min(chunk.length - begin, SENDFILE_BYTES_MAX)
         sent = self._socket.send_file(chunk.fd, chunk.position + begin, length)
         if not sent:
-            raise TruncatedError("the log was truncated under a response")
+            raise TruncatedError("the log was truncated while a response was being sent")
         return sent
 
     async def _send_when_writable(self) -> None:

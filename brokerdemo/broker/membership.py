@@ -227,7 +227,9 @@ async def watch_registration(
                     except coordination.NoNodeError:
                         value = b""
                     if value:
-                        whose = "a newer start of this broker" if _owner(value, path) == owner else "another broker"
+                        whose = (
+                            "a newer incarnation of this broker" if _owner(value, path) == owner else "another broker"
+                        )
                         raise IdTakenError(f"{path} was taken over by {whose}; this process ends")
                 nursery.cancel_scope.cancel()
 

@@ -160,7 +160,7 @@ class ReplicaFetcher:
             while not responses:
                 data = await stream.receive_some()
                 if not data:
-                    raise ConnectionResetError("it accepted the connection, and closed it")
+                    raise ConnectionResetError("the broker closed the connection without responding")
                 responses = connection.receive(data)
         except BaseException:
             connected.close()
@@ -246,7 +246,7 @@ class ReplicaFetcher:
         # A request is at most 40 KB, and the leader reads it before it answers: it always fits the socket's buffer.
         frame = self._connection.request(FETCH, request)
         if self._socket.send(frame) < len(frame):
-            raise ConnectionResetError(f"broker {self.leader} does not read")
+            raise ConnectionResetError(f"broker {self.leader} is not reading requests")
 
     def _apply(self, response: FetchResponse) -> None:
         for key, asked, data in self._session.answered(response):

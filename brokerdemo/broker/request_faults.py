@@ -30,7 +30,7 @@ from brokerdemo.kafka.request_faults import Action, Point, RequestFacts, Rule, u
 from brokerdemo.kafka.server_connection import Request
 
 Serve = Callable[[], None]
-"""Calls the ordinary handler of the request."""
+"""A callback that runs the request's normal handler."""
 
 
 class _ArmedRule(NamedTuple):
@@ -242,6 +242,6 @@ class _Strike:
         self._apis.transactions.process_outputs(shard, transaction)
 
     def _stop_process(self) -> None:
-        """Stop this process until the supervisor kills it, so that nothing after the strike takes effect."""
+        """Stop this process until the supervisor kills it, so that nothing after the faulted request takes effect."""
         self._apis.channel.send_now()
         os.kill(os.getpid(), signal.SIGSTOP)

@@ -1,4 +1,4 @@
-"""How many partitions a cluster takes. Every way to create or grow a topic checks this before it places a replica."""
+"""The limits on partitions and replicas, checked before any topic is created or given more partitions."""
 
 from collections.abc import Mapping
 

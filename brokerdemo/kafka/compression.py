@@ -94,7 +94,11 @@ def _gunzip(body: memoryview, bytes_max: int) -> bytes:
     reader = zlib.decompressobj(wbits=_GZIP)
     plain = reader.decompress(body, bytes_max)
     if not reader.eof:
-        raise TooLargeError("gzip has more") if len(plain) == bytes_max else ValueError("gzip cannot read it: cut off")
+        raise (
+            TooLargeError("too much gzip data")
+            if len(plain) == bytes_max
+            else ValueError("gzip cannot read it: cut off")
+        )
     return plain
 
 

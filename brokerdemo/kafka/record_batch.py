@@ -380,7 +380,7 @@ _MARKER_VALUE = struct.Struct(">hi")  # version, and the epoch of the transactio
 
 
 class TxnMarker(NamedTuple):
-    """How a transaction ended, and the leader epoch of its coordinator's partition of __transaction_state.
+    """The content of a control batch: whether the transaction committed, and the epoch of its coordinator.
 
     Kafka counterpart: EndTransactionMarker.
     """

@@ -96,7 +96,7 @@ async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str,
         return TOPIC, znodes.topic_config_path(name)
     if resource_type == ConfigResource.GROUP:  # as in Kafka, the group need not exist yet
         if not name:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, "name a group; the defaults are the cluster's group.consumer.*")
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "the group name is empty; defaults are in group.consumer.*")
         return GROUP, znodes.group_config_path(name)
     if resource_type != ConfigResource.BROKER:
         unknown = f"resource type {resource_type} is unknown; topics, brokers and groups have settings"
@@ -241,7 +241,7 @@ async def _alter(
         with errors_in(result):
             names = [one.name for one in asked.configs]
             if len(set(names)) < len(names):
-                raise KafkaError(ErrorCode.INVALID_REQUEST, "a setting is named twice")
+                raise KafkaError(ErrorCode.INVALID_REQUEST, "the request contains the same setting twice")
             scope, znode = await scope_of(apis, asked.resource_type, asked.resource_name)
             await _write(apis, scope, znode, partial(change, asked.configs), write=not request.body.validate_only)
     pending.answer(request.api.response(responses=responses))

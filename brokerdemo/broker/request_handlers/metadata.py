@@ -175,7 +175,7 @@ def describe_cluster(apis: KafkaApis, request: Request, pending: PendingResponse
     if body.endpoint_type != BROKERS:
         error, message = ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, f"there is no endpoint type {body.endpoint_type}"
         if body.endpoint_type == CONTROLLERS:
-            error, message = ErrorCode.MISMATCHED_ENDPOINT_TYPE, "this is a broker: it has no endpoint of controllers"
+            error, message = ErrorCode.MISMATCHED_ENDPOINT_TYPE, "this is a broker endpoint, not a controller endpoint"
         pending.answer(DescribeClusterResponse(error_code=error, error_message=message, cluster_id="", brokers=[]))
         return
     metadata = apis.metadata

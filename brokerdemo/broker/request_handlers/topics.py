@@ -102,7 +102,8 @@ def check_topic(
     if assignment:
         if partitions != DEFAULT or replication_factor != DEFAULT:
             raise KafkaError(
-                ErrorCode.INVALID_REQUEST, "give replica assignments, or numbers of partitions and replicas, not both"
+                ErrorCode.INVALID_REQUEST,
+                "give either replica assignments or a partition count and replication factor, not both",
             )
         _check_size(apis, name, len(assignment), max(map(len, assignment.values())))
         _check_assignment(apis, assignment)
@@ -321,7 +322,7 @@ async def _delete(apis: KafkaApis, name: str, timeout_s: float, result: Deletabl
         with suppress(coordination.NodeExistsError, *OUTCOME_UNKNOWN):
             await zk.create(znodes.delete_topic_path(name), b"")
         if not await apis.metadata.until(lambda: name not in apis.metadata.topics, timeout_s):
-            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} is still there after {timeout_s:g} s")
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has not been deleted after {timeout_s:g} s")
 
 
 @handles(CREATE_PARTITIONS)
@@ -370,7 +371,7 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
         if len(placed) != added:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                f"{added} partitions are new, and replicas are given for {len(placed)}",
+                f"{added} partitions are being added, but {len(placed)} assignments were given",
             )
         _check_assignment(apis, placed, present)
         if len(placed[present]) != replication_factor:

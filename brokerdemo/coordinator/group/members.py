@@ -213,7 +213,7 @@ class ConsumerMember:
     def reconciled(
         self, target_epoch: int, target: Partitions, owners: Mapping[TopicPartition, str], reported: Partitions | None
     ) -> "ConsumerMember":
-        """Return the member one step closer to its target, or the same member if it has to wait or has arrived.
+        """Return the member one step closer to its target, or the same member if it must wait or has reached it.
 
         `reported` is what the member says that it owns, or None if it does not say. As in Kafka, a partition has to be
         revoked only if the member may own it. A client that never got the response that assigned a partition sees no
