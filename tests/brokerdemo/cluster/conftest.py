@@ -9,6 +9,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError
 
 HAS_PROC = Path("/proc/self/stat").exists()
+STAGES = ("detected", "controller", "reassigned", "serving")
 Identity = tuple[int, int | None]
 """pid and start time: one process for good."""
 
@@ -82,6 +84,31 @@ def wait_gone(identities: dict[str, Identity], within_s: float = 5) -> dict[str,
     return left
 
 
+def children_of(zygote: int) -> dict[int, str]:
+    """pid -> state (R, S, T ...) of the processes that the zygote has forked and that have not ended."""
+    found = {}
+    for directory in Path("/proc").glob("[0-9]*"):
+        try:
+            fields = (directory / "stat").read_text().rpartition(")")[2].split()
+        except OSError:
+            continue
+        if int(fields[1]) == zygote and fields[0] not in "ZX":
+            found[int(directory.name)] = fields[0]
+    return found
+
+
+def check_stages(fault: dict[str, Any], most_ms: float) -> None:
+    times = [fault["stages_ms"][stage] for stage in STAGES]
+    assert times == sorted(times)
+    assert times[0] > 0
+    assert times[-1] < most_ms
+    assert fault["recovered"] is True
+
+
+def states(cluster: Cluster) -> dict[int, str]:
+    return {b["id"]: b["state"] for b in cluster.call("status")["brokers"]}
+
+
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A state directory of its own."""
@@ -136,22 +163,18 @@ def up(home: Path) -> Iterator[Up]:
     launched.end()
 
 
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One cluster for the tests of a module: a start costs a second."""
+@contextmanager
+def cluster_in(home: Path, **options: Any) -> Iterator[Cluster]:
+    """Run a cluster with this home directory during a `with` block, for a module-scoped fixture."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
+        patch.setenv("BROKERDEMO_HOME", str(home))
         launched = Launched()
-        # A loaded test machine is slow; a session timeout this long cannot be mistaken for a certificate.
-        cluster = launched.up(brokers=5, session_timeout_ms=20_000, racks=("a", "b"), seed=7)
-        cluster.call("config_set", scope="cluster", settings={"leader.imbalance.check.interval.seconds": "0"})
-        yield cluster
+        yield launched.up(**options)
         launched.end()
 
 
-@pytest.fixture
-def cluster(shared: Cluster) -> Cluster:
-    """The shared cluster, whole: every broker lives, is in sync, and leads again what it is the first replica of."""
+def restored(shared: Cluster) -> Cluster:
+    """Undo the previous test's faults: restart dead brokers, and wait until the preferred replicas lead again."""
     found = shared.call("status")
     if dead := [b["id"] for b in found["brokers"] if b["state"] != "live"]:
         shared.call("restart", targets=dead)

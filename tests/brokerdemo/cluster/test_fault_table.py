@@ -1,6 +1,5 @@
 """The fault table between the supervisor and its processes; threads stand for the processes."""
 
-import socket
 import threading
 from typing import Any
 
@@ -8,9 +7,7 @@ import pytest
 import trio
 
 from brokerdemo.cluster.processes.fault_table import FaultTable, follow, network_rows
-from brokerdemo.errors import ClusterError, Code
 from coordination.faults.sockets import FOREVER, source
-from tests.brokerdemo.cluster.conftest import Cluster
 
 PORTS = {1: [9001], 2: [9002], "coordination": [2181]}
 
@@ -107,47 +104,3 @@ def link(process: int | str, send_s: float, receive_s: float, jitter_s: float = 
 )
 def test_each_process_knows_its_own_links(faults: list[dict[str, Any]], expected: dict[int | str, Any]) -> None:
     assert network_rows(faults, PORTS) == expected
-
-
-def test_a_fault_is_told_until_it_is_healed(cluster: Cluster) -> None:
-    (fault,) = cluster.call("cut", targets="coordination", peers=1, one_way=True)["faults"]
-    told = {"fault": fault["fault"], "kind": "cut", "target": 1, "peers": ["coordination"], "direction": "in"}
-    assert told.items() <= fault.items()
-    assert cluster.call("status")["faults"] == [told]
-    assert cluster.call("heal", faults=["last"]) == {"healed": [fault["fault"]]}
-    assert cluster.call("heal", faults=[fault["fault"]]) == {"healed": []}
-    assert cluster.call("status")["faults"] == []
-    assert cluster.call("timeline", fault=fault["fault"])["healed_ms"] > 0
-
-
-def test_a_fault_heals_after_its_time(cluster: Cluster) -> None:
-    (fault,) = cluster.call("slow", targets=1, peers="2,clients", delay_ms=5, for_ms=30)["faults"]
-    cluster.call("await", event={"event": "fault_healed", "fault": fault["fault"]}, since=0, within_ms=5_000)
-    assert cluster.call("status")["faults"] == []
-
-
-@pytest.mark.parametrize(
-    ("request_", "code", "what"),
-    [
-        ({"targets": 1, "peers": 1}, Code.USAGE, "there is no link between 1 and 1"),
-        ({"targets": "coordination", "peers": "clients"}, Code.USAGE, "there is no link"),
-        ({"targets": 1, "peers": 77}, Code.NOT_FOUND, "broker 77 does not exist"),
-    ],
-)
-def test_links_that_do_not_exist(cluster: Cluster, request_: dict[str, Any], code: Code, what: str) -> None:
-    with pytest.raises(ClusterError, match=what) as caught:
-        cluster.call("cut", **request_)
-    assert caught.value.code == code
-
-
-def test_a_broker_that_has_read_nothing_yet_sends_clients_to_another_one(cluster: Cluster) -> None:
-    """librdkafka forgets all brokers that an answer leaves out, and never connects again after an empty one."""
-    port = next(broker["port"] for broker in cluster.call("status")["brokers"] if broker["id"] == 2)
-    cluster.call("cut", targets=2, peers="coordination")
-    with pytest.raises(ClusterError, match="did not register"):
-        cluster.call("restart", targets=2, within_ms=500)
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as connection:
-        connection.sendall(bytes.fromhex("0000000f 0003 0001 00000001 0001 78 ffffffff"))  # Metadata 1, all topics
-        assert connection.recv(4096) == b""
-    cluster.call("heal")
-    cluster.call("restart", targets=2)

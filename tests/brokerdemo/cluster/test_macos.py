@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.errors import ClusterError
-from tests.brokerdemo.cluster.conftest import Cluster, Launched, Up, wait_gone
+from tests.brokerdemo.cluster.conftest import Cluster, Up, cluster_in, wait_gone
 
 SIMULATION = Path(__file__).parents[2] / "macos"
 RESET = struct.pack("ii", 1, 0)
@@ -26,11 +26,8 @@ def macos() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def mac(macos: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
-        launched = Launched()
-        yield launched.up(brokers=5, session_timeout_ms=1_000)
-        launched.end()
+    with cluster_in(tmp_path_factory.mktemp("home"), brokers=5, session_timeout_ms=1_000) as cluster:
+        yield cluster
 
 
 def test_a_killed_controller_is_replaced(mac: Cluster) -> None:
@@ -65,7 +62,7 @@ def test_topics_whose_names_differ_in_case_cannot_share_a_directory(mac: Cluster
 
 
 def test_no_process_outlives_the_zygote(up: Up) -> None:
-    cluster = up(brokers=2)
+    cluster = up(brokers=2, topics=())
     cluster.call("pause", targets=[1, "coordination"], wait=False)
     processes = cluster.processes()
     os.kill(processes["zygote"][0], signal.SIGKILL)

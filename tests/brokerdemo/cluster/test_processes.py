@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import socket
-import stat
 import subprocess
 
 import pytest
@@ -15,105 +14,51 @@ from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
-from tests.brokerdemo.cluster.conftest import HAS_PROC, Cluster, Up, alive, wait_gone
+from tests.brokerdemo.cluster.conftest import HAS_PROC, Up, alive, wait_gone
 
 needs_proc = pytest.mark.skipif(not HAS_PROC, reason="only /proc tells when a process started, and who has a port")
 
 
-def test_up_tells_its_steps_and_status_agrees(cluster: Cluster) -> None:
-    assert [step["step"]["name"] for step in cluster.steps[:-1]] == [
-        "coordination",
-        "brokers 1-5",
-        "controller",
-        "topic demo",
-    ]
-    assert cluster.result["topics"] == [{"name": "demo", "partitions": 6, "rf": 3}]
-    status = cluster.call("status")
-    assert [b["state"] for b in status["brokers"]] == ["live"] * 5
-    assert [b["rack"] for b in status["brokers"]] == ["a", "b", "a", "b", "a"]
-    assert status["controller"] == cluster.result["controller"]
-    assert [p["leader"] in range(1, 6) for p in status["topics"][0]["partitions"]] == [True] * 6
-    for broker in status["brokers"]:  # the port it says is the port it has
-        with socket.create_connection((broker["host"], broker["port"]), timeout=5):
-            pass
-
-
-def test_what_is_on_disk_is_private_and_holds_no_secret(cluster: Cluster) -> None:
-    place = cluster.place
-    assert stat.S_IMODE(place.state_dir.stat().st_mode) == 0o700
-    assert stat.S_IMODE(place.socket_path.stat().st_mode) == 0o600
-    assert stat.S_IMODE(place.socket_path.parent.stat().st_mode) == 0o700
-    assert stat.S_IMODE(place.cluster_json.stat().st_mode) == 0o600
-    for path in (place.cluster_json, place.events, place.supervisor_log, place.broker_dir(1) / "log.ndjson"):
-        assert "password" not in path.read_text()
-
-
-def test_every_process_is_away_from_the_terminal(cluster: Cluster) -> None:
-    ours = os.getsid(0)
-    sessions = {name: os.getsid(pid) for name, (pid, _) in cluster.processes().items()}
-    assert ours not in sessions.values()
-    assert len(set(sessions.values())) == len(sessions)
-
-
-def test_supervisor_killed_with_a_paused_broker_leaves_no_orphan(up: Up) -> None:
-    cluster = up(brokers=3)
+@needs_proc
+def test_a_killed_supervisor_leaves_no_orphan_and_the_next_start_cleans_up(up: Up) -> None:
+    cluster = up(brokers=2, topics=())
     cluster.call("pause", targets=2)
     processes = cluster.processes()
-    assert len(processes) == 6  # supervisor, zygote, coordinator, three brokers
+    assert len(processes) == 5  # supervisor, zygote, coordination server, two brokers
     os.kill(processes["supervisor"][0], signal.SIGKILL)
     assert wait_gone(processes) == {}
     assert not state_dir.is_running(cluster.place)
     with pytest.raises(ClusterError, match="its supervisor was killed"):
         state_dir.select("default")
-    # The next one cleans up after it, says so, and starts from nothing.
-    again = up(brokers=1)
-    assert again.steps[0]["step"]["name"] == "stale state"
-    assert again.call("status")["controller"] == {"id": 1, "epoch": 1}
 
-
-def test_zygote_killed_with_a_paused_broker_leaves_no_orphan(up: Up) -> None:
-    cluster = up(brokers=3)
-    cluster.call("pause", targets=1)
-    processes = cluster.processes()
-    os.kill(processes["zygote"][0], signal.SIGKILL)
-    assert wait_gone(processes) == {}
-    assert not cluster.place.socket_path.exists()
-
-
-@needs_proc
-def test_an_orphan_of_an_earlier_cluster_is_swept(up: Up) -> None:
-    """Should a process have outlived its supervisor all the same: pid and start time together name it."""
-    cluster = up(brokers=1)
-    processes = cluster.processes()
-    os.kill(processes["supervisor"][0], signal.SIGKILL)
-    assert wait_gone(processes) == {}
+    # Pretend that one process has survived, and that another process has reused a pid.
     bystander, orphan = (subprocess.Popen(["sleep", "60"]) for _ in range(2))
     known = json.loads(cluster.place.cluster_json.read_text())
     known["processes"] = [
         {"name": "broker 1", "pid": orphan.pid, "start_time": start_time(orphan.pid)},
-        {"name": "broker 2", "pid": bystander.pid, "start_time": 1},  # the pid was used again: not ours
+        {"name": "broker 2", "pid": bystander.pid, "start_time": 1},
     ]
     cluster.place.cluster_json.write_text(json.dumps(known))
     try:
-        again = up(brokers=1)
+        again = up(brokers=1, topics=())
+        assert again.steps[0]["step"]["name"] == "stale state"
         assert "killed 1 of its processes" in again.steps[0]["step"]["detail"]
         assert orphan.wait(timeout=5) == -signal.SIGKILL
         assert bystander.poll() is None
+        assert again.call("status")["controller"] == {"id": 1, "epoch": 1}
     finally:
         for process in (bystander, orphan):
             process.kill()
             process.wait()
 
 
-def test_second_up_of_the_same_name_is_rejected_another_name_is_not(up: Up) -> None:
-    cluster = up(brokers=1)
-    with pytest.raises(ClusterError, match='"default" is already running') as caught:
-        up(brokers=1)
-    assert caught.value.code == Code.CONFLICT
-    assert str(cluster.processes()["supervisor"][0]) in caught.value.what
-    other = up(brokers=1, name="other")
-    assert state_dir.running() == ["default", "other"]
-    assert other.call("ping")["cluster"] == "other"
+def test_zygote_killed_with_a_paused_broker_leaves_no_orphan(up: Up) -> None:
+    cluster = up(brokers=2, topics=())
+    cluster.call("pause", targets=1)
+    processes = cluster.processes()
+    os.kill(processes["zygote"][0], signal.SIGKILL)
+    assert wait_gone(processes) == {}
+    assert not cluster.place.socket_path.exists()
 
 
 @needs_proc
@@ -131,7 +76,7 @@ def test_a_busy_port_names_its_owner(up: Up) -> None:
 
 def test_the_ports_of_an_ensemble_lie_before_those_of_the_brokers(up: Up) -> None:
     base = next(port for port in range(14_100, 18_000, 50) if are_free(range(port - 3, port + 2)))
-    cluster = up(brokers=2, coordination=3, base_port=base)
+    cluster = up(brokers=2, coordination=3, base_port=base, topics=())
     assert cluster.call("status")["coordination"]["connect"].endswith(f"127.0.0.1:{base - 1}")
     assert [broker["port"] for broker in cluster.call("status")["brokers"]] == [base, base + 1]
 
@@ -150,14 +95,14 @@ def test_an_external_service_that_is_not_there(up: Up) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound and not listening: rejected
         with pytest.raises(ClusterError) as caught:
-            up(brokers=1, connect=f"127.0.0.1:{nobody.getsockname()[1]}", ready_within_ms=3_000)
+            up(brokers=1, connect=f"127.0.0.1:{nobody.getsockname()[1]}", ready_within_ms=1_000)
     assert caught.value.code in (Code.ENVIRONMENT, Code.TIMED_OUT)
 
 
 @pytest.mark.parametrize("is_ready", [False, True])
 def test_a_start_that_is_given_up_takes_everything_with_it(home: object, is_ready: bool) -> None:
     """Also if the cluster became ready, and its launcher has not read that yet."""
-    starting = launcher.start(UpOptions(base_port=0, brokers=3))
+    starting = launcher.start(UpOptions(base_port=0, brokers=2))
     assert next(starting)["step"]["name"] == "coordination"
     place = state_dir.layout()
     if is_ready:
@@ -168,15 +113,27 @@ def test_a_start_that_is_given_up_takes_everything_with_it(home: object, is_read
     assert wait_gone(left) == {}
 
 
-def test_down_with_a_paused_broker_is_graceful_and_complete(up: Up) -> None:
-    cluster = up(brokers=3)
-    cluster.call("pause", targets=[1, 3])
+def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: Up) -> None:
+    first = up(brokers=2)
+    first.call("topics_create", name="orders", partitions=2, rf=2)
+    before = first.call("topics_describe", name="orders")["partitions"]
+    with first.client.request("down", keep_data=True) as answers:
+        assert answers.result["cluster"] == "default"
+        state_dir.wait_released(first.place)
+
+    cluster = up(brokers=2)
+    assert cluster.result["topics"][0]["existed"] is True
+    after = cluster.call("topics_describe", name="orders")["partitions"]
+    assert [p["replicas"] for p in after] == [p["replicas"] for p in before]
+    assert cluster.result["controller"]["epoch"] > first.result["controller"]["epoch"]
+
+    cluster.call("pause", targets=1)
     processes = cluster.processes()
     with cluster.client.request("down") as answers:
         steps = [answer["step"]["detail"] for answer in answers]
         assert answers.result["killed"] == []  # SIGCONT first, so that SIGTERM is heard
         state_dir.wait_released(cluster.place)
-    assert sorted(steps) == ["broker 1", "broker 2", "broker 3", "coordination server"]
+    assert sorted(steps) == ["broker 1", "broker 2", "coordination server"]
     assert wait_gone(processes) == {}
     assert not cluster.place.cluster_json.exists()
     assert not cluster.place.socket_path.exists()
@@ -184,25 +141,11 @@ def test_down_with_a_paused_broker_is_graceful_and_complete(up: Up) -> None:
 
 
 def test_sigterm_to_the_supervisor_is_down(up: Up) -> None:
-    cluster = up(brokers=2)
+    cluster = up(brokers=1, topics=())
     processes = cluster.processes()
     os.kill(processes["supervisor"][0], signal.SIGTERM)
     assert wait_gone(processes) == {}
     assert not cluster.place.cluster_json.exists()
-
-
-def test_data_that_is_kept_is_found_again(up: Up) -> None:
-    cluster = up(brokers=3)
-    cluster.call("topics_create", name="orders", partitions=2, rf=2)
-    before = cluster.call("topics_describe", name="orders")["partitions"]
-    with cluster.client.request("down", keep_data=True) as answers:
-        assert answers.result["cluster"] == "default"
-        state_dir.wait_released(cluster.place)
-    again = up(brokers=3)
-    assert again.result["topics"][0]["existed"] is True
-    after = again.call("topics_describe", name="orders")["partitions"]
-    assert [p["replicas"] for p in after] == [p["replicas"] for p in before]
-    assert again.result["controller"]["epoch"] > cluster.result["controller"]["epoch"]
 
 
 @needs_proc

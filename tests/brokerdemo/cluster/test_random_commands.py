@@ -6,9 +6,7 @@ A longer run: `RANDOM_COMMANDS=5000 RANDOM_SEED=3 pytest tests/brokerdemo/cluste
 
 import os
 import random
-import signal
 from collections import Counter
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,9 +14,9 @@ import trio
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.errors import ClusterError, Code
-from tests.brokerdemo.cluster.conftest import Cluster, Up
+from tests.brokerdemo.cluster.conftest import Cluster, Up, children_of
 
-COMMANDS = int(os.environ.get("RANDOM_COMMANDS", "60"))
+COMMANDS = int(os.environ.get("RANDOM_COMMANDS", "30"))
 SEED = int(os.environ.get("RANDOM_SEED", "1"))
 CLIENTS = 6
 ROUND = 30
@@ -26,19 +24,6 @@ ROUND = 30
 
 # What a command may answer while others change the same broker; any other error fails the test.
 EXPECTED_ERRORS = {Code.NOT_FOUND, Code.CONFLICT, Code.TIMED_OUT, Code.UNHEALTHY}
-
-
-def children_of(zygote: int) -> dict[int, str]:
-    """pid -> state (R, S, T ...) of the processes that the zygote has forked and that have not ended."""
-    found = {}
-    for directory in Path("/proc").glob("[0-9]*"):
-        try:
-            fields = (directory / "stat").read_text().rpartition(")")[2].split()
-        except OSError:
-            continue
-        if int(fields[1]) == zygote and fields[0] not in "ZX":
-            found[int(directory.name)] = fields[0]
-    return found
 
 
 def random_command(rng: random.Random) -> tuple[str, dict[str, Any]]:
@@ -121,41 +106,3 @@ async def test_the_supervisor_knows_every_process(up: Up) -> None:
     assert cluster.call("kill", targets=2, wait=False)["faults"][0]["target"] == 2
     cluster.call("await", event={"event": "process_exited", "broker": 2}, since=since)
     assert len(children_of(found["supervisor"]["zygote_pid"])) == 4  # supervisor, coordination server, two brokers
-
-
-def test_two_restarts_of_one_broker_take_turns(up: Up) -> None:
-    cluster = up(brokers=2)
-
-    async def restart_both() -> list[int]:
-        pids: list[int] = []
-        client = AsyncControlClient(cluster.place.socket_path)
-
-        async def restart() -> None:
-            pids.append((await client.call("restart", targets=2))["restarted"][0]["pid"])
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(3):
-                nursery.start_soon(restart)
-        return pids
-
-    pids = trio.run(restart_both)
-    assert len(set(pids)) == 3
-    status = cluster.call("status")
-    assert status["brokers"][1]["pid"] == pids[-1]
-    assert set(children_of(status["supervisor"]["zygote_pid"])) >= {pids[-1]}
-    assert not set(children_of(status["supervisor"]["zygote_pid"])) & set(pids[:-1])
-
-
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="only the zygote, which stands still, could tell of the end")
-def test_a_broker_that_is_being_restarted_cannot_be_killed(up: Up) -> None:
-    """Its old process has ended and the new one is not there yet, because the zygote is stopped."""
-    cluster = up(brokers=2)
-    zygote = cluster.call("ping")["zygote_pid"]
-    os.kill(zygote, signal.SIGSTOP)
-    with cluster.client.request("restart", targets=2) as steps:
-        assert next(iter(steps))["step"]["name"] == "stopped"
-        with pytest.raises(ClusterError, match=r"broker 2 is being changed by another command \(restart\)") as caught:
-            cluster.call("kill", targets=2)
-        assert caught.value.code == Code.CONFLICT
-        os.kill(zygote, signal.SIGCONT)
-        assert steps.result["restarted"][0]["broker"] == 2

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.errors import ClusterError, Code
 from coordination.testing.server import Server, serve
@@ -30,6 +31,11 @@ def test_two_hosts_one_cluster(up: Up, service: str) -> None:
     here = up(name="here", connect=service, broker_ids=(1, 2), topics=topic, session_timeout_ms=LONG_TIMEOUT_MS)
     there = up(name="there", connect=service, broker_ids=(3, 4), topics=topic, session_timeout_ms=LONG_TIMEOUT_MS)
     assert there.result["topics"][0]["existed"] is True
+    assert state_dir.running() == ["here", "there"]
+    assert there.call("ping")["cluster"] == "there"
+    with pytest.raises(ClusterError, match="broker 1 ended while starting") as caught:
+        up(name="third", connect=service, broker_ids=(1,), topics=(), session_timeout_ms=500)  # the id is taken
+    assert caught.value.code == Code.CONFLICT
     status = there.call("status")
     assert [(b["id"], b["state"], b["local"]) for b in status["brokers"]] == [
         (1, "live", False),
@@ -70,14 +76,6 @@ def test_two_hosts_one_cluster(up: Up, service: str) -> None:
     }
 
 
-def test_a_broker_id_taken_by_another_host_is_a_conflict(up: Up, service: str) -> None:
-    up(name="here", connect=service, broker_ids=(1,), topics=())
-    with pytest.raises(ClusterError) as caught:
-        up(name="there", connect=service, broker_ids=(1,), topics=())
-    assert caught.value.code == Code.CONFLICT
-    assert "broker 1 ended while starting" in caught.value.what
-
-
 @pytest.fixture
 def durable(tmp_path: Path) -> Iterator[Server]:
     """One that can be killed and started again."""
@@ -86,25 +84,17 @@ def durable(tmp_path: Path) -> Iterator[Server]:
 
 
 def test_a_certificate_outlives_the_service_it_is_for(up: Up, durable: Server) -> None:
-    cluster = up(connect=durable.connect, session_timeout_ms=LONG_TIMEOUT_MS)
+    cluster = up(brokers=2, controller=1, connect=durable.connect, session_timeout_ms=LONG_TIMEOUT_MS)
     durable.kill()
     cluster.call("await", event={"event": "coordination_suspended"}, since=0, within_ms=10_000)
     before = cluster.call("events")["last_seq"]
-    cluster.call("kill", targets=3, wait=False)
-    cluster.call("await", event={"event": "process_exited", "broker": 3}, since=before, within_ms=10_000)
+    cluster.call("kill", targets=2, wait=False)
+    cluster.call("await", event={"event": "process_exited", "broker": 2}, since=before, within_ms=10_000)
     durable.serve()
-    lost = cluster.call("await", event={"event": "broker_lost", "broker": 3}, since=before, within_ms=15_000)
+    lost = cluster.call("await", event={"event": "broker_lost", "broker": 2}, since=before, within_ms=15_000)
     assert lost["event"]["by"] == "certificate"
-    closed = cluster.call("await", event={"event": "session_closed", "broker": 3}, since=before, within_ms=10_000)
+    closed = cluster.call("await", event={"event": "session_closed", "broker": 2}, since=before, within_ms=10_000)
     assert closed["event"]["outcome"] == "closed"
-
-
-def test_the_session_timeout_told_is_the_one_granted(up: Up) -> None:
-    with serve(options=["--min-session-timeout", "4s"]) as server:
-        cluster = up(brokers=1, connect=server.connect, session_timeout_ms=500)
-        assert cluster.result["session_timeout_ms"] == 4_000
-        assert cluster.call("status")["session_timeout_ms"] == 4_000
-        cluster.call("down")
 
 
 def sessions(port: int) -> int:
@@ -115,10 +105,11 @@ def sessions(port: int) -> int:
     return int(re.search(r"zk_global_sessions\s+(\d+)", answer)[1])  # type: ignore[index]
 
 
-def test_a_supervisor_survives_the_end_of_its_session(up: Up) -> None:
+def test_the_supervisor_reports_the_granted_timeout_and_survives_the_expiry_of_its_session(up: Up) -> None:
     """As after a cut network: the service has ended the session before the supervisor is heard again."""
     with serve(options=["--4lw", "mntr", "--min-session-timeout", "1s", "--max-session-timeout", "1s"]) as server:
-        cluster = up(brokers=1, connect=server.connect, topics=())
+        cluster = up(brokers=1, connect=server.connect, topics=(), session_timeout_ms=500)
+        assert cluster.result["session_timeout_ms"] == cluster.call("status")["session_timeout_ms"] == 1_000
         since = cluster.call("events")["last_seq"]
         supervisor, _ = cluster.processes()["supervisor"]
         os.kill(supervisor, signal.SIGSTOP)

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench import plot
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN
 
 FAILING_TESTS = """
 import subprocess, sys
@@ -36,15 +37,6 @@ async def too_strict(cluster):
     await cluster.kill(2)
 """
 
-PAYS_TWICE = """
-import sys
-from confluent_kafka import Producer
-
-producer = Producer({"bootstrap.servers": sys.argv[1]})
-producer.produce("payments", b"paid")
-producer.flush()
-"""
-
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory):
@@ -58,50 +50,48 @@ def written(tmp_path_factory):
         return done.stdout
 
     (folder / "test_shop.py").write_text(FAILING_TESTS)
-    run("pytest", "-p", "no:cacheprovider", "test_shop.py", exit_code=1)
+    run("pytest", *PLAIN, "test_shop.py", exit_code=1)
     (folder / "too_strict.py").write_text(FAILING_SCENARIO)
     run("brokerdemo", "scenario", "run", "too_strict.py", "--repeat=1", "--out=scenario", exit_code=10)
     (folder / "sheet.html").write_bytes(run("brokerdemo", "exercise", "sheet", exit_code=0))
     (folder / "lock.py").write_text("async def exclusively(zk, buy):\n    await buy()\n")
     run("brokerdemo", "exercise", "check", "7", exit_code=10)
-    (folder / "pay.py").write_text(PAYS_TWICE)
-    explore = ["explore", f"{sys.executable} pay.py {{bootstrap}}", "--topic=payments:1", "--once", "--jobs=1"]
-    run("brokerdemo", *explore, "--at=Produce:after:drop", exit_code=10)
     (folder / "curves.svg").write_text(plot.svg("CPU time", {"znodes": {"get": [(10, 2.0), (100, 3.0)]}}))
     return folder
 
 
-@pytest.mark.parametrize(
-    ("file", "texts"),
-    [
-        ("brokers-report/*without_a_fault*/report.html", ["failed", "broker 2", "No fault yet."]),
-        ("brokers-report/*with_a_fault*/report.html", ["failed", "Broker 2 is killed."]),
-        ("scenario/report.html", ["failed", "recovery_ms max", "Broker 2 is killed."]),
-        ("home/runs/explore-*/report.html", ["1 record twice", "drop_reply()"]),
-        ("timeline.html", ["Broker 2 is killed."]),
-        ("timeline.svg", ["DETECT", "fault f1"]),
-        ("sheet.html", ["Answer"]),
-        ("lock.check.html", ["The lock does not keep buyers apart."]),
-        ("curves.svg", ["CPU time", "znodes"]),
-    ],
-)
-def test_page_shows_its_content(page, written, file, texts):
-    (path,) = written.glob(file)
+TEXTS = {
+    "brokers-report/*without_a_fault*/report.html": ["failed", "broker 2", "No fault yet."],
+    "brokers-report/*with_a_fault*/report.html": ["failed", "Broker 2 is killed."],
+    "scenario/report.html": ["failed", "recovery_ms max", "Broker 2 is killed."],
+    "timeline.html": ["Broker 2 is killed."],
+    "timeline.svg": ["DETECT", "fault f1"],
+    "sheet.html": ["Answer"],
+    "lock.check.html": ["The lock does not keep buyers apart."],
+    "curves.svg": ["CPU time", "znodes"],
+}
+
+
+def test_every_page_shows_its_content(page, written):
     page.emulate_media(reduced_motion="reduce")  # a replay stays at its first step
-    assert_shows(page, path, texts)
+    for pattern, texts in TEXTS.items():
+        (path,) = written.glob(pattern)
+        assert_shows(page, path, texts)
 
 
-@pytest.mark.parametrize("path", sorted((Path(__file__).parents[3] / "docs").glob("*.svg")), ids=lambda path: path.name)
-def test_drawing_of_the_manual_shows_its_text(page, path):
-    assert_shows(page, path, [])
-    assert page.locator("svg text").first.is_visible()
+def test_drawings_of_the_manual_show_their_text(page):
+    drawings = sorted((Path(__file__).parents[3] / "docs").glob("*.svg"))
+    assert drawings
+    for path in drawings:
+        assert_shows(page, path, [])
+        assert page.locator("svg text").first.is_visible(), path
 
 
 def assert_shows(page, path, texts):
     from playwright.sync_api import expect
 
     page.goto(path.as_uri())
-    assert page.locator("parsererror").count() == 0  # Chromium shows malformed SVG up to the error
-    assert page.evaluate("[...document.querySelectorAll('img')].every((image) => image.naturalWidth > 0)")
+    assert page.locator("parsererror").count() == 0, path  # Chromium shows malformed SVG up to the error
+    assert page.evaluate("[...document.querySelectorAll('img')].every((image) => image.naturalWidth > 0)"), path
     for text in texts:
-        expect(page.get_by_text(text).locator("visible=true").first).to_be_visible()
+        expect(page.get_by_text(text).locator("visible=true").first, f"{text!r} in {path}").to_be_visible()

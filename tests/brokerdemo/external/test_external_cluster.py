@@ -2,6 +2,8 @@
 
 import json
 import os
+import random
+import socket
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,10 +14,12 @@ import trio
 
 from brokerdemo.__main__ import main
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import ClusterError
-from brokerdemo.external import commands
+from brokerdemo.external import commands, observer
 from brokerdemo.external.commands import ExternalOptions
+from brokerdemo.external.external_cluster import ExternalCluster
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.scenario.declare import load_file, why_impossible
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN
@@ -69,15 +73,37 @@ def test_scenarios(elsewhere: tuple[ControlClient, dict[str, str]], capsys: pyte
     assert left["internal_topics"] == [], "the prober's topic does not"
 
 
+NEEDS_NINE_BROKERS = """
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=9, away=8)
+async def large(cluster):
+    await cluster.kill("1-8")
+"""
+
+
+async def test_a_bootstrap_address_without_a_broker_is_reported(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(observer, "FIRST_ANSWER_WITHIN_S", 0.1)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # bound but not listening, so connections are refused
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        cluster = ExternalCluster(ExternalOptions(bootstrap=address), random.Random(0), EventLog(), nursery)
+        with pytest.raises(ClusterError, match=f"no broker answers at {address}"):
+            await cluster.arrive(brokers=1, away=1)
+
+
 def test_what_is_impossible_is_told_before_the_first_fault(
-    elsewhere: tuple[ControlClient, dict[str, str]], capsys: pytest.CaptureFixture[str]
+    elsewhere: tuple[ControlClient, dict[str, str]], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     client, options = elsewhere
+    (tmp_path / "large.py").write_text(NEEDS_NINE_BROKERS)
     before = client.call("status")["last_fault"]
     for name, given, why in (
         ("random_faults", options, "this needs faults of the network"),
         ("kill_master", {**options, "restart": ""}, "this needs a command to restart a broker"),
-        ("kill_master", {**options, "bootstrap": "127.0.0.1:1"}, "no broker answers at 127.0.0.1:1"),
+        (str(tmp_path / "large.py"), options, "this needs 9 brokers, and the cluster has 3"),
     ):
         code, found = run(capsys, given, name)
         assert code == 11
