@@ -1,6 +1,6 @@
-"""Real clusters for tests: started as `up` starts them, on ports the system chooses, and gone afterwards.
+"""Fixtures that start real clusters on free ports, and check afterwards that no process is left.
 
-Fixtures are plain functions: the cluster is other processes, and the control client blocks.
+The fixtures are synchronous, because the cluster runs in other processes and the control client blocks.
 """
 
 import os
@@ -25,11 +25,11 @@ from brokerdemo.errors import ClusterError
 HAS_PROC = Path("/proc/self/stat").exists()
 STAGES = ("detected", "controller", "reassigned", "serving")
 Identity = tuple[int, int | None]
-"""pid and start time: one process for good."""
+"""A pid and a start time, which together identify a process even if its pid is reused."""
 
 
 class Cluster:
-    """A running cluster, and who belongs to it."""
+    """A running cluster, with the output of its start and a control client."""
 
     def __init__(self, options: UpOptions, steps: list[dict[str, Any]], result: dict[str, Any]) -> None:
         self.options = options
@@ -40,13 +40,13 @@ class Cluster:
         self.call = self.client.call
 
     def processes(self) -> dict[str, Identity]:
-        """Every process of the cluster as cluster.json names them: name -> identity."""
+        """Return the identity of each process listed in cluster.json, by name."""
         listed = state_dir.read_cluster_json(self.place)["processes"]
         return {p["name"]: (p["pid"], start_time(p["pid"])) for p in listed}
 
 
 def alive(identity: Identity) -> bool:
-    """Whether that very process still exists (a zombie does not count: it has ended)."""
+    """Return True if exactly this process is still running. A zombie counts as exited."""
     pid, started = identity
     if start_time(pid) != started:
         return False
@@ -56,14 +56,14 @@ def alive(identity: Identity) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except (FileNotFoundError, ProcessLookupError):
-        return False  # it ended between the two looks
+        return False  # it exited between the two reads
 
 
 def wait_gone(identities: dict[str, Identity], within_s: float = 5) -> dict[str, Identity]:
-    """Wait until all of them have ended, told by their pidfds; those that have not in time."""
+    """Wait for these processes to exit, and return those that are still running after `within_s`."""
     deadline = time.monotonic() + within_s
     left = dict(identities)
-    if not hasattr(os, "pidfd_open"):  # macOS tells nobody but the parent
+    if not hasattr(os, "pidfd_open"):  # macOS has no pidfd, so poll
         while left and time.monotonic() < deadline:
             left = {name: identity for name, identity in left.items() if alive(identity)}
         return left
@@ -76,7 +76,7 @@ def wait_gone(identities: dict[str, Identity], within_s: float = 5) -> dict[str,
         try:
             poll = select.poll()
             poll.register(pidfd, select.POLLIN)
-            # Opened after the fact: only if it is still that process is there anything to wait for.
+            # The pid may have been reused before the pidfd was opened, so check the identity first.
             if not alive(identity) or poll.poll(max(0, (deadline - time.monotonic()) * 1000)):
                 del left[name]
         finally:
@@ -85,7 +85,7 @@ def wait_gone(identities: dict[str, Identity], within_s: float = 5) -> dict[str,
 
 
 def children_of(zygote: int) -> dict[int, str]:
-    """pid -> state (R, S, T ...) of the processes that the zygote has forked and that have not ended."""
+    """Return the state (R, S, T ...) of each live child of the zygote, by pid."""
     found = {}
     for directory in Path("/proc").glob("[0-9]*"):
         try:
@@ -111,7 +111,7 @@ def states(cluster: Cluster) -> dict[int, str]:
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A state directory of its own."""
+    """Point BROKERDEMO_HOME at a new temporary directory."""
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
     monkeypatch.delenv("BROKERDEMO_CLUSTER", raising=False)
     return tmp_path / "home"
@@ -121,13 +121,13 @@ Up = Callable[..., Cluster]
 
 
 class Launched:
-    """Clusters started for a test or a module, all gone afterwards."""
+    """Starts clusters for a test or a module, and stops them all in `end`."""
 
     def __init__(self) -> None:
         self._started: list[Cluster] = []
 
     def up(self, **options: Any) -> Cluster:
-        """Start one; ClusterError as `launcher.start` says."""
+        """Start a cluster, by default with three brokers. A failed start raises ClusterError."""
         wanted = UpOptions(**{"base_port": 0, "brokers": 3, **options})
         steps = list(launcher.start(wanted))
         cluster = Cluster(wanted, steps, steps[-1]["result"])
@@ -135,7 +135,7 @@ class Launched:
         return cluster
 
     def end(self) -> None:
-        """Stop what runs; whatever outlives that is killed, and fails the test."""
+        """Stop all clusters. Kill any process that survives, and fail the test if there was one."""
         left: dict[str, Identity] = {}
         for cluster in self._started:
             known = state_dir.read_cluster_json(cluster.place)
@@ -149,7 +149,7 @@ class Launched:
                 left |= wait_gone(identities)
             elif known:
                 left |= wait_gone(cluster.processes())
-            cluster.place.socket_path.unlink(missing_ok=True)  # a killed supervisor leaves it; its home is gone soon
+            cluster.place.socket_path.unlink(missing_ok=True)  # a killed supervisor leaves its socket behind
         for pid, _ in left.values():
             os.kill(pid, signal.SIGKILL)
         assert left == {}, "processes outlived their cluster"
@@ -157,7 +157,7 @@ class Launched:
 
 @pytest.fixture
 def up(home: Path) -> Iterator[Up]:
-    """Start clusters: `up(brokers=3)`."""
+    """Yield a function that starts a cluster, such as `up(brokers=3)`. The clusters are stopped after the test."""
     launched = Launched()
     yield launched.up
     launched.end()
@@ -178,13 +178,13 @@ def restored(shared: Cluster) -> Cluster:
     found = shared.call("status")
     if dead := [b["id"] for b in found["brokers"] if b["state"] != "live"]:
         shared.call("restart", targets=dead)
-    # A broker that was away for long gets its share of the replicas again, a second after its return.
+    # A broker that was down for long gets replicas again one second after its return.
     while True:
         since, found = shared.call("events")["last_seq"], shared.call("status")
         if not found["replica_moves_due"] and not any(p["adding"] for t in found["topics"] for p in t["partitions"]):
             break
         shared.call("await", event={"event": "replica_moves_finished"}, since=since)
-    # Leadership comes back a moment after the last follower is in sync: a test's "before" must not fall between.
+    # Leadership returns shortly after the last follower is in sync. Do not start a test in between.
     since = shared.call("events")["last_seq"]
     for topic in shared.call("status")["topics"]:
         for one in topic["partitions"]:

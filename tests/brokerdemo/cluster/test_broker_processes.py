@@ -1,4 +1,4 @@
-"""What the supervisor makes of the events that a broker sends; the test stands for the process."""
+"""Tests for how the supervisor handles a broker's events and exit. The test plays the broker's process."""
 
 import json
 import os
@@ -15,7 +15,7 @@ from brokerdemo.errors import Code
 
 
 class Forks:
-    """A fork server that forks nothing: the test has the process's end of the channel."""
+    """A fake fork server. It forks nothing, and gives the test the broker's end of the event channel."""
 
     async def fork_with_socket(
         self, kind: str, name: object, options: object, log: Path
@@ -38,7 +38,7 @@ async def test_a_broker_that_kept_its_session_is_registered_again(nursery: trio.
             assert broker.registered is registered, name
 
 
-async def test_a_broker_whose_disk_is_full_is_no_bug(tmp_path: Path) -> None:
+async def test_a_start_that_fails_on_a_full_disk_is_not_reported_as_a_bug(tmp_path: Path) -> None:
     forks: Any = Forks()
     broker = LocalBroker(1, {"port": 0}, tmp_path, tmp_path, LocalBrokers(EventLog(), forks, certificates=False))
     broker.stderr_log.parent.mkdir(exist_ok=True)

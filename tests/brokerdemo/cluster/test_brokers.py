@@ -1,4 +1,4 @@
-"""`add` and `remove`: brokers come and go while the cluster runs."""
+"""Tests for adding brokers to a running cluster and removing them."""
 
 import json
 

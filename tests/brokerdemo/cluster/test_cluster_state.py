@@ -1,4 +1,4 @@
-"""What the supervisor knows of the cluster: topics, brokers that have returned, and settings that are rejected."""
+"""Tests for the supervisor's view of the cluster: user topics, scheduled replica moves and rejected settings."""
 
 import time
 from typing import Any
@@ -16,7 +16,7 @@ def test_topics_of_users_may_begin_with_underscores() -> None:
 
 
 def test_replicas_of_a_broker_that_has_returned_do_not_move() -> None:
-    """A new controller may plan with an older view, and tell so behind the broker's registration."""
+    """A new controller may plan with a stale view, and report its schedule after the broker has registered."""
     seen = StateFromEvents()
     seen.listen({"event": "broker_registered", "t_ns": time.monotonic_ns(), "broker": 1})
     for broker, reason in ((1, "broker_lost"), (2, "broker_lost"), (3, "broker_joined")):
@@ -28,7 +28,7 @@ def test_replicas_of_a_broker_that_has_returned_do_not_move() -> None:
     assert [due["broker"] for due in seen.replica_moves_due(registered={1, 3})] == [2, 3]
 
 
-# --- what is rejected now, and what is not any more
+# --- rejected settings
 
 
 def rejected(broker: int, znode: str, key: str = "", **more: Any) -> dict[str, Any]:
@@ -40,7 +40,7 @@ def where(settings: RejectedSettings, unreadable: set[str] | None = None) -> lis
     return [(one["broker"], one["znode"], one["key"]) for one in settings.now(unreadable)]
 
 
-def test_every_key_of_the_latest_value_is_told() -> None:
+def test_every_rejected_key_of_the_latest_version_is_listed() -> None:
     settings = RejectedSettings()
     settings.listen(rejected(1, "/config/cluster", "old", mzxid=7))
     settings.listen(rejected(1, "/config/cluster", "a", mzxid=8))
@@ -52,7 +52,7 @@ def test_every_key_of_the_latest_value_is_told() -> None:
     assert where(settings) == []
 
 
-def test_a_broker_that_starts_anew_says_again_what_it_rejects() -> None:
+def test_a_restart_clears_the_rejections_of_that_broker() -> None:
     settings = RejectedSettings()
     for broker in (1, 2):
         settings.listen(rejected(broker, "/config/cluster", "a", mzxid=8))
@@ -61,16 +61,16 @@ def test_a_broker_that_starts_anew_says_again_what_it_rejects() -> None:
     assert where(settings) == [(2, "/config/cluster", "a")]
 
 
-def test_what_a_controller_could_not_read_is_told_while_it_cannot_be_read() -> None:
+def test_a_corrupt_znode_is_listed_while_it_is_corrupt() -> None:
     settings = RejectedSettings()
     settings.listen(rejected(1, "/topics/bad"))
     settings.listen(rejected(1, "/admin/reassign_partitions"))
     assert where(settings, {"/topics/bad"}) == [(1, "/topics/bad", "")]
-    assert where(settings, None) == [(1, "/topics/bad", "")]  # nobody could look: the last that was known
+    assert where(settings, None) == [(1, "/topics/bad", "")]  # the znodes cannot be read, so keep the last state
     assert where(settings, set()) == []
 
 
-def test_an_epoch_nobody_can_read_is_told_until_somebody_is_elected() -> None:
+def test_corrupt_master_epoch_is_listed_until_the_next_election() -> None:
     settings = RejectedSettings()
     settings.listen(rejected(2, "/master_epoch"))
     assert where(settings, set()) == [(2, "/master_epoch", "")]

@@ -1,4 +1,4 @@
-"""The control protocol: whatever is written on the socket, the supervisor answers and goes on."""
+"""Tests of the control socket's protocol: the supervisor replies to any input and keeps serving."""
 
 import json
 import os
@@ -40,7 +40,7 @@ async def serving(home: Path, stopped: object = None, **own: Any) -> AsyncIterat
 
 
 async def exchange(place: state_dir.StateDir, data: bytes) -> list[dict[str, Any]]:
-    """Write raw bytes, half-close nothing, read all answers to the end."""
+    """Send raw bytes without closing the socket, and return all replies."""
     async with await trio.open_unix_socket(os.fspath(place.socket_path)) as stream:
         await stream.send_all(data)
         got = b""
@@ -70,7 +70,7 @@ async def test_bad_requests_are_answered_with_usage_and_the_next_one_is_served(t
         try:
             (answer,) = await exchange(place, data)
         except trio.BrokenResourceError:
-            # The answer may be lost when more is on its way than is read; what counts is the next request.
+            # The reply may be lost if the server closes with input unread. What matters is the next request.
             assert len(data) > REQUEST_MAX_BYTES
         else:
             assert answer["ok"] is False
@@ -79,7 +79,7 @@ async def test_bad_requests_are_answered_with_usage_and_the_next_one_is_served(t
         assert await exchange(place, b'{"verb": "ping"}\n') == [{"ok": True, "result": {"verb": "ping"}}]
 
 
-async def test_the_client_that_says_nothing_harms_nobody(tmp_path: Path) -> None:
+async def test_a_silent_client_does_not_block_others(tmp_path: Path) -> None:
     async with serving(tmp_path) as place:
         silent = [await trio.open_unix_socket(os.fspath(place.socket_path)) for _ in range(50)]
         assert (await exchange(place, b'{"verb": "ping"}\n'))[0]["ok"] is True
@@ -87,7 +87,9 @@ async def test_the_client_that_says_nothing_harms_nobody(tmp_path: Path) -> None
             await stream.aclose()
 
 
-async def test_a_bug_in_one_verb_is_told_and_ends_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_a_bug_in_a_handler_is_reported_and_the_server_continues(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     async def broken(cluster: object, request: Request) -> Any:
         raise ZeroDivisionError("oops")
 
@@ -98,7 +100,7 @@ async def test_a_bug_in_one_verb_is_told_and_ends_nothing(tmp_path: Path, capsys
         assert (await exchange(place, b'{"verb": "ping"}\n'))[0]["ok"] is True
 
 
-async def test_errors_out_of_a_nursery_keep_their_meaning(tmp_path: Path) -> None:
+async def test_a_cluster_error_in_an_exception_group_keeps_its_code(tmp_path: Path) -> None:
     async def rejects(cluster: object, request: Request) -> Any:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.sleep_forever)
@@ -123,7 +125,7 @@ async def test_steps_come_before_the_result_and_none_is_lost(tmp_path: Path) -> 
     assert seen == [str(n) for n in range(500)]
 
 
-async def test_a_client_that_leaves_takes_its_wait_back_but_not_a_down(tmp_path: Path) -> None:
+async def test_a_disconnect_cancels_a_wait_but_not_a_down(tmp_path: Path) -> None:
     began, ended, finish, stopped = trio.Event(), trio.Event(), trio.Event(), trio.Event()
 
     async def waits(cluster: object, request: Request) -> Any:
@@ -170,7 +172,7 @@ async def test_a_slow_follower_blocks_nobody_and_is_dropped(tmp_path: Path) -> N
         slow = await trio.open_unix_socket(os.fspath(place.socket_path))
         await slow.send_all(b'{"verb": "events"}\n')
         for n in range(3_000):
-            log.emit({"event": "x", "n": n, "filler": "y" * 1_000})  # never waits, whoever reads
+            log.emit({"event": "x", "n": n, "filler": "y" * 1_000})  # never blocks, however slow the reader is
             if n % 100 == 0:
                 assert (await exchange(place, b'{"verb": "ping"}\n'))[0]["ok"] is True
         got = b""
@@ -190,7 +192,7 @@ async def test_the_socket_is_private(tmp_path: Path) -> None:
         assert stat.S_IMODE(place.socket_path.parent.stat().st_mode) == 0o700
 
 
-async def test_the_end_of_the_supervisor_is_an_error_of_its_own(tmp_path: Path) -> None:
+async def test_a_supervisor_that_exits_during_a_request_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "s"
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(os.fspath(path))
@@ -237,7 +239,7 @@ def test_arguments_of_the_wrong_kind_are_usage_errors(call: Callable[[Request], 
     assert caught.value.code == Code.USAGE
 
 
-def test_arguments_read() -> None:
+def test_valid_arguments_are_parsed() -> None:
     ask = Request("verb", {"a": True, "b": "t", "c": 3, "d": 1.5, "e": {"k": 1}, "targets": ["1", 2]}, None)
     found = (ask.flag("a"), ask.text("b"), ask.whole("c"), ask.ms("d"), ask.mapping("e"))
     assert found == (True, "t", 3, 1.5, {"k": 1})

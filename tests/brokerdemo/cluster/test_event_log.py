@@ -1,4 +1,4 @@
-"""The event log: order, followers of every speed, lines on disk."""
+"""Tests for the event log: the order of events, fast and slow followers, and the file on disk."""
 
 import json
 import os
@@ -53,7 +53,7 @@ async def test_a_slow_follower_is_dropped_and_nobody_waits_for_it() -> None:
     log.emit({"event": "first"})
     assert (await anext(follower)).event["seq"] == 1
     for _ in range(50):
-        log.emit({"event": "more"})  # never waits
+        log.emit({"event": "more"})  # never blocks
     with pytest.raises(FellBehindError, match="event 2 is no longer in memory, the oldest is 42"):
         await anext(follower)
 
@@ -83,7 +83,7 @@ async def test_lines_on_disk_are_the_events(tmp_path: Path) -> None:
     assert [json.loads(line)["n"] for line in lines] == list(range(11))
 
 
-async def test_a_full_disk_ends_the_file_and_not_the_log(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_a_full_disk_stops_the_file_but_not_the_log_in_memory(capsys: pytest.CaptureFixture[str]) -> None:
     fd = os.open("/dev/full", os.O_WRONLY)
     log = EventLog(fd)
     log.emit({"event": "x"})

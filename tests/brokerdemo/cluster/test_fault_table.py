@@ -1,4 +1,4 @@
-"""The fault table between the supervisor and its processes; threads stand for the processes."""
+"""Tests for distributing the fault table to processes, which are simulated by threads."""
 
 import threading
 from typing import Any
@@ -13,7 +13,7 @@ PORTS = {1: [9001], 2: [9002], "coordination": [2181]}
 
 
 class Process:
-    """What a process does with its row of the table."""
+    """A fake process that records the disk faults it receives from the fault table."""
 
     def __init__(self) -> None:
         self.applied: list[Any] = []
@@ -38,15 +38,15 @@ async def test_a_fault_is_in_force_when_announce_returns(nursery: Any) -> None:
     one, two = await Process.started(table, 1), await Process.started(table, "coordination")
     assert await table.announce("disk", {1: "full"}) == []
     assert (one.applied, two.applied) == (["full"], [])
-    assert await table.announce("network", {1: "cut"}) == []  # another part, which these processes do not have
+    assert await table.announce("network", {1: "cut"}) == []  # a part that these processes do not handle
     late = await Process.started(table, 3)
     assert await table.announce("disk", {3: "slow"}) == []
     assert (one.applied, two.applied, late.applied) == (["full", None], [], ["slow"])
-    again = await Process.started(table, 3)  # in place of the one before: it has the fault before it runs
+    again = await Process.started(table, 3)  # a restarted process gets the fault before it runs
     assert again.applied == ["slow"]
 
 
-async def test_a_paused_process_goes_on_with_the_newest_table(nursery: Any) -> None:
+async def test_a_paused_process_resumes_with_the_latest_table(nursery: Any) -> None:
     table = FaultTable(nursery)
     process = await Process.started(table, 1)
     process.goes_on.clear()
@@ -61,8 +61,8 @@ async def test_a_paused_process_goes_on_with_the_newest_table(nursery: Any) -> N
     assert len(process.applied) <= 3  # the tables in between were replaced before they were sent
 
 
-async def test_a_table_larger_than_the_buffer_arrives_whole(nursery: Any) -> None:
-    """The buffer has 8 KiB on macOS; no system has one for this table."""
+async def test_a_table_larger_than_the_socket_buffer_arrives_intact(nursery: Any) -> None:
+    """The socket buffer is only 8 KiB on macOS, and this table exceeds it on every system."""
     table = FaultTable(nursery)
     process = await Process.started(table, 1)
     links = "x" * 5_000_000
@@ -70,7 +70,7 @@ async def test_a_table_larger_than_the_buffer_arrives_whole(nursery: Any) -> Non
     assert process.applied == [links]
 
 
-# --- which links have a fault in which process; and the same on real processes, seen by a client
+# --- computing each process's link faults
 
 
 def fault(target: int | str, peers: list[int | str], direction: str = "both", **delay: int) -> dict[str, Any]:
@@ -91,10 +91,10 @@ def link(process: int | str, send_s: float, receive_s: float, jitter_s: float = 
             [fault(1, ["coordination"], "in", delay_ms=50, jitter_ms=10)],
             {1: [link("coordination", 0, 0.05)], "coordination": [link(1, 0.05, 0, 0.01)]},
         ),
-        # The broker delays its answers by both directions; the prober keeps from sending into a cut.
+        # The broker delays its responses by both directions; the prober stops sending on a cut link.
         ([fault(1, ["clients"], delay_ms=50)], {1: [link("clients", 0.1, 0.05)]}),
         ([fault(1, ["clients"], "in")], {1: [link("clients", 0, FOREVER)], "prober": [link(1, FOREVER, 0)]}),
-        # Two faults of one link: the worse one counts.
+        # Of two faults on one link, the worse one applies.
         (
             [fault(1, [2], delay_ms=50), fault(2, [1], "out")],
             {1: [link(2, 0.05, FOREVER)], 2: [link(1, FOREVER, 0.05)]},

@@ -1,4 +1,4 @@
-"""Faults that need a cluster with special options: detection by the session timeout, and an ensemble."""
+"""Tests for faults that need a cluster with special options: a short session timeout, or an ensemble."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -17,7 +17,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(shared: Cluster) -> Cluster:
-    """A cluster with a short session timeout and no death certificates, with all brokers running and in sync."""
+    """Return a healthy cluster with a short session timeout and no death certificates."""
     while True:
         status = shared.call("status")
         if dead := [broker["id"] for broker in status["brokers"] if broker["pid"] is None]:
@@ -31,7 +31,7 @@ def cluster(shared: Cluster) -> Cluster:
 def test_without_certificates_the_session_timeout_detects(cluster: Cluster) -> None:
     (fault,) = cluster.call("kill", targets="leader")["faults"]
     assert fault["detected_by"] == "session_timeout"
-    # Its last sign of life may be up to a third of the timeout old when it is killed.
+    # The last heartbeat may be up to a third of the timeout old when the broker is killed.
     assert fault["stages_ms"]["detected"] > 600 * 0.5
     check_stages(fault, 5_000)
 
@@ -54,8 +54,8 @@ def test_pause_is_detected_by_timeout_and_the_zombie_is_fenced(cluster: Cluster)
     assert states(cluster)[paused] == "live"
 
 
-def test_resume_of_a_paused_broker_that_was_told_to_stop(cluster: Cluster) -> None:
-    """SIGTERM reaches a stopped process only when it goes on: it ends and does not register again."""
+def test_resume_of_a_paused_broker_with_a_pending_sigterm(cluster: Cluster) -> None:
+    """A paused process handles SIGTERM only when it is resumed, so it exits instead of registering again."""
     cluster.call("pause", targets=2, wait=True)
     (term,) = cluster.call("kill", targets=2, signal="TERM", wait=False)["faults"]
     resumed = cluster.call("resume", targets=2, within_ms=20_000)
@@ -63,14 +63,14 @@ def test_resume_of_a_paused_broker_that_was_told_to_stop(cluster: Cluster) -> No
     assert states(cluster)[2] == "dead"
 
 
-def test_an_ensemble_goes_on_without_a_member(up: Up) -> None:
+def test_an_ensemble_survives_the_loss_of_a_member(up: Up) -> None:
     cluster = up(brokers=1, coordination=3, topics=(), session_timeout_ms=500)
-    # One with a full disk stays away until that is healed.
+    # A member with a full disk stays down until the fault is healed.
     since = cluster.call("events")["last_seq"]
     cluster.call("disk", targets="coordination:2", kind="full")
     with suppress(ClusterError):  # the supervisor may be connected to this server
         cluster.call("topics_create", name="t", partitions=1, rf=1)  # a write that its disk rejects
-    for _ in range(2):  # it ends again after a restart
+    for _ in range(2):  # it exits again after being restarted
         ended = cluster.call("await", event={"event": "process_exited", "process": "coordination:2"}, since=since)
         since = ended["event"]["seq"]
     assert cluster.call("status")["coordination"]["members"]["coordination:2"]["state"] == "dead"
@@ -80,17 +80,17 @@ def test_an_ensemble_goes_on_without_a_member(up: Up) -> None:
     (leader,) = (name for name, member in before.items() if member["role"] == "leader")
     (fault,) = cluster.call("kill", targets="coordination-leader")["faults"]
     assert fault["coordination_leader_before"] == {"process": leader, "epoch": before[leader]["epoch"]}
-    new = fault["new_coordination_leader"]  # the same one, if it was back before the others had chosen
+    new = fault["new_coordination_leader"]  # may be the old leader, if it restarted before the election ended
     assert new["epoch"] > before[leader]["epoch"]
     assert cluster.call("status")["coordination"]["members"][new["process"]]["role"] == "leader"
     if new["process"] != leader:
         cluster.call("await", event={"event": "coordination_following", "process": leader}, since=since)
-    # One that hangs may never return.
+    # A paused member may never return, so the others must take over its clients.
     (fault,) = cluster.call("pause", targets="coordination-follower", wait=True)["faults"]
     assert fault["notes"][0] == "the other coordination servers serve its clients"
 
 
-def test_waiting_ends_in_time_with_what_was_seen(up: Up) -> None:
+def test_a_timeout_returns_the_partial_report(up: Up) -> None:
     cluster = up(brokers=2, session_timeout_ms=5_000, certificates=False)
     with pytest.raises(ClusterError) as caught:
         cluster.call("kill", targets="leader", within_ms=200)
@@ -98,7 +98,7 @@ def test_waiting_ends_in_time_with_what_was_seen(up: Up) -> None:
     assert "DETECTED" in caught.value.why
     (fault,) = (caught.value.result or {})["faults"]
     assert fault["recovered"] is False
-    assert states(cluster)[fault["target"]] == "suspect"  # gone, and the service does not know yet
+    assert states(cluster)[fault["target"]] == "suspect"  # dead, but its session has not expired yet
     found = cluster.call("status")
     led = {broker["id"]: broker["leads"] for broker in found["brokers"]}
     without_leader = [p["partition"] for p in found["topics"][0]["partitions"] if p["leader"] < 0]

@@ -1,4 +1,4 @@
-"""A cluster whose processes see a macOS (tests/macos), with 256 open files and one loopback address."""
+"""Tests of a cluster in a simulated macOS (tests/macos), with 256 open files and one loopback address."""
 
 import os
 import signal
@@ -18,7 +18,7 @@ RESET = struct.pack("ii", 1, 0)
 
 @pytest.fixture(scope="module", autouse=True)
 def macos() -> Iterator[None]:
-    """Every process that is started from here on."""
+    """Make every process that this module starts run in the macOS simulation."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", str(SIMULATION))
         yield
@@ -36,7 +36,7 @@ def test_a_killed_controller_is_replaced(mac: Cluster) -> None:
     mac.call("restart", targets=fault["target"])
 
 
-def test_a_broker_is_cut_off_by_the_ports_that_it_dials_from(mac: Cluster) -> None:
+def test_a_network_cut_works_with_one_loopback_address(mac: Cluster) -> None:
     since = mac.call("events")["last_seq"]
     mac.call("cut", targets=1, peers="coordination")
     lost = mac.call("await", event={"event": "broker_lost"}, since=since, within_ms=30_000)
@@ -45,7 +45,7 @@ def test_a_broker_is_cut_off_by_the_ports_that_it_dials_from(mac: Cluster) -> No
     mac.call("await", event={"event": "broker_registered", "broker": 1}, since=since, within_ms=30_000)
 
 
-def test_clients_that_reset_their_connection_at_once_harm_nobody(mac: Cluster) -> None:
+def test_immediate_connection_resets_are_harmless(mac: Cluster) -> None:
     before = mac.processes()
     ports = [mac.call("status")["brokers"][0]["port"], int(mac.result["connect"].rpartition(":")[2])]
     for port in ports * 50:

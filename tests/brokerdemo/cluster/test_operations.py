@@ -1,4 +1,4 @@
-"""The supervisor's requests, on one cluster that all tests of this module share."""
+"""Tests of the supervisor's requests, on one real cluster that they all share."""
 
 import os
 import signal
@@ -54,7 +54,7 @@ def read_events(cluster: Cluster, since: int) -> list[dict[str, Any]]:
 # --- the started cluster
 
 
-def test_up_tells_its_steps_and_status_agrees(cluster: Cluster) -> None:
+def test_up_reports_its_steps_and_agrees_with_status(cluster: Cluster) -> None:
     assert [step["step"]["name"] for step in cluster.steps[:-1]] == [
         "coordination",
         "brokers 1-3",
@@ -67,7 +67,7 @@ def test_up_tells_its_steps_and_status_agrees(cluster: Cluster) -> None:
     assert [b["rack"] for b in status["brokers"]] == ["a", "b", "a"]
     assert status["controller"] == cluster.result["controller"]
     assert [p["leader"] in range(1, 4) for p in status["topics"][0]["partitions"]] == [True] * 6
-    for broker in status["brokers"]:  # the port it says is the port it has
+    for broker in status["brokers"]:  # each broker listens on the port that status reports
         with socket.create_connection((broker["host"], broker["port"]), timeout=5):
             pass
 
@@ -82,7 +82,7 @@ def test_what_is_on_disk_is_private_and_holds_no_secret(cluster: Cluster) -> Non
         assert "password" not in path.read_text()
 
 
-def test_every_process_is_away_from_the_terminal(cluster: Cluster) -> None:
+def test_every_process_has_its_own_session(cluster: Cluster) -> None:
     ours = os.getsid(0)
     sessions = {name: os.getsid(pid) for name, (pid, _) in cluster.processes().items()}
     assert ours not in sessions.values()
@@ -137,7 +137,7 @@ def test_kill_restart_and_kill_again(cluster: Cluster) -> None:
     assert cluster.call("timeline", fault="last")["stages_ms"] == fault["stages_ms"]
 
 
-def test_controller_and_worker_in_one_shot(cluster: Cluster) -> None:
+def test_kill_the_controller_and_another_broker_at_once(cluster: Cluster) -> None:
     steps: list[dict[str, Any]] = []
     faults = cluster.client.call("kill", steps.append, targets=["controller", "random"])["faults"]
     assert len(faults) == 2
@@ -149,7 +149,7 @@ def test_controller_and_worker_in_one_shot(cluster: Cluster) -> None:
     assert told == {(fault["fault"], stage) for fault in faults for stage in STAGES}
 
 
-def test_a_short_pause_is_noticed_by_nobody(cluster: Cluster) -> None:
+def test_a_short_pause_causes_no_failover(cluster: Cluster) -> None:
     (fault,) = cluster.call("pause", targets=2, for_ms=150, wait=True)["faults"]
     assert fault["recovered"] is True
     assert fault["detected_by"] is None
@@ -157,13 +157,13 @@ def test_a_short_pause_is_noticed_by_nobody(cluster: Cluster) -> None:
     assert states(cluster)[2] == "live"
 
 
-def test_goodbye(cluster: Cluster) -> None:
+def test_sigterm_is_detected_as_a_controlled_shutdown(cluster: Cluster) -> None:
     (fault,) = cluster.call("kill", targets="leader", signal="TERM")["faults"]
     assert fault["detected_by"] == "goodbye"
     check_stages(fault, 10_000)
 
 
-def test_coordinator_killed_sessions_survive(cluster: Cluster) -> None:
+def test_sessions_survive_a_kill_of_the_coordination_server(cluster: Cluster) -> None:
     before = cluster.call("status")
     (fault,) = cluster.call("kill", targets="coordination")["faults"]
     assert fault["recovered"] is True
@@ -229,7 +229,7 @@ def test_config_reaches_every_broker(cluster: Cluster) -> None:
     assert cluster.call("config_get", scope="cluster")["config"]["reassign.delay.ms"] == "2500"
 
 
-def test_a_bad_setting_written_by_another_client_stops_no_other(cluster: Cluster) -> None:
+def test_an_invalid_setting_from_another_client_does_not_block_valid_ones(cluster: Cluster) -> None:
     client = KazooClient(cluster.call("status")["coordination"]["connect"])
     client.start()
     try:
@@ -269,7 +269,7 @@ def test_topics(cluster: Cluster) -> None:
 # --- concurrent commands
 
 
-def test_two_restarts_of_one_broker_take_turns(cluster: Cluster) -> None:
+def test_concurrent_restarts_of_one_broker_are_serialised(cluster: Cluster) -> None:
 
     async def restart_both() -> list[int]:
         pids: list[int] = []
@@ -293,7 +293,7 @@ def test_two_restarts_of_one_broker_take_turns(cluster: Cluster) -> None:
 
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="only the zygote, which stands still, could tell of the end")
 def test_a_broker_that_is_being_restarted_cannot_be_killed(cluster: Cluster) -> None:
-    """Its old process has ended and the new one is not there yet, because the zygote is stopped."""
+    """The zygote is paused, so the broker's old process has exited and the new one cannot be forked yet."""
     zygote = cluster.call("ping")["zygote_pid"]
     os.kill(zygote, signal.SIGSTOP)
     with cluster.client.request("restart", targets=2) as steps:
@@ -312,7 +312,7 @@ def test_a_broker_that_is_being_restarted_cannot_be_killed(cluster: Cluster) -> 
 # --- network faults
 
 
-def test_a_fault_is_told_until_it_is_healed(cluster: Cluster) -> None:
+def test_a_network_fault_is_listed_until_it_is_healed(cluster: Cluster) -> None:
     (fault,) = cluster.call("cut", targets="coordination", peers=1, one_way=True)["faults"]
     told = {"fault": fault["fault"], "kind": "cut", "target": 1, "peers": ["coordination"], "direction": "in"}
     assert told.items() <= fault.items()
@@ -343,8 +343,8 @@ def test_links_that_do_not_exist(cluster: Cluster, request_: dict[str, Any], cod
     assert caught.value.code == code
 
 
-def test_a_broker_that_has_read_nothing_yet_sends_clients_to_another_one(cluster: Cluster) -> None:
-    """librdkafka forgets all brokers that an answer leaves out, and never connects again after an empty one."""
+def test_a_broker_without_metadata_closes_client_connections(cluster: Cluster) -> None:
+    """librdkafka forgets every broker that a Metadata response omits, and never reconnects after an empty one."""
     port = next(broker["port"] for broker in cluster.call("status")["brokers"] if broker["id"] == 2)
     cluster.call("cut", targets=2, peers="coordination")
     cluster.call("kill", targets=2, wait=False)  # a controlled shutdown would wait for the coordination service

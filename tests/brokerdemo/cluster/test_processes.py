@@ -1,4 +1,4 @@
-"""Real processes: starting, dying in every order, and leaving nothing behind."""
+"""Tests that a cluster leaves no process or file behind, however it is started, stopped or killed."""
 
 import json
 import os
@@ -91,17 +91,17 @@ def are_free(ports: range) -> bool:
     return True
 
 
-def test_an_external_service_that_is_not_there(up: Up) -> None:
+def test_an_unreachable_external_service_fails_the_start(up: Up) -> None:
     with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # bound and not listening: rejected
+        nobody.bind(("127.0.0.1", 0))  # bound but not listening, so connections are refused
         with pytest.raises(ClusterError) as caught:
             up(brokers=1, connect=f"127.0.0.1:{nobody.getsockname()[1]}", ready_within_ms=1_000)
     assert caught.value.code in (Code.ENVIRONMENT, Code.TIMED_OUT)
 
 
 @pytest.mark.parametrize("is_ready", [False, True])
-def test_a_start_that_is_given_up_takes_everything_with_it(home: object, is_ready: bool) -> None:
-    """Also if the cluster became ready, and its launcher has not read that yet."""
+def test_an_aborted_start_stops_all_processes(home: object, is_ready: bool) -> None:
+    """This also holds if the cluster is ready but the launcher has not read that yet."""
     starting = launcher.start(UpOptions(base_port=0, brokers=2))
     assert next(starting)["step"]["name"] == "coordination"
     place = state_dir.layout()
@@ -131,7 +131,7 @@ def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: 
     processes = cluster.processes()
     with cluster.client.request("down") as answers:
         steps = [answer["step"]["detail"] for answer in answers]
-        assert answers.result["killed"] == []  # SIGCONT first, so that SIGTERM is heard
+        assert answers.result["killed"] == []  # paused brokers get SIGCONT first, so they handle SIGTERM
         state_dir.wait_released(cluster.place)
     assert sorted(steps) == ["broker 1", "broker 2", "coordination server"]
     assert wait_gone(processes) == {}
@@ -140,7 +140,7 @@ def test_down_keeps_the_data_on_request_and_stops_paused_brokers_gracefully(up: 
     assert not cluster.place.coordination_dir.exists()
 
 
-def test_sigterm_to_the_supervisor_is_down(up: Up) -> None:
+def test_sigterm_to_the_supervisor_stops_the_cluster(up: Up) -> None:
     cluster = up(brokers=1, topics=())
     processes = cluster.processes()
     os.kill(processes["supervisor"][0], signal.SIGTERM)
@@ -149,7 +149,7 @@ def test_sigterm_to_the_supervisor_is_down(up: Up) -> None:
 
 
 @needs_proc
-def test_alive_is_about_the_process_and_not_its_pid() -> None:
+def test_alive_detects_a_reused_pid() -> None:
     started = start_time(os.getpid())
     assert started is not None
     assert alive((os.getpid(), started))

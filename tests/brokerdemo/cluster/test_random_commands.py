@@ -1,7 +1,8 @@
-"""Random commands from several clients at once: the supervisor's view must match the processes that exist.
+"""Sends random commands from concurrent clients, and checks that the supervisor knows exactly the running processes.
 
-A longer run: `RANDOM_COMMANDS=5000 RANDOM_SEED=3 pytest tests/brokerdemo/cluster/test_random_commands.py --timeout 0
--s`.
+For a longer run:
+
+    RANDOM_COMMANDS=5000 RANDOM_SEED=3 pytest tests/brokerdemo/cluster/test_random_commands.py --timeout 0 -s
 """
 
 import os
@@ -20,9 +21,9 @@ COMMANDS = int(os.environ.get("RANDOM_COMMANDS", "30"))
 SEED = int(os.environ.get("RANDOM_SEED", "1"))
 CLIENTS = 6
 ROUND = 30
-"""Commands between two checks."""
+"""The number of commands between two checks."""
 
-# What a command may answer while others change the same broker; any other error fails the test.
+# The errors that concurrent commands on one broker may cause. Any other error fails the test.
 EXPECTED_ERRORS = {Code.NOT_FOUND, Code.CONFLICT, Code.TIMED_OUT, Code.UNHEALTHY}
 
 
@@ -48,7 +49,7 @@ async def run_commands(client: AsyncControlClient, rng: random.Random, answers: 
         while left > 0:
             left -= 1
             command, arguments = random_command(rng)
-            # Some clients give up before the answer.
+            # Some clients disconnect before the reply.
             with trio.move_on_after(rng.choice([0.01, 0.2, 60, 60, 60])):
                 try:
                     await client.call(command, **arguments)
@@ -65,7 +66,7 @@ async def run_commands(client: AsyncControlClient, rng: random.Random, answers: 
 
 
 async def heal(client: AsyncControlClient) -> dict[str, Any]:
-    """Resume and restart what is down, until the status shows every broker live; that status."""
+    """Resume and restart processes until every broker is live, and return that status."""
     found: dict[str, Any] = {}
     with trio.move_on_after(60):
         while True:

@@ -1,4 +1,4 @@
-"""`--connect`: an external service, certificates on it, and two supervisors on one ensemble, as two hosts would be."""
+"""Tests for `up --connect`: an external coordination service, and two supervisors that share one like two hosts."""
 
 import os
 import re
@@ -21,7 +21,7 @@ LONG_TIMEOUT_MS = 20_000
 
 @pytest.fixture
 def service() -> Iterator[str]:
-    """The connect string of a coordination server that does not belong to the cluster."""
+    """Yield the connect string of a coordination server that belongs to no cluster."""
     with serve() as server:
         yield server.connect
 
@@ -54,11 +54,11 @@ def test_two_hosts_one_cluster(up: Up, service: str) -> None:
     wide = there.call("topics_create", name="wide", partitions=8, rf=2)
     assert {p["leader"] for p in wide["partitions"]} == {1, 2, 3, 4}
 
-    # A worker here dies, the controller there plans, a leader anywhere takes over.
+    # Kill a broker whose controller runs on the other host.
     (worker,) = there.call("kill", targets=3, within_ms=15_000)["faults"]
     assert worker["detected_by"] == "certificate"
     assert worker["recovered"] is True
-    # Both brokers of this host die, the controller among them: everything goes on elsewhere.
+    # Kill both brokers of the controller's host. The other host takes over.
     for fault in here.call("kill", targets="all", within_ms=15_000)["faults"]:
         assert fault["detected_by"] == "certificate"
         assert fault["new_controller"]["id"] == 4
@@ -71,19 +71,19 @@ def test_two_hosts_one_cluster(up: Up, service: str) -> None:
     assert {b["id"]: b["state"] for b in here.call("status")["brokers"]} == {
         1: "live",
         2: "live",
-        3: "dead",  # there, where nobody has restarted it
+        3: "dead",  # on the other host, where it was not restarted
         4: "live",
     }
 
 
 @pytest.fixture
 def durable(tmp_path: Path) -> Iterator[Server]:
-    """One that can be killed and started again."""
+    """Yield a coordination server with a data directory, so that it can be killed and restarted."""
     with serve(tmp_path / "service") as server:
         yield server
 
 
-def test_a_certificate_outlives_the_service_it_is_for(up: Up, durable: Server) -> None:
+def test_a_death_certificate_is_retried_after_an_outage_of_the_service(up: Up, durable: Server) -> None:
     cluster = up(brokers=2, controller=1, connect=durable.connect, session_timeout_ms=LONG_TIMEOUT_MS)
     durable.kill()
     cluster.call("await", event={"event": "coordination_suspended"}, since=0, within_ms=10_000)
@@ -98,7 +98,7 @@ def test_a_certificate_outlives_the_service_it_is_for(up: Up, durable: Server) -
 
 
 def sessions(port: int) -> int:
-    """The number of sessions that the server knows."""
+    """Return the number of sessions on the coordination server at this port."""
     with socket.create_connection(("127.0.0.1", port)) as connection:
         connection.sendall(b"mntr")
         answer = connection.makefile().read()
@@ -106,7 +106,7 @@ def sessions(port: int) -> int:
 
 
 def test_the_supervisor_reports_the_granted_timeout_and_survives_the_expiry_of_its_session(up: Up) -> None:
-    """As after a cut network: the service has ended the session before the supervisor is heard again."""
+    """The supervisor is paused until its session has expired, as would happen in a network partition."""
     with serve(options=["--4lw", "mntr", "--min-session-timeout", "1s", "--max-session-timeout", "1s"]) as server:
         cluster = up(brokers=1, connect=server.connect, topics=(), session_timeout_ms=500)
         assert cluster.result["session_timeout_ms"] == cluster.call("status")["session_timeout_ms"] == 1_000
@@ -115,7 +115,7 @@ def test_the_supervisor_reports_the_granted_timeout_and_survives_the_expiry_of_i
         os.kill(supervisor, signal.SIGSTOP)
         before = sessions(server.port)
         while sessions(server.port) == before:
-            time.sleep(0.05)  # the server has no event for the end of a session, only this count
+            time.sleep(0.05)  # poll, because the server reports no event when a session expires
         os.kill(supervisor, signal.SIGCONT)
         cluster.call("await", event={"event": "coordination_resumed"}, since=since)
         cluster.call("topics_create", name="after", partitions=1, rf=1)

@@ -1,4 +1,4 @@
-"""State directory, socket path, which cluster a command means; liveness is the lock."""
+"""Tests for a cluster's paths, for its lock, and for choosing the cluster that a command applies to."""
 
 import fcntl
 import os
@@ -23,7 +23,7 @@ def hold(place: state_dir.StateDir) -> int:
     return fd
 
 
-def test_where_things_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = state_dir.layout("blue")
     assert place.state_dir == tmp_path / "clusters" / "blue"
     assert place.socket_path.name.startswith("blue-")
@@ -46,7 +46,7 @@ def test_every_terminal_finds_the_same_cluster(tmp_path: Path, monkeypatch: pyte
         assert state_dir.layout("x").socket_path == plain
 
 
-def test_the_socket_of_an_earlier_version_is_where_its_supervisor_says() -> None:
+def test_the_socket_path_of_an_earlier_version_is_read_from_cluster_json() -> None:
     place = state_dir.layout("old")
     lock = hold(place)
     place.cluster_json.write_text('{"socket": "/run/user/1000/brokerdemo/old.sock"}')
@@ -56,7 +56,7 @@ def test_the_socket_of_an_earlier_version_is_where_its_supervisor_says() -> None
 
 
 @pytest.mark.parametrize("name", ["", "../x", "a/b", ".hidden", "a" * 42, "a b", "a\n"])
-def test_names_that_cannot_be(name: str) -> None:
+def test_invalid_names_are_rejected(name: str) -> None:
     with pytest.raises(ClusterError) as caught:
         state_dir.layout(name)
     assert caught.value.code == Code.USAGE
@@ -108,7 +108,7 @@ def test_selection(monkeypatch: pytest.MonkeyPatch) -> None:
     assert state_dir.running() == []
 
 
-def test_the_error_tells_a_killed_supervisor_from_an_orderly_end() -> None:
+def test_the_error_distinguishes_a_crash_from_a_clean_stop() -> None:
     place = state_dir.layout("gone")
     place.prepare()
     assert "was stopped" in state_dir.not_running(place).why
@@ -116,7 +116,7 @@ def test_the_error_tells_a_killed_supervisor_from_an_orderly_end() -> None:
     assert "was killed" in state_dir.not_running(place).why
 
 
-def test_cluster_json_that_is_no_json_is_nothing() -> None:
+def test_a_corrupt_cluster_json_is_ignored() -> None:
     place = state_dir.layout("bad")
     place.prepare()
     for text in ("", "{", "[1]", "\x00"):

@@ -1,4 +1,4 @@
-"""What `status` announces of the moves that the controller has scheduled."""
+"""Tests for which of the controller's scheduled replica moves `status` shows."""
 
 from types import SimpleNamespace
 

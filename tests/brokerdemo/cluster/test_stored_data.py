@@ -1,4 +1,4 @@
-"""`up` refuses to start records without the coordination data that describes them."""
+"""Tests that `up` refuses to start brokers whose records have lost the znodes that describe them."""
 
 from pathlib import Path
 

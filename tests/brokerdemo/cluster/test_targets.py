@@ -1,4 +1,4 @@
-"""The target grammar, as a table."""
+"""Tests for parsing and resolving target expressions."""
 
 import random
 from dataclasses import replace
@@ -55,7 +55,7 @@ UNREADABLE = "| x | 3-1 | 1,,2 | leader: | leader:demo | leader:demo/x | -1 | zk
 
 
 @pytest.mark.parametrize("text", UNREADABLE.split("|"))
-def test_no_target_in_any_cluster(text: str) -> None:
+def test_invalid_expressions(text: str) -> None:
     with pytest.raises(ClusterError) as caught:
         parse(text)
     assert caught.value.code == Code.NOT_FOUND
@@ -66,7 +66,7 @@ random,random,random,random"""
 
 
 @pytest.mark.parametrize("text", UNKNOWN.split())
-def test_unknown_here(text: str) -> None:
+def test_targets_that_do_not_exist_in_this_cluster(text: str) -> None:
     with pytest.raises(ClusterError) as caught:
         find(text, VIEW, random.Random(1))
     assert caught.value.code == Code.NOT_FOUND
@@ -80,7 +80,7 @@ def test_random_is_seeded_live_and_without_repeats() -> None:
     assert chosen == find("random,random,random", VIEW, random.Random(5))
 
 
-def test_roles_nobody_has() -> None:
+def test_vacant_roles() -> None:
     empty = Candidates(brokers=(1,), live=frozenset(), coordination=())
     for text in ("controller", "leader", "random", "coordination"):
         with pytest.raises(ClusterError) as caught:
@@ -89,13 +89,13 @@ def test_roles_nobody_has() -> None:
     assert empty.valid() == ["1", "all"]
 
 
-def test_a_controller_on_another_host_is_not_ours_to_kill() -> None:
+def test_a_controller_on_another_host_is_not_a_valid_target() -> None:
     view = Candidates(brokers=(1,), live=frozenset({1}), controller=9)
     with pytest.raises(ClusterError, match="another host"):
         find("controller", view, random.Random(1))
 
 
-def test_a_role_is_never_that_of_a_dead_broker() -> None:
+def test_a_role_never_selects_a_dead_broker() -> None:
     view = replace(VIEW, dead=frozenset({2, 4}))
     for text in ("controller", "leader:demo/1", "coordinator:shop"):
         with pytest.raises(VacantRoleError):

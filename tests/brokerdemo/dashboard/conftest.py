@@ -1,4 +1,4 @@
-"""Chromium for the tests of pages."""
+"""Fixtures that open pages in Chromium."""
 
 import os
 import shutil
@@ -24,8 +24,8 @@ def browser() -> Iterator[Any]:
 
 @pytest.fixture
 def page(browser: Any) -> Iterator[Any]:
-    """A page that fails its test for an error of a script, or a request that leaves this machine."""
-    context = browser.new_context(bypass_csp=True)  # for axe; the policy is tested by what the page asks for
+    """Yield a browser page. The test fails if a script raises an error or a request leaves this machine."""
+    context = browser.new_context(bypass_csp=True)  # axe needs this; the requests are checked below instead
     page = context.new_page()
     wrong: list[str] = []
     page.on("pageerror", lambda error: wrong.append(str(error)))

@@ -1,6 +1,7 @@
-"""Every kind of page and drawing that the project writes opens in Chromium without an error and shows its content.
+"""Tests that the HTML pages and SVG drawings that the project writes open in Chromium and show their content.
 
-Each file is written by the command that a user runs. The live dashboard and its Save link are in test_page.py.
+Each file is written by the command that a user would run. The pages of `explore` use the same template as those of
+`exercise check`. The live dashboard and its Save link are tested in test_page.py.
 """
 
 import os
@@ -40,7 +41,7 @@ async def too_strict(cluster):
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory):
-    """A folder with one file of each kind."""
+    """Return a directory with one generated file of each kind."""
     folder = tmp_path_factory.mktemp("pages")
 
     def run(*words, exit_code):

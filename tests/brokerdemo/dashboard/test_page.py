@@ -1,4 +1,4 @@
-"""The live page in a real browser: one cluster, one dashboard, one Chromium for all tests of this module."""
+"""Tests of the live dashboard in a real browser. They share one cluster, one dashboard and one Chromium."""
 
 import http.client
 import json
@@ -18,7 +18,7 @@ from brokerdemo.harness.fresh_cluster import fresh_cluster
 
 
 class Dashboard:
-    """The process of `brokerdemo dashboard`, and the cluster that it shows."""
+    """A running `brokerdemo dashboard` process, and a control client for its cluster."""
 
     def __init__(self) -> None:
         self.cluster = ControlClient.find(timeout_s=50)
@@ -56,7 +56,7 @@ COMMAND = json.dumps({"verb": "kill", "target": "1"})
 @pytest.mark.parametrize(
     ("method", "path", "headers", "status"),
     [
-        ("GET", "/", {"Host": "evil.example"}, 400),  # a name that another site has given to 127.0.0.1
+        ("GET", "/", {"Host": "evil.example"}, 400),  # DNS rebinding
         ("GET", "/events", {"Host": "evil.example"}, 400),
         ("GET", "/commands", {}, 404),
         ("GET", "/server.py", {}, 404),
@@ -82,7 +82,7 @@ def test_only_the_user_can_give_commands(
 
 
 @pytest.mark.parametrize("body", ["[]", '{"verb": ["kill"], "target": 1}', '{"verb": "kill", "target": {}}'])
-def test_what_is_no_command_is_rejected(body: str, dashboard: Dashboard) -> None:
+def test_a_malformed_command_is_rejected(body: str, dashboard: Dashboard) -> None:
     link = urlsplit(dashboard.url)
     connection = http.client.HTTPConnection(link.netloc, timeout=50)
     connection.request("POST", "/commands", body, {"X-Brokerdemo-Token": link.fragment.removeprefix("t=")})
@@ -94,7 +94,7 @@ def test_what_is_no_command_is_rejected(body: str, dashboard: Dashboard) -> None
 
 
 def serious(page: Any, theme: str) -> list[str]:
-    """What axe finds on the page as it is."""
+    """Return the serious and critical accessibility violations that axe finds in this colour scheme."""
     from axe_playwright_python.sync_playwright import Axe
 
     page.emulate_media(color_scheme=theme, reduced_motion="reduce")
@@ -115,7 +115,7 @@ def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard
     assert "#t=" not in page.url  # the token does not stay in the address bar
     assert serious(page, "light") == []
     page.get_by_role("button", name="More for broker 2").press("Enter")
-    expect(page.get_by_role("heading", name="Broker 2")).to_be_focused()  # a second press breaks nothing
+    expect(page.get_by_role("heading", name="Broker 2")).to_be_focused()  # a repeated key press is harmless
     page.keyboard.press("Escape")
     page.emulate_media(reduced_motion="no-preference")
     page.get_by_role("button", name="Kill broker 2").click()
@@ -148,7 +148,7 @@ PLACES = """() => ["#stage", "#brokers thead", "#brokers tbody tr:last-child", "
 
 
 def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: Any, tmp_path: Path) -> None:
-    """The class predicts first, and compares at the end."""
+    """Also covers the questions before the replay, and the comparison with the answers at its end."""
     from playwright.sync_api import expect
 
     log = Path(__file__).parents[1] / "observe" / "golden" / "kill_controller.ndjson"
@@ -183,7 +183,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     expect(page.locator("#predict .passed")).to_contain_text("the operating system")
 
 
-def test_the_page_goes_on_when_it_or_the_dashboard_is_loaded_again(page: Any, dashboard: Dashboard) -> None:
+def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashboard: Dashboard) -> None:
     from playwright.sync_api import expect
 
     dashboard.cluster.call("restart", targets="2")
@@ -204,7 +204,7 @@ def test_the_page_goes_on_when_it_or_the_dashboard_is_loaded_again(page: Any, da
     dashboard.start()
     expect(page.locator("#title")).to_have_text("Every partition is served.")
 
-    # What the page has computed from events is what the znodes say.
+    # The state that the page computed from events must match the znodes.
     shown = page.evaluate("present.values")
     found = dashboard.cluster.call("status")
     assert shown["controller"] == {"broker": found["controller"]["id"], "epoch": found["controller"]["epoch"]}

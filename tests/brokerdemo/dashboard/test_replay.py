@@ -1,4 +1,4 @@
-"""Replays and reports of recorded faults: real event logs of real processes, those of the timelines' tests."""
+"""Tests for the dashboard's state, replays and reports, mostly on the event logs recorded in `observe/golden/`."""
 
 import json
 import re
@@ -49,13 +49,13 @@ STORIES = {
 
 
 @pytest.mark.parametrize(("name", "fault"), STORIES)
-def test_a_replay_tells_the_story_of_its_fault(name: str, fault: str) -> None:
+def test_the_captions_of_a_replay(name: str, fault: str) -> None:
     replay = recording(name).replay(fault)
     assert sentences(replay) == [line.strip() for line in STORIES[name, fault].strip().splitlines()]
 
 
-def test_an_election_of_coordination_servers_is_told_vote_by_vote() -> None:
-    """Server 1 has the longest history. Server 2 would win among equals."""
+def test_each_vote_of_an_ensemble_election_has_a_caption() -> None:
+    """Server 1 has the longest history. Server 2 would win a tie."""
     ready = [{"event": "coordination_following", "process": f"coordination:{n}", "epoch": 1} for n in (1, 2)]
     lost = {"coordination_leader": {"process": "coordination:3", "epoch": 1}, "target": "coordination:3"}
     killed = {"event": "fault_injected", "fault": "f1", "kind": "kill", "signal": "KILL", **lost}
@@ -82,7 +82,7 @@ def test_an_election_of_coordination_servers_is_told_vote_by_vote() -> None:
     assert replay["steps"][-1]["changes"]["server coordination:1"]["role"] == "leader"
 
 
-def test_the_first_record_says_where_the_time_went() -> None:
+def test_the_caption_of_the_first_ack_splits_the_wait() -> None:
     injected, *events = [json.loads(line) for line in (GOLDEN / "pause_controller.ndjson").read_text().splitlines()]
     acked = {"event": "first_ack", "t_ns": injected["t_ns"] + 1_690_000_000, "topic": "demo", "partition": 3}
     before = [event for event in events if event["event"] != "fault_recovered"]  # it waits for the acknowledgement, too
@@ -101,7 +101,7 @@ def test_a_wait_without_a_failover_is_not_called_unnoticed() -> None:
 
 
 @pytest.mark.parametrize(("name", "fault"), STORIES)
-def test_a_replay_runs_forwards_and_never_for_long_without_news(name: str, fault: str) -> None:
+def test_replay_steps_are_ordered_and_long_waits_are_shortened(name: str, fault: str) -> None:
     replay = recording(name).replay(fault)
     steps = replay["steps"]
     assert [step["ms"] for step in steps] == sorted(step["ms"] for step in steps)
@@ -134,7 +134,7 @@ def test_a_question_about_a_wait_names_its_length() -> None:
     assert (lost["answers"][lost["truth"]], lost["was"]) == ("none", "0 of 5")
 
 
-def test_the_picture_changes_with_the_story() -> None:
+def test_replay_steps_update_the_state() -> None:
     replay = recording("kill_controller").replay("f1")
     view: dict[str, Any] = dict(replay["before"])
     seen = []
@@ -148,8 +148,8 @@ def test_the_picture_changes_with_the_story() -> None:
     ]
 
 
-def test_a_sleeper_wakes_up_and_is_rejected() -> None:
-    """The replay of a pause has a second act when the others have replaced the broker meanwhile."""
+def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
+    """The replay of a pause has a second act if the broker was replaced while it was paused."""
     events = [json.loads(line) for line in (GOLDEN / "pause_controller.ndjson").read_text().splitlines()]
     recorded = Recording(events)
     assert recorded.values["fault f5"]["acts"] == 1
@@ -183,7 +183,7 @@ def test_a_session_runs_down_while_its_broker_is_silent() -> None:
     assert lost["znode /workers/3"] is None
 
 
-def test_a_killed_broker_is_dead_before_anybody_knows() -> None:
+def test_a_killed_broker_is_shown_as_dead_before_it_is_detected() -> None:
     replay = recording("kill_controller").replay("f1")
     assert replay["steps"][0]["changes"]["broker 1"]["away"]
 
@@ -196,7 +196,7 @@ def test_a_killed_broker_is_dead_before_anybody_knows() -> None:
         ([1], "cut from 1", False, False),
     ],
 )
-def test_only_a_broker_that_nobody_hears_is_away(peers: list[Any], text: str, away: bool, is_silent: bool) -> None:
+def test_only_a_fully_isolated_broker_is_away(peers: list[Any], text: str, away: bool, is_silent: bool) -> None:
     view = PageState({})
     view.apply({"event": "broker_registered", "t_ns": 0, "broker": 3, "host": "h", "port": 1})
     cut = {"event": "fault_injected", "t_ns": 0, "fault": "f1", "target": 3, "kind": "cut", "direction": "both"}
@@ -214,8 +214,8 @@ def test_a_removed_broker_leaves_the_page() -> None:
     assert view.apply({"event": "process_exited", "t_ns": 0, "broker": 3, "process": "broker 3"}) == {}
 
 
-def test_a_broker_that_learns_late_of_a_move_is_no_replica() -> None:
-    """A broker that returns may still follow a partition whose last replica is being moved away from it."""
+def test_a_stale_follower_started_does_not_add_a_replica() -> None:
+    """A returning broker may still start to follow a partition whose replica was moved away from it."""
     view = PageState({})
     about = {"t_ns": 0, "topic": "demo", "partition": 0}
     written = {"event": "assignment_written", "t_ns": 0}
@@ -282,7 +282,7 @@ def test_headline(changes: dict[str, Any], title: str) -> None:
     assert headline({key: value for key, value in (values | changes).items() if value is not None})["title"] == title
 
 
-def test_a_report_is_one_file_that_asks_for_nothing() -> None:
+def test_a_report_is_self_contained() -> None:
     page = page_with("</script><b>", [recording("kill_controller"), recording("kill_worker")], status="failed")
     assert re.findall(r"(?:src|href)=\"(?!data:)", page) == []
     assert "connect-src" not in page
@@ -305,7 +305,7 @@ def test_the_page_of_one_fault_holds_no_other() -> None:
 
 
 def test_a_finished_replay_is_not_fed_the_events_of_later_faults(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a report would take time in proportion to the square of the number of faults."""
+    """Otherwise the time to build a report would be quadratic in the number of faults."""
     log = Path(__file__).parents[1] / "observe" / "golden" / "kill_controller.ndjson"
     one = [json.loads(line) for line in log.read_text().splitlines()]
     one = [event for event in one if event["event"] != "replica_moves_scheduled"]

@@ -1,4 +1,4 @@
-"""Scenarios and tests on a cluster that is known by its address and by commands only. Here it is one of our own."""
+"""Tests that run scenarios and user tests on an external cluster. A brokerdemo cluster stands in for it."""
 
 import json
 import os
@@ -30,7 +30,7 @@ SCENARIOS = Path(__file__).parents[3] / "scenarios"
 
 @pytest.fixture(scope="module")
 def elsewhere(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ControlClient, dict[str, str]]]:
-    """A cluster, and the options that name it without their prefix."""
+    """Yield a control client for a cluster, and the options (without dashes) that address it as an external one."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
         name = f"external-{os.getpid()}"
@@ -94,7 +94,7 @@ async def test_a_bootstrap_address_without_a_broker_is_reported(
             await cluster.arrive(brokers=1, away=1)
 
 
-def test_what_is_impossible_is_told_before_the_first_fault(
+def test_unmet_requirements_are_reported_before_the_first_fault(
     elsewhere: tuple[ControlClient, dict[str, str]], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     client, options = elsewhere
@@ -170,7 +170,7 @@ def test_the_tests_of_a_user(elsewhere: tuple[ControlClient, dict[str, str]], tm
     assert [broker["state"] for broker in left["brokers"]] == ["live"] * 3
 
 
-def test_a_command_that_hangs_or_fails_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_error_names_a_command_that_hangs_or_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commands, "COMMAND_WITHIN_S", 0.2)
     options = ExternalOptions(bootstrap="a:1", kill="sleep 100; echo {broker}", restart="echo no {broker} >&2; exit 3")
     with pytest.raises(ClusterError, match=r"'sleep 100; echo 2' has not ended after 0.2 s"):
@@ -179,7 +179,7 @@ def test_a_command_that_hangs_or_fails_is_named(monkeypatch: pytest.MonkeyPatch)
         trio.run(options.run, "restart", 2)
 
 
-def test_what_scenarios_need() -> None:
+def test_which_scenarios_can_run_on_an_external_cluster() -> None:
     both = ExternalOptions(bootstrap="a:1", kill="k {broker}", restart="r {broker}")
     possible = {path.stem for path in SCENARIOS.glob("*.py") if not why_impossible(load_file(path)[0].story, both)}
     assert {"kill_master", "kill_worker", "kill_leader_under_load", "rolling_restart"} <= possible

@@ -1,4 +1,4 @@
-"""What the answers of brokers say about a cluster, also when some of them are older than others."""
+"""Tests for deriving an external cluster's events from Metadata responses, including stale ones."""
 
 import re
 from typing import Any
@@ -59,6 +59,6 @@ def test_the_death_of_a_leader() -> None:
         ({"bootstrap": "h:1", "kill": "docker kill kafka"}, "has no {broker}"),
     ],
 )
-def test_options_that_cannot_work(options: dict[str, str], says: str) -> None:
+def test_invalid_options_are_rejected(options: dict[str, str], says: str) -> None:
     with pytest.raises(ClusterError, match=re.escape(says)):
         ExternalOptions(**options)

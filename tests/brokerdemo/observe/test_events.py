@@ -1,4 +1,4 @@
-"""Events and faults: each one can be told, and each kind of fault can be asked for and applied."""
+"""Tests for validating, matching and formatting events, and for the consistency of the catalogue of fault kinds."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def test_an_event_is_checked_against_the_catalogue() -> None:
     assert problems({**LOST, "by": "magic"}) != []
 
 
-def test_the_text_of_an_event_has_its_own_fields() -> None:
+def test_text_leaves_out_the_common_fields() -> None:
     assert text({"seq": 7, **LOST, "partitions": []}) == "broker=3 by=certificate partitions=-"
 
 
@@ -36,7 +36,7 @@ def test_matches() -> None:
     ("event", "says"),
     [
         ({"event": "assignment_planned", "moves": 2, "lower_bound": 2, "partitions": ["t/0"]}, "t/0: 2 replica moves"),
-        ({"event": "assignment_planned", "moves": 2}, "moves=2"),  # a field is missing: shown as it is, never lost
+        ({"event": "assignment_planned", "moves": 2}, "moves=2"),  # a malformed event is shown as its fields
         ({"event": "broker_lost", "broker": 3, "by": "certificate"}, "/workers/3 is gone (by certificate)"),
         ({"event": "of_tomorrow", "x": 1}, "x=1"),
         ({"event": "process_exited", "process": "coordination", "exit_code": 0}, "coordination: exit 0"),

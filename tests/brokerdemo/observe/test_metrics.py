@@ -1,4 +1,4 @@
-"""The metrics follow their definitions: a number where there is one, and a reason where there is none."""
+"""Tests that each metric follows its definition, and gives a reason instead of a number when it has no value."""
 
 from typing import Any
 
@@ -45,7 +45,7 @@ WRITTEN = at(20, "assignment_written", partitions=["t/0"]) | {"source": "broker 
 KILL = [lost(10), WRITTEN, led(30), acked(55)]
 NOBODY = "it was over before any broker was replaced"
 
-# The fault, what happened then, and some of its metrics.
+# Each case has a fault, the events after it, and some of the expected metrics.
 STORIES: list[tuple[str, dict[str, Any], list[dict[str, Any]], dict[str, Any]]] = [
     (
         "a death", KILLED, [*KILL, checked(70)],
@@ -106,7 +106,7 @@ def test_the_metrics_of_a_fault(fault: dict[str, Any], events: list[dict[str, An
 
 @given(st.permutations(range(6)), st.integers(0, 6))
 def test_no_order_of_events_makes_a_wait_shorter(order: list[int], seen: int) -> None:
-    """Whatever has arrived: either there is no number yet, or it is at least the time until the new leader."""
+    """For any subset and order of events, the wait is either unknown or at least the time until the new leader."""
     events = [*KILL, checked(70, waiting_ms=65.0), checked(80)]
     timeline = timeline_of(KILLED)
     for number in order[:seen]:
@@ -124,14 +124,15 @@ def test_losses_count_once_and_only_when_everything_was_read() -> None:
     of_one_fault = checked(1, lost=5)
     assert metrics.of_records([of_one_fault])["acked_lost"] == "there was no load"
     assert metrics.of_records([last(1, lost=2), of_one_fault, last(1, lost=5)])["acked_lost"] == 5
-    assert metrics.of_records([last(1, lost=5), last(2, lost=1)])["acked_lost"] == 6  # the load was changed
+    # changing the load restarted the prober
+    assert metrics.of_records([last(1, lost=5), last(2, lost=1)])["acked_lost"] == 6
     unread = metrics.of_records([last(1, lost=5), last(2, unreadable=88)])
     assert unread["acked_lost"] == "88 acknowledged records cannot be read"
     died = at(2, "process_exited", process="prober", expected=False)
     assert "is not known" in str(metrics.of_records([last(1), died])["acked_lost"])
 
 
-def test_only_another_leader_of_a_users_partition_is_a_move() -> None:
+def test_leader_moves_counts_only_new_leaders_of_user_partitions() -> None:
     before = {"t/0": (1, 0), "t/1": (3, 0), "__prober/0": (1, 0)}
     events = [led(1, 1), led(1, 2), led(1, 2), led(1, 3, partition=1), led(1, 1), led(1, 2) | {"topic": "__prober"}]
     assert metrics.of_cluster(events, before)["leader_moves"] == 2

@@ -1,4 +1,7 @@
-"""Stages of recorded faults: real event logs of real processes, cut at the fault, times moved to start at 1 s."""
+"""Tests for the stages of a recovery, mostly on event logs recorded from real clusters (in `golden/`).
+
+Each log begins at its fault, and its times are shifted to start at 1 s.
+"""
 
 import json
 import random
@@ -59,14 +62,14 @@ def test_a_stage_that_did_not_happen_has_no_value(name: str, fault: str, values:
 
 
 @pytest.mark.parametrize("name", sorted({row[0] for row in FAULTS}))
-def test_stages_never_go_back(name: str) -> None:
+def test_stages_are_in_chronological_order(name: str) -> None:
     for timeline in faults_in(load(name)).values():
         times = [t for t in timeline.stages_ns().values() if t is not None]
         assert times == sorted(times)
 
 
 def test_order_of_arrival_does_not_matter() -> None:
-    """Channels of different brokers are read in no particular order; `t_ns` decides."""
+    """The supervisor reads the brokers' channels in arbitrary order, so only `t_ns` may determine the stages."""
     events = load("kill_worker")
     expected = FAULTS[1][4]
     for seed in range(20):
@@ -77,11 +80,11 @@ def test_order_of_arrival_does_not_matter() -> None:
             timeline.feed(event)
         serving = timeline.report()["stages_ms"]
         assert timeline.recovered
-        # Once all is seen the fault is settled; what is fed later changes nothing, so only the last stage is exact.
+        # Events fed after the fault is settled are ignored, so only the last stage is exact.
         assert serving["serving"] == expected[3]
 
 
-def test_an_election_takes_time_when_no_certificate_begins_it() -> None:
+def test_controller_election_has_a_duration_without_a_certificate() -> None:
     injected, *events = load("pause_controller")
     elected = next(event for event in events if event["event"] == "controller_elected")
     elected["vacant_ms"] = 7.5
@@ -92,7 +95,7 @@ def test_an_election_takes_time_when_no_certificate_begins_it() -> None:
     assert (stages["detected"], stages["controller"]) == (1364.162, 1371.662)
 
 
-def test_a_pause_nobody_noticed() -> None:
+def test_a_pause_without_a_failover() -> None:
     report = faults_in(load("pause_unnoticed"))["f8"].report()
     assert report["recovered"] is True
     assert report["detected_by"] is None
@@ -105,14 +108,14 @@ def test_a_broker_that_hands_over_is_replaced_before_it_leaves() -> None:
     timeline = timeline_of(injected)
     for event in handed_over:
         timeline.feed(event)
-    assert not timeline.recovered  # it still runs
+    assert not timeline.recovered  # the broker is still running
     timeline.feed({**lost, "t_ns": injected["t_ns"] + 4_000_000_000})
     stages = timeline.report()["stages_ms"]
     assert (stages["detected"], stages["reassigned"], stages["serving"]) == (18.576, 18.576, 25.116)
 
 
 def stop_of_the_controller(**cause: Any) -> dict[str, Any]:
-    """Return the report of broker 1, which moves its partition at 5 ms and is succeeded as controller at 330 ms."""
+    """Return the report for a controller that hands over its partition at 5 ms and gets a successor at 330 ms."""
     fault = {"event": "fault_injected", "fault": "f1", "t_ns": 0, "target": 1, "broker": 1, "led": {"t/0": 0}}
     timeline = timeline_of({**fault, "roles": ["controller", "leader"], "controller": {"id": 1, "epoch": 1}, **cause})
     for ms, broker, event in [
@@ -145,7 +148,8 @@ def test_a_real_disk_failure_is_named() -> None:
 def test_a_paused_member_of_an_ensemble_is_waited_for_until_the_others_serve_its_clients() -> None:
     paused = {"event": "fault_injected", "fault": "f1", "kind": "pause", "signal": "STOP", "target": "coordination:2"}
     timeline = timeline_of({**paused, "t_ns": 0})
-    timeline.feed({"event": "coordination_resumed", "t_ns": 1})  # the supervisor, but perhaps not every broker
+    # the supervisor has reconnected, but perhaps not every broker
+    timeline.feed({"event": "coordination_resumed", "t_ns": 1})
     assert not timeline.settled
     timeline.feed({"event": "coordination_taken_over", "t_ns": 2, "process": "coordination:2", "fault": "f1"})
     assert timeline.settled
@@ -162,7 +166,7 @@ def test_the_death_of_a_broker_that_was_lost_before_has_no_recovery_to_wait_for(
     assert "lost it before" in timeline.report()["notes"][0]
 
 
-def test_what_the_killed_still_said_does_not_count() -> None:
+def test_events_from_a_killed_broker_are_ignored() -> None:
     events = load("kill_worker")
     posthumous = {
         "event": "leader_started",
@@ -180,7 +184,7 @@ def test_what_the_killed_still_said_does_not_count() -> None:
     assert timeline.report()["stages_ms"]["serving"] == FAULTS[1][4][3]
 
 
-def test_what_it_says_after_its_restart_counts() -> None:
+def test_events_from_a_restarted_broker_count() -> None:
     """A broker that is back before its session timed out may become the controller and the leader again."""
     events = load("kill_worker")
     t_ns = events[0]["t_ns"]
@@ -213,7 +217,7 @@ SECOND = 1_000_000_000
 
 
 def second_act(*later: dict[str, Any]) -> dict[str, Any]:
-    """The report of a recovered kill after these later events, given as seconds since the fault and fields."""
+    """Return the report of a recovered kill, after feeding it these later events."""
     events = load("kill_worker")
     t0_ns, seq = events[0]["t_ns"], events[-1]["seq"]
     due = {
@@ -231,7 +235,7 @@ def second_act(*later: dict[str, Any]) -> dict[str, Any]:
     return faults_in(events)["f9"].report()
 
 
-def test_the_second_act_is_the_move_of_the_replicas() -> None:
+def test_replica_moves_are_reported() -> None:
     planned = {
         "event": "assignment_planned", "controller_epoch": 1, "moves": 3, "lower_bound": 3, "partitions": ["demo/0"],
         "reason": "broker_lost", "brokers": [1], "moving": ["demo/0", "demo/1"], "at_s": 10.5,
@@ -249,7 +253,7 @@ def test_a_broker_that_returns_in_time_keeps_its_replicas() -> None:
     assert second_act(back)["replica_moves"]["returned_ms"] == 5_000
 
 
-def test_an_offline_partition_that_is_served_again_says_when_and_by_what() -> None:
+def test_a_note_says_when_an_offline_partition_was_served_again() -> None:
     events = load("kill_worker")
     timeline = timeline_of(events[0])
     served = [event for event in events[1:] if event["event"] == "leader_started" and event["topic"] == "demo"]
@@ -279,13 +283,13 @@ def test_a_broker_without_partitions() -> None:
 
 
 def probed(*, broker: int = 2, **fields: Any) -> dict[str, Any]:
-    """What the prober says of the partition that the killed broker led."""
+    """Return the fields of a prober event about the partition that the killed broker led."""
     event = {"t_ns": 0, "source": "prober", "topic": "__prober", "partition": 0, "broker": broker, "leader_epoch": 1}
     return event | fields
 
 
 def injected_with_prober() -> tuple[FaultTimeline, int]:
-    """A fault whose broker led one partition that the prober writes to; led again after 20 ms. And the fault's time."""
+    """Return the timeline and the start time of a fault whose one probed partition got a new leader after 20 ms."""
     events = load("kill_worker")
     t0_ns = events[0]["t_ns"]
     timeline = timeline_of({**events[0], "led": {"demo/0": 0}, "probed": {"__prober/0": 0}, "follows": []})
@@ -296,7 +300,7 @@ def injected_with_prober() -> tuple[FaultTimeline, int]:
     return timeline, t0_ns
 
 
-def test_a_client_ends_the_outage() -> None:
+def test_the_first_ack_ends_the_outage() -> None:
     timeline, t0_ns = injected_with_prober()
     assert not timeline.settled
     assert timeline.missing() == ["FIRST_ACK", "an acknowledged write to __prober/0"]
@@ -335,7 +339,7 @@ def test_recorded_events_are_in_the_catalogue() -> None:
             assert problems(json.loads(line)) == []
 
 
-def test_how_long_consumer_groups_stood_still() -> None:
+def test_stalls_of_consumer_groups_are_reported() -> None:
     shop = {"broker": 2, "group": "shop", "protocol": "classic"}
     report = second_act(
         {"at_s": 0.5, "event": "group_resumed", "members": 2, **shop},

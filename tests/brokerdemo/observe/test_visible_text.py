@@ -1,4 +1,4 @@
-"""Names and messages of others stay text in every output: in lines, tables, JSON, and XML."""
+"""Tests that control characters in untrusted text are escaped in every output: lines, tables, JSON and XML."""
 
 import json
 import subprocess
@@ -25,7 +25,7 @@ def test_control_characters_are_shown_as_in_json() -> None:
 
 
 @given(st.text(st.characters(exclude_categories=())))
-def test_json_means_the_same_afterwards(text: str) -> None:
+def test_escaping_preserves_the_value_of_json(text: str) -> None:
     line = visible_line(json.dumps({"name": text}, ensure_ascii=False))
     assert json.loads(line) == json.loads(json.dumps({"name": text}))
     line.encode()
@@ -37,16 +37,16 @@ def test_an_event_and_a_row_are_one_line_each() -> None:
     assert all(line.isprintable() for line in lines)
 
 
-def test_a_line_of_a_command_keeps_its_own_colours_only(capsys: pytest.CaptureFixture[str]) -> None:
+def test_output_keeps_only_its_own_colour_codes(capsys: pytest.CaptureFixture[str]) -> None:
     look = screen.Look(colour=True, unicode=True, width=80, quiet=False, interactive=False)
     screen.out(look.paint("dead", "bad") + " " + EVIL)
     assert capsys.readouterr().out == f"\x1b[1;31mdead\x1b[0m {visible_line(EVIL)}\n"
 
 
-def test_the_files_of_a_failed_scenario_are_whole() -> None:
+def test_the_files_of_a_failed_scenario_are_well_formed() -> None:
     @scenario(brokers=1)
     async def story(cluster: object) -> None:
-        """A story."""
+        """An example scenario."""
 
     result = report.Result(story, 42, 1, Path("results"), {"load_before": 0.0})
     run = report.Run(1, 42, trouble=report.Trouble("assertion", "story", f"{EVIL} is not in sync\nbroker 2"))

@@ -1,4 +1,4 @@
-"""The waterfall: bars to scale, nothing invented. Pure text, no cluster."""
+"""Tests for the waterfall chart of a fault: bars are drawn to scale, and missing data is never invented."""
 
 import json
 from typing import Any
@@ -23,7 +23,7 @@ KILL: dict[str, Any] = {
         (0, 50, "#####     "),
         (50, 100, "     #####"),
         (20, 30, "  #       "),
-        (99.9, 100, "         |"),  # too short for a cell: a tick, at its place
+        (99.9, 100, "         |"),  # shorter than a cell, so drawn as a tick
         (0, 0, "|         "),
         (52, 53, "     |    "),
         (100, 100, "         |"),
@@ -45,11 +45,11 @@ def test_lines_fit(width: int) -> None:
     assert max(len(line) for line in render(KILL, width=width)) <= width
 
 
-def test_partitions_are_in_the_order_people_count_in() -> None:
+def test_partitions_are_sorted_numerically() -> None:
     assert "leads demo/2, demo/10" in render(KILL)[0]
 
 
-def test_a_living_controller_had_no_election() -> None:
+def test_no_election_is_shown_if_the_controller_survived() -> None:
     fault = {
         **KILL,
         "roles": ["leader"],
@@ -61,7 +61,7 @@ def test_a_living_controller_had_no_election() -> None:
     assert "broker 1 stays, epoch 4" in row
 
 
-def test_the_session_timeout_is_named_beside_what_it_shaped() -> None:
+def test_the_session_timeout_is_shown_next_to_figures_that_depend_on_it() -> None:
     fault = {**KILL, "detected_by": "session_timeout", "stages_ms": {
         "detected": 1450.0, "controller": 1460.0, "reassigned": 1470.0, "serving": 1480.0}}  # fmt: skip
     text = "\n".join(render(fault))
@@ -69,7 +69,7 @@ def test_the_session_timeout_is_named_beside_what_it_shaped() -> None:
     assert "98% of this was waiting for the session to expire (session timeout 1500 ms" in text
 
 
-def test_what_was_not_seen_says_so() -> None:
+def test_unobserved_stages_are_marked() -> None:
     fault = {**KILL, "recovered": False, "stages_ms": {
         "detected": 10.0, "controller": None, "reassigned": None, "serving": None}}  # fmt: skip
     lines = render(fault)
@@ -87,7 +87,7 @@ def test_a_broker_that_led_nothing() -> None:
     assert any(line.split()[:2] == ["-", "serving"] and "it led no partition" in line for line in render(fault))
 
 
-def test_a_pause_nobody_noticed_is_one_line() -> None:
+def test_a_pause_without_a_failover_is_one_line() -> None:
     fault = {**KILL, "kind": "pause", "signal": "STOP", "detected_by": None, "notes": ["it went unnoticed"],
              "healed_ms": 300.0,
              "stages_ms": dict.fromkeys(("detected", "controller", "reassigned", "serving"))}  # fmt: skip
@@ -106,7 +106,7 @@ def test_a_cut_that_isolates_nobody_is_not_called_a_failed_recovery() -> None:
     assert any(line.startswith("not recovered yet") for line in render(noticed))
 
 
-def test_the_coordination_server_concerns_no_controller() -> None:
+def test_a_fault_of_the_coordination_server_has_no_controller_stage() -> None:
     fault = {**KILL, "target": "coordination", "roles": ["coordination"], "detected_by": "exit", "stages_ms": {
         "detected": 10.0, "controller": None, "reassigned": None, "serving": 60.0}}  # fmt: skip
     text = "\n".join(render(fault))
@@ -115,7 +115,7 @@ def test_the_coordination_server_concerns_no_controller() -> None:
     assert "its clients are served again" in "\n".join(render({**fault, "target": "coordination:3"}))
 
 
-def test_what_a_client_saw_ends_the_picture() -> None:
+def test_the_chart_ends_with_the_impact_on_clients() -> None:
     fault = {**KILL, "probed": ["__prober/1"], "stages_ms": {**KILL["stages_ms"], "first_ack": 55.0},
              "acked": 120, "acked_lost": 0, "duplicates": 0, "unavailable_ms": 57.2}  # fmt: skip
     lines = render(fault)
@@ -128,7 +128,7 @@ def test_what_a_client_saw_ends_the_picture() -> None:
     )
 
 
-def test_what_is_not_certain_yet_is_no_number() -> None:
+def test_uncertain_figures_are_not_shown_as_final() -> None:
     fault = {**KILL, "acked": 120, "acked_lost": None, "unreadable": 20, "duplicates": None, "unavailable_ms": None,
              "waiting_ms": 900.0}  # fmt: skip
     said = "\n".join(render(fault, width=200))
@@ -138,7 +138,7 @@ def test_what_is_not_certain_yet_is_no_number() -> None:
     assert "20 of 120 acknowledged records cannot be read before more replicas are in sync" in said
 
 
-def test_an_answer_of_another_version_still_draws() -> None:
+def test_a_report_of_another_version_is_drawn() -> None:
     assert render({"stages_ms": {}})
     assert draw({"stages_ms": {}}).startswith("<svg")
     assert draw(json.loads(json.dumps({**KILL, "target": "<script>"}))).count("<script>") == 0

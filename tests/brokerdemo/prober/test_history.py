@@ -1,4 +1,4 @@
-"""What reading a partition back says about the acknowledged writes: a table of logs."""
+"""Tests that reading a partition back detects lost, duplicated, reordered and changed records."""
 
 from collections.abc import Sequence
 
@@ -48,19 +48,20 @@ ANONYMOUS, MARKER = batch(2, -1, producer=-1), batch(2, -1)
             [FIRST, SECOND, THIRD],
             [FIRST],
             CheckResult(acked=4, unreadable=2),
-        ),  # not lost while nothing else stands there
+        ),  # unreadable, but not known to be lost
         ([FIRST, THIRD], [FIRST, batch(2, 0, 2)], CheckResult(acked=3, lost=1, duplicates=2)),
         ([FIRST, THIRD], [FIRST, batch(2, 1), THIRD], CheckResult(acked=3)),
         ([FIRST, SECOND, batch(3, 2)], [FIRST, SECOND, batch(3, 2)], CheckResult(acked=4, duplicates=1)),
         ([batch(0, 1), batch(1, 0)], [batch(0, 1), batch(1, 0)], CheckResult(acked=2, reordered=1)),
         ([batch(0, 1), batch(1, 0, 1, 6)], [batch(0, 1), batch(1, 0, 1, 6)], CheckResult(acked=2)),  # another producer
-        ([FIRST], [FIRST, ANONYMOUS, ANONYMOUS._replace(base_offset=3)], CheckResult(acked=2)),  # not one producer
+        ([FIRST], [FIRST, ANONYMOUS, ANONYMOUS._replace(base_offset=3)], CheckResult(acked=2)),  # no producer id
         (
             [FIRST],
             [FIRST, MARKER, MARKER._replace(base_offset=3)],
             CheckResult(acked=2),
-        ),  # the ends of two transactions
-        ([FIRST, SECOND, batch(0, 3)], [batch(0, 3)], CheckResult(acked=4, lost=3)),  # its broker came back empty
+        ),  # two transaction markers
+        # the broker restarted with an empty log
+        ([FIRST, SECOND, batch(0, 3)], [batch(0, 3)], CheckResult(acked=4, lost=3)),
     ],
 )
 def test_verdicts(acked: list[BatchHeader], log: list[BatchHeader], expected: CheckResult) -> None:
@@ -70,7 +71,7 @@ def test_verdicts(acked: list[BatchHeader], log: list[BatchHeader], expected: Ch
     assert found == expected
 
 
-def test_what_is_wrong_is_counted_once() -> None:
+def test_each_problem_is_counted_once() -> None:
     history, log = history_of([FIRST, SECOND, THIRD]), [FIRST, batch(2, 3), batch(3, 4)]
     assert read(history, log).lost == 2
     assert read(history, log) == CheckResult(acked=2)
@@ -84,7 +85,7 @@ def test_what_the_retention_deleted_is_not_lost() -> None:
     assert read(history, [SECOND, THIRD], start=2) == CheckResult(acked=2)
 
 
-def test_a_consumer_sees_one_record_at_an_offset() -> None:
+def test_a_record_that_was_replaced_after_being_read_is_detected() -> None:
     history = history_of([FIRST, THIRD])
     assert read(history, [FIRST, SECOND, THIRD]).changed == 0
     assert read(history, [FIRST, batch(2, 7), THIRD]).changed == 1
@@ -102,6 +103,6 @@ def test_records_that_are_acknowledged_during_a_pass_are_left_to_the_next_one() 
 
 
 def test_two_acknowledgements_at_one_offset_cannot_both_hold() -> None:
-    """A leader that was replaced has acknowledged a write that the new one does not have."""
+    """A deposed leader has acknowledged a write that the new leader does not have."""
     found = read(history_of([FIRST, SECOND, batch(2, 9)]), [FIRST, SECOND])
     assert (found.acked, found.lost) == (4, 1)

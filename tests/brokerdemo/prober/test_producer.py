@@ -1,4 +1,4 @@
-"""The producer against scripted brokers: what it sends, to whom, and what it reports. No clock, no sockets."""
+"""Tests of the prober's producer against scripted brokers, without a real clock or sockets."""
 
 from typing import Any
 
@@ -39,7 +39,7 @@ def answer(offset: int = -1, error: ErrorCode = ErrorCode.NONE, hint: Leader | N
 
 
 class Script:
-    """A producer that writes every 100 ms, and its clock."""
+    """A producer that writes every 100 ms, and the fake clock that drives it."""
 
     def __init__(self, partitions: int = 1) -> None:
         self.producer = ScheduledProducer(TOPIC, partitions, Schedule(10, 0), wall_clock_ns=0)
@@ -59,7 +59,7 @@ class Script:
         return action
 
     def sent_later(self) -> Send:
-        """The next attempt, however long the producer waits with it."""
+        """Advance the clock until the producer retries, and return that attempt."""
         while True:
             self.now_ns = self.producer.next_ns
             for action in self.take():
@@ -102,7 +102,7 @@ def test_a_lost_connection_leads_to_the_new_leader_with_the_same_batch() -> None
     cut = script.sent()
     script.answer(cut, None)
     assert script.take() == [AskMetadata()]
-    script.producer.metadata(leaders((1, 0)))  # this broker has not heard yet
+    script.producer.metadata(leaders((1, 0)))  # this broker's metadata is stale
     assert script.take() == []
     script.producer.metadata(leaders((-1, 0)))
     assert script.take() == []
@@ -114,14 +114,14 @@ def test_a_lost_connection_leads_to_the_new_leader_with_the_same_batch() -> None
     assert script.told() == [("first_ack", 1, 2.0), ("first_ack", 2, 42.0)]
 
 
-def test_a_hint_saves_the_metadata_request() -> None:
+def test_a_leader_hint_avoids_a_metadata_request() -> None:
     script = Script()
     script.producer.metadata(leaders((1, 0)))
     script.answer(script.sent(), answer(error=ErrorCode.NOT_LEADER_OR_FOLLOWER, hint=Leader(3, 1)))
     assert script.sent().leader == Leader(3, 1)
 
 
-def test_a_leader_that_hangs_is_left_when_another_one_is_known() -> None:
+def test_a_hung_leader_is_abandoned_once_a_new_one_is_known() -> None:
     script = Script()
     script.producer.metadata(leaders((1, 0)))
     hanging = script.sent()
@@ -135,7 +135,7 @@ def test_a_leader_that_hangs_is_left_when_another_one_is_known() -> None:
     actions = script.take()
     (again,) = (action for action in actions if isinstance(action, Send))
     script.answer(again, answer(offset=0))
-    # The old leader comes back. It answers what it was sent long ago, and that changes nothing.
+    # The old leader resumes and responds to the old request, which must change nothing.
     script.answer(hanging, answer(error=ErrorCode.NOT_LEADER_OR_FOLLOWER))
     assert script.told() == [("first_ack", 2, 62.0)]
     assert script.producer.histories[0].end_offset == 1
@@ -152,7 +152,7 @@ def test_rejected_writes_are_reported_once_and_tried_again() -> None:
     assert [event for event, _, _ in script.told()] == ["writes_refused", "first_ack"]
 
 
-def test_pauses_between_tries_grow_with_the_outage() -> None:
+def test_retry_backoff_grows_with_the_outage() -> None:
     script = Script()
     pauses_ms = []
     while script.now_ns < 20_000 * MS:
@@ -164,8 +164,8 @@ def test_pauses_between_tries_grow_with_the_outage() -> None:
     assert max(pauses_ms) == pauses_ms[-1] == 250
 
 
-def test_records_of_a_batch_that_no_leader_takes_go_on_waiting() -> None:
-    """After a loss of data, a leader knows nothing of the producer. A new sequence begins."""
+def test_records_of_a_permanently_failed_batch_are_queued_again() -> None:
+    """After a loss of data the leader does not know the producer, so a new sequence must begin."""
     script = Script()
     script.producer.metadata(leaders((1, 0)))
     script.answer(script.sent(), answer(error=ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER))
@@ -214,7 +214,7 @@ def test_a_topic_that_grows_is_written_to_everywhere() -> None:
     assert len(script.producer.histories) == 2
 
 
-def test_a_watched_fault_is_measured_often_at_any_load() -> None:
+def test_the_write_rate_rises_during_a_fault() -> None:
     script = Script()
     script.producer.metadata(leaders((1, 0)))
     script.answer(script.sent(), answer(offset=0))
@@ -230,10 +230,10 @@ def test_a_watched_fault_is_measured_often_at_any_load() -> None:
     assert script.producer.next_ns - script.now_ns > 50 * MS
 
 
-# --- the schedule goes on whatever the cluster answers
+# --- the schedule does not depend on responses
 
 
-def test_due_times_keep_their_distance_however_late_one_looks() -> None:
+def test_due_times_are_evenly_spaced_however_late_they_are_polled() -> None:
     schedule = Schedule(200, start_ns=7 * MS)
     assert schedule.due(6 * MS) == []
     assert schedule.due(7 * MS) == [7 * MS]
@@ -247,7 +247,7 @@ def test_a_rate_that_does_not_divide_a_second_does_not_drift() -> None:
     assert schedule.due(1_000_000_000) == [1_000_000_000]
 
 
-def test_a_rate_of_nothing_is_rejected() -> None:
+def test_a_rate_of_zero_is_rejected() -> None:
     with pytest.raises(ValueError, match="not above 0"):
         Schedule(0, start_ns=0)
 
@@ -257,7 +257,7 @@ TIMES = st.lists(st.tuples(st.integers(0, 50), st.integers(0, 50)), max_size=30)
 
 @given(TIMES, st.integers(0, 120))
 def test_the_longest_wait_since_any_moment(waits: list[tuple[int, int]], since_ns: int) -> None:
-    """Each write ends some time after the one before, and was due some time before that."""
+    """Each write is generated as the gap since the previous acknowledgement and the time for which it waited."""
     kept, all_of_them, now_ns = Waits(), [], 0
     for later_ns, waited_ns in waits:
         now_ns += later_ns
@@ -270,7 +270,7 @@ def test_the_longest_wait_since_any_moment(waits: list[tuple[int, int]], since_n
 def test_the_backlog_is_bounded_and_the_wait_is_still_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("brokerdemo.prober.producer.BACKLOG_MAX", 100)
     producer = ScheduledProducer(TOPIC, 2, Schedule(1000, 0), wall_clock_ns=0)
-    for now_ms in (70, 140, 3_600_000):  # the last step is that of a process that was suspended
+    for now_ms in (70, 140, 3_600_000):  # the last jump simulates a suspended process
         producer.take(now_ms * MS)
     assert producer.waiting == [50, 50]
     assert producer.skipped == 3_600_001 - 100
