@@ -299,7 +299,10 @@ def settings() -> Iterator[str]:
 
 
 def up_options() -> Iterator[str]:
-    rows = [(code(option.name), code(option.default) or "none", option.does) for option in OPTIONS.values()]
+    rows = [
+        (code(option.name), code(option.default) or "none", re.sub(r" ?\(default: [^)]*\)", "", option.does))
+        for option in OPTIONS.values()
+    ]
     yield table(("option", "default", "description"), rows)
 
 
