@@ -20,6 +20,7 @@ from brokerdemo.cli import COMMANDS as BROKERDEMO
 from brokerdemo.cli import app
 from brokerdemo.settings import startup as start_settings
 from coordination.tools.commands import COMMANDS as COORDINATION
+from tests.test_tidy import LAYERS
 
 ROOT = Path(__file__).parents[2]
 PAGES = {path.relative_to(ROOT).as_posix(): path.read_text() for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"))}
@@ -125,6 +126,13 @@ def test_every_command_is_listed() -> None:
     tables = [table_in("docs/commands.md", line) for line in page.splitlines() if line.startswith("| command |")]
     named = [[name for row in table for name in re.findall(r"`(\w+)`", row.split("|")[1])] for table in tables]
     assert [sorted(names) for names in named] == [sorted(BROKERDEMO), sorted(["serve", *COORDINATION])]
+
+
+def test_architecture_shows_the_enforced_import_layers() -> None:
+    block = PAGES["ARCHITECTURE.md"].partition("### Import layers")[2].split("```")[1].removeprefix("text")
+    shown = {package.split()[0]: package.split(maxsplit=1)[1] for package in block.strip().split("\n\n")}
+    bottom_up = {name: [line.strip() for line in reversed(text.splitlines())] for name, text in shown.items()}
+    assert bottom_up == LAYERS
 
 
 def table_in(page: str, header: str) -> list[str]:

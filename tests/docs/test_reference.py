@@ -7,6 +7,7 @@ import pytest
 from brokerdemo.cli.up import OPTIONS
 from brokerdemo.observe.events import CATALOGUE
 from docs.reference import DOCS, regenerate
+from docs.reference.sections import MISSING
 
 REFERENCE = (DOCS / "reference.md").read_text(encoding="utf-8")
 
@@ -26,6 +27,11 @@ def test_generated_parts_are_current() -> None:
 def test_a_stale_part_is_replaced_and_other_text_is_kept() -> None:
     page = regenerate("before\n<!-- generated: up_options -->\nstale\n<!-- end -->\nafter\n")
     assert re.fullmatch(r"before\n<!-- generated: up_options -->\n\n(\|.*\n)+\n<!-- end -->\nafter\n", page)
+
+
+def test_every_public_name_has_a_docstring() -> None:
+    entries = re.split(r"^#+ ", REFERENCE, flags=re.MULTILINE)
+    assert [entry.partition("\n")[0] for entry in entries if MISSING in entry] == []
 
 
 def test_every_event_is_listed() -> None:
