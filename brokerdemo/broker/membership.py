@@ -125,17 +125,17 @@ class Fence:
     """
 
     def __init__(
-        self, say: Callable[[str], None], *, is_off: bool = False, now_s: Callable[[], float] = time.monotonic
+        self, on_fenced: Callable[[str], None], *, is_off: bool = False, now_s: Callable[[], float] = time.monotonic
     ) -> None:
-        self._say = say
+        self._on_fenced = on_fenced
         self._is_off = is_off
         """If True, `check` never fences the broker. `up --unsafe no-fence` sets this to demonstrate the effect."""
         self.now_s = now_s
         self._zk: coordination.Client | None = None
-        self._looked_s = now_s()
+        self._checked_s = now_s()
         self.fenced = False
         self._lifted = trio.Event()
-        self._fell = trio.Event()
+        self._became_fenced = trio.Event()
 
     def attach(self, zk: "coordination.Client") -> None:
         """Start tracking the session of a new registration, and lift the fence."""
@@ -158,10 +158,10 @@ class Fence:
         if self.fenced or self._zk is None or self._is_off:
             return
         now_s, limit_s = self.now_s(), self.limit_s
-        stood_still_s, silent_s = now_s - self._looked_s, now_s - self._zk.last_heard()
+        paused_s, silent_s = now_s - self._checked_s, now_s - self._zk.last_heard()
         timeout_ms = self._zk.session_timeout_ms
-        if stood_still_s > limit_s:
-            self._fence(f"stood still for {stood_still_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
+        if paused_s > limit_s:
+            self._fence(f"stood still for {paused_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
         elif self._zk.state is coordination.ConnectionState.LOST:
             self._fence("the session expired")
         elif silent_s > limit_s:
@@ -176,18 +176,18 @@ class Fence:
     def _fence(self, reason: str) -> None:
         self.fenced = True
         self._lifted = trio.Event()
-        self._fell.set()
-        self._say(reason)
+        self._became_fenced.set()
+        self._on_fenced(reason)
 
     def lift(self) -> None:
-        self._looked_s = self.now_s()
+        self._checked_s = self.now_s()
         self.fenced = False
-        self._fell = trio.Event()
+        self._became_fenced = trio.Event()
         self._lifted.set()
 
     def tick(self) -> None:
         self.check()
-        self._looked_s = self.now_s()
+        self._checked_s = self.now_s()
 
     async def until_lifted(self) -> None:
         """Wait until the broker is not fenced."""
@@ -197,7 +197,7 @@ class Fence:
     async def until_fenced(self) -> None:
         """Wait until the broker is fenced."""
         while not self.fenced:
-            await self._fell.wait()
+            await self._became_fenced.wait()
 
 
 async def watch_clock(fence: Fence) -> None:
