@@ -157,8 +157,13 @@ def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: b
     elif all(_is_last_commit_before([*group.rebalances_ns, *group.leaves_ns], t_ns, group) for t_ns in times_ns):
         why = f"{commits} came as a consumer gave up its partitions in a rebalance"
         yield Advice("", f"{why}: when partitions are revoked, finish their pending records before committing")
-    elif early := next((one for one in comparison.at_risk if one.is_certain), None):
+    elif early := next((one for one in comparison.at_risk if one.is_certain and _is_acknowledged(one)), None):
         yield _early_commit(early, group)
+
+
+def _is_acknowledged(violation: Violation) -> bool:
+    """Return False for an output with `acks=0`, which a client reports as delivered before it reaches a broker."""
+    return bool(violation.output and violation.output.batch and violation.output.batch.acks)
 
 
 def _early_commit(violation: Violation, group: Group) -> Advice:
