@@ -67,5 +67,8 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
 def _given(expect: list[str] | None, id_field: str, group: str) -> dict[str, Any]:
     from brokerdemo.harness.watch import parse_expect
 
-    options = {"expect": dict(map(parse_expect, expect or ())), "id_field": id_field, "group": group}
+    pairs = set(map(parse_expect, expect or ()))
+    if len(dict(pairs)) < len(pairs):
+        raise opt.usage("a watch can match an output topic to only one input topic", "--expect invoices=orders")
+    options = {"expect": dict(sorted(pairs)), "id_field": id_field, "group": group}
     return {name: value for name, value in options.items() if value}

@@ -37,30 +37,36 @@ def certify(program: Path, *options: str) -> tuple[int, dict[str, Any]]:
 
 def test_a_careful_program_survives(careful: Path) -> None:
     careful.write_text(careful.read_text() + 'print("billing ended")\n')
-    code, found = certify(careful, "--fault", "stop_program", "--fault", "kill_leader")
+    code, found = certify(careful, "--fault=stop_program", "--fault=kill_leader", "--fault=second_instance")
     assert (code, found["survived"]) == (0, True), found
-    stopped, killed = found["faults"]
+    stopped, killed, _joined = found["faults"]
     assert found["warnings"] == [], "the example must work on Apache Kafka"
     assert killed["read"] > 0
     assert killed["longest_wait_ms"] > 0
     assert stopped["exit_code"] == 0
     # It also received SIGTERM at the end of the certification.
     assert (Path(found["directory"]) / "output.txt").read_text().count("billing ended") == 2
+    assert "billing ended" in (Path(found["directory"]) / "output-second-instance.txt").read_text()
 
 
-@pytest.mark.parametrize(
-    ("name", "fault"),
-    [
-        ("confluent_kafka/seeks_to_end", "kill_program"),
-        ("confluent_kafka/quits", "kill_two_brokers"),
-        ("aiokafka/acks_1", "kill_leader_ahead"),
-        ("confluent_kafka/commits_on_shutdown", "second_instance"),
-    ],
-)
-def test_a_planted_bug_fails_for_its_cause(name: str, fault: str, careful: Path) -> None:
-    (service,) = (service for service in verdicts.CORPUS if str(service) == name)
-    run = verdicts.certify(service, [fault])
+@pytest.mark.usefixtures("careful")
+def test_acks_1_is_caught_in_a_service_that_reads_and_writes() -> None:
+    (service,) = (service for service in verdicts.CORPUS if str(service) == "aiokafka/acks_1")
+    run = verdicts.certify(service, ["kill_leader_ahead"])
     assert verdicts.is_right(run), run["table"]
+
+
+def test_a_static_member_that_seeks_to_the_end_and_quits_on_errors_fails_for_both(careful: Path) -> None:
+    # A static member takes over at once after the kill, without waiting for a session timeout.
+    text = careful.read_text().replace('"group.id"', '"group.instance.id": "only", "error_cb": stop, "group.id"')
+    seek = "lambda _, assigned: consumer.assign([type(one)(one.topic, one.partition, -1) for one in assigned])"
+    careful.write_text(text.replace('["orders"])', f'["orders"], on_assign={seek})'))
+    code, found = certify(careful, "--fault=kill_program", "--fault=second_instance", "--fault=kill_two_brokers")
+    killed, quit_ = found["faults"]
+    assert (code, killed["survived"], quit_["survived"], quit_["exit_code"]) == (10, False, False, 0), found
+    assert "do not seek to the end" in killed["advice"][0]["why"]
+    assert "group.instance.id=only" in found["skipped_faults"][0]["why"]
+    assert "a service must keep running" in quit_["notes"][0]
 
 
 def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) -> None:

@@ -9,10 +9,10 @@ from brokerdemo.harness.feed import Feed
 from brokerdemo.harness.topic_reader import committed_offsets, committed_records
 
 
-@pytest.mark.brokers(n=3)
+@pytest.mark.brokers(n=1, topics={})
 async def test_a_feed_is_written_and_read_back(brokers, tmp_path):
     (tmp_path / "orders.txt").write_text('anna:{"id": {n}}\r\n\r\nk{n}:é', encoding="utf-16")
-    await brokers.aio.create_topic("orders", partitions=1)
+    await brokers.aio.create_topic("orders", partitions=1, rf=1)
     addresses = parse_bootstrap(brokers.aio.bootstrap)
     await Feed.read(tmp_path / "orders.txt", ":").write(addresses, "orders", records=3)
     assert [(record.key, record.value) for record in await committed_records(addresses, "orders")] == [
