@@ -59,6 +59,8 @@ class ControllerContext:
         self._reported: set[str] = set()
         self._states_requested = 0  # by the current call of `read_topics`
         self._topics: dict[str, TopicView] = {}
+        # For each topic that is being read, the states that the metadata watch has delivered meanwhile.
+        self._overtaking: dict[str, dict[int, tuple[PartitionState, int]]] = {}
         self.view = ControllerView(version, topics=self._topics)
         self.topic_mzxids: dict[str, int] = {}
         """The mzxid of each topic's znode when it was last read.
@@ -204,10 +206,12 @@ class ControllerContext:
                 for partition, item in zip(batch, items, strict=True):
                     add_state(partition, item)
 
+        overtaking = self._overtaking[name] = {}
         guess = set(self._known(name))
         await side_by_side([read_value, partial(read_states, sorted(guess))])
         if version < 0 or (topic is None and name not in self.view.deletions):
             self._topics.pop(name, None)
+            self._overtaking.pop(name, None)
             return
         topic = topic or Topic("")
         unread = [partition for partition in topic.partitions if partition not in guess]
@@ -226,6 +230,10 @@ class ControllerContext:
         self._topics[name] = TopicView(
             topic, version, partitions_node, partition_nodes, dict(sorted(states.items())), frozenset(unreadable)
         )
+        self._overtaking.pop(name, None)
+        for partition, (state, state_version) in overtaking.items():
+            if state.topic_id in ("", topic.topic_id):
+                self.state_read(name, partition, state, state_version)
 
     async def _read(self, path: str, decode: Callable[[bytes, str], T]) -> "tuple[T | None, coordination.Stat | None]":
         """Return a znode's decoded value and its stat, or (None, None) if it does not exist."""
@@ -264,6 +272,8 @@ class ControllerContext:
 
     def state_read(self, name: str, partition: int, state: PartitionState, version: int) -> bool:
         """Cache a partition state read by the broker's metadata watch. Return False if it is unknown or not newer."""
+        if name in self._overtaking:
+            self._overtaking[name][partition] = (state, version)
         topic = self._topics.get(name)
         if topic is None or partition not in topic.states:
             return False

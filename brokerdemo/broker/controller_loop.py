@@ -15,8 +15,8 @@ Kafka counterparts: KafkaController.elect, ControllerEventManager.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -107,7 +107,7 @@ class ControllerLoop:
         """Wait until this broker is elected. Return its controller epoch and the version of /master_epoch."""
         current = await self._epoch()
         first = True
-        async with self._zk.watch_exists(znodes.MASTER) as changes:
+        async with aclosing(self._master_changes()) as changes:
             async for stat in changes:
                 self._vacant_since_ns = time.monotonic_ns() if stat is None else None
                 should_try = True
@@ -141,6 +141,16 @@ class ControllerLoop:
                         current = await self._epoch()
                         stat = await self._zk.exists(znodes.MASTER)
         raise AssertionError("a watch ends only by an exception")
+
+    async def _master_changes(self) -> AsyncGenerator[coordination.Stat | None, None]:
+        """Yield the stat of /master, or None while it does not exist, now and after each change."""
+        while True:
+            async with self._zk.watch_exists(znodes.MASTER) as changes:
+                async for stat in changes:
+                    yield stat
+                    if stat is None:
+                        # This stream would stay silent if the winner came and went before its next read.
+                        break
 
     async def _try(self, current: _Epoch, stale: int | None) -> tuple[_Epoch | None, bool]:
         """Make one attempt to become the controller.

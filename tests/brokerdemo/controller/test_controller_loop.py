@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.controller_context import ControllerContext
 from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import Fence
@@ -20,7 +21,7 @@ from brokerdemo.settings.model import CLUSTER, Value
 from brokerdemo.znodes import Config, MasterEpoch, Topic, TopicRequest, Worker
 from tests.brokerdemo.histories import seeds
 
-from .simulated_zookeeper import SimulatedZooKeeper
+from .simulated_zookeeper import SimulatedClient, SimulatedZooKeeper
 
 DELAY_S = 10.0
 SLACK_S = 1.0
@@ -199,6 +200,55 @@ def test_the_controller_epoch_rises_even_if_its_znode_is_overwritten(values: lis
         assert epochs == sorted(set(epochs))
         assert epochs[-1] < 3 * len(epochs), "a repair is written once"
         assert cluster.controller in cluster.running
+
+    simulate(story)
+
+
+def test_a_candidate_runs_again_if_the_winner_dies_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
+    """/master is created and deleted between two reads of the loser's watch stream, which therefore yields nothing."""
+    multi, rival_session = SimulatedClient.multi, 999
+
+    async def story(cluster: Cluster) -> None:
+        async def lose_once(client: SimulatedClient, operations: Any) -> Any:
+            if operations[0].path != znodes.MASTER:
+                return await multi(client, operations)
+            monkeypatch.undo()
+            cluster.server.apply(rival_session, [coordination.Create(znodes.MASTER, ephemeral=True)])
+            try:
+                return await multi(client, operations)
+            finally:
+                cluster.server.close(rival_session)
+
+        survivor, *others = sorted(cluster.running.keys() - {cluster.controller})
+        for broker in others:
+            await cluster.kill(broker)
+        monkeypatch.setattr(SimulatedClient, "multi", lose_once)
+        await cluster.kill(cluster.controller)
+        await trio.sleep(SLACK_S)
+        assert cluster.controller == survivor
+
+    simulate(story)
+
+
+def test_a_slow_read_of_a_topic_does_not_replace_a_newer_state() -> None:
+    """No watch would deliver the newer ISR again, so a reassignment that waits for it would never finish."""
+
+    async def story(cluster: Cluster) -> None:
+        client, path = cluster.server.client(), znodes.state_path("t", 0)
+        context = ControllerContext(client, print, lambda _: range(6))  # type: ignore[arg-type]
+        get = client.get
+
+        async def get_and_change(read_path: str) -> Any:
+            item = await get(read_path)
+            if read_path == path:
+                cluster.server.put(path, item[0])
+                context.state_read("t", 0, znodes.PartitionState.decode(item[0]), item[1].version + 1)
+            return item
+
+        client.get = get_and_change  # type: ignore[method-assign, assignment]
+        for _ in ("not cached yet", "cached"):
+            await context.read_topics(["t"])
+            assert context.view.topics["t"].states[0][1] == cluster.server.nodes[path][1].version
 
     simulate(story)
 
