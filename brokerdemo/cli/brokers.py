@@ -73,7 +73,7 @@ def _wait_for_shares(brokers: set[int], status: dict[str, Any]) -> None:
     if not (empty := _due_for_a_share(status) & brokers):
         return
     for broker in sorted(empty):
-        screen.say(f"broker {broker} holds no replicas any more, and gets a new share")
+        screen.say(f"broker {broker} no longer holds any replicas; waiting for new ones")
     with suppress(ClusterError):  # on timeout, the copying continues in the background
         while empty & (_due_for_a_share(status) | _receiving(status)):
             within_ms = max(0.0, deadline - time.monotonic()) * 1000

@@ -71,7 +71,7 @@ def get(
     for line in table_of(settings, screen.look().width):
         screen.out(line)
     if unknown := sorted(found["config"].keys() - {one["name"] for one in settings}):
-        screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which no broker knows")
+        screen.warn(f"{found['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
 
 

@@ -77,7 +77,7 @@ def consume(
     kafka_client.check_topic(topic)
     number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count", 0, opt.INT64_MAX)
     if group and partition:
-        raise opt.usage("--group and --partition exclude each other", opt.command("consume", topic, "-g", group))
+        raise opt.usage("--group and --partition cannot be used together", opt.command("consume", topic, "-g", group))
     run = _Run(topic, kcat_json if as_json else parse_format(form), most, group)
     start = begin_at("--from", begin)
     chosen = None if number is None else [number]
@@ -103,7 +103,7 @@ def begin_at(option: str, text: str) -> Begin:
     try:
         return Begin(Place.TIMESTAMP, int(datetime.fromisoformat(text).timestamp() * 1000))
     except ValueError:
-        what = f"{option} {text!r}: there are beginning, end, an offset, -N, a time like 2026-01-31T12:00, or 10m"
+        what = f"{option} {text!r}: expected beginning, end, an offset, -N, a time like 2026-01-31T12:00, or 10m"
         raise opt.usage(what, opt.corrected(option, text, "10m")) from None
 
 
@@ -199,7 +199,7 @@ def parse_format(text: str) -> Format:
         if field is not None:
             if field not in _FIELDS:
                 raise opt.usage(
-                    f"--format: there is no %{field}", "brokerdemo consume demo -f '%t/%p %o %T %k %s %h\\n'"
+                    f"--format: unknown token %{field}", "brokerdemo consume demo -f '%t/%p %o %T %k %s %h\\n'"
                 )
             parts.append(_FIELDS[field])
         elif hexadecimal is not None:

@@ -60,8 +60,8 @@ def dashboard(
     place = _place()
     found = server.take_link(place, number)
     if share and found.listener is None:
-        do = "end it with Ctrl-C where it runs, then try again"
-        raise ClusterError(Code.CONFLICT, "the dashboard runs already, and is not shared", "", do)
+        do = "stop it with Ctrl-C in its terminal, then try again"
+        raise ClusterError(Code.CONFLICT, "the dashboard is already running without --share", "", do)
     shared = _shared(share, found.port) if share else None
 
     def ready() -> None:
@@ -70,9 +70,9 @@ def dashboard(
         else:
             screen.out(f"Dashboard of the cluster {place.name}: {found.url}")
             if share:
-                screen.out(f"Others may watch, and change nothing: http://{share}:{found.port}/")
+                screen.out(f"Read-only view for others: http://{share}:{found.port}/")
             if found.listener is not None:
-                screen.say("Ctrl-C ends the page, not the cluster.")
+                screen.say("Ctrl-C stops the dashboard; the cluster keeps running.")
         # Without a display, `webbrowser` would start a text-mode browser that takes over the terminal.
         has_screen = sys.platform == "darwin" or os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
         if has_screen and not no_open:
@@ -83,7 +83,7 @@ def dashboard(
         return
     server.run(place.name, found.listener, found.token, until_down=until_down, ready=ready, shared=shared)
     if not until_down:
-        raise Interrupted("\nThe dashboard has ended; the cluster has not.")
+        raise Interrupted("\nDashboard stopped; the cluster is not affected.")
 
 
 def _shared(address: str, port: int) -> socket.socket:

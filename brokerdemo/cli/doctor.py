@@ -80,12 +80,12 @@ def _system() -> Iterator[Check]:
     system = f"{platform.system()} {platform.release()}, {os.cpu_count()} CPUs"
     if (pidfd := host.open_pidfd(os.getpid())) is not None:
         os.close(pidfd)
-        yield Check("system", "ok", f"{system}: deaths are proven by pidfd")
+        yield Check("system", "ok", f"{system}: process exits are detected by pidfd")
     else:
-        yield Check("system", "warn", f"{system}: no pidfd; a death is proven by its parent, somewhat later")
+        yield Check("system", "warn", f"{system}: no pidfd; exits are detected by the parent process, slightly later")
     load = os.getloadavg()[0]
     busy = load > 2 * (os.cpu_count() or 1)
-    yield Check("load", "warn" if busy else "ok", f"{load:.1f}", "measure on a calmer machine" if busy else "")
+    yield Check("load", "warn" if busy else "ok", f"{load:.1f}", "measure on a less busy machine" if busy else "")
 
 
 def _files() -> Iterator[Check]:
@@ -99,8 +99,8 @@ def _directories() -> Iterator[Check]:
     place = state_dir.layout()
     parent = next(path for path in [place.state_dir, *place.state_dir.parents] if path.exists())
     if not parent.is_dir() or not os.access(parent, os.W_OK):
-        what = f"{parent} is no directory that can be written"
-        yield Check("state", "fail", what, "set BROKERDEMO_HOME to a directory of yours")
+        what = f"{parent} is not a writable directory"
+        yield Check("state", "fail", what, "set BROKERDEMO_HOME to a writable directory")
         return
     free_mib = shutil.disk_usage(parent).free >> 20
     low = free_mib < 500
@@ -144,7 +144,9 @@ def _clusters() -> Iterator[Check]:
         directory = place.state_dir
         if directory.name not in alive and place.cluster_json.exists():
             if left := " ".join(map(str, host.left_over(state_dir.read_cluster_json(place)))):
-                yield Check("left over", "fail", f"{directory.name}: processes {left} outlived it", f"kill -9 {left}")
+                yield Check(
+                    "left over", "fail", f"{directory.name}: processes {left} are still running", f"kill -9 {left}"
+                )
             else:
                 yield Check("left over", "ok", f"{directory.name}: was killed", state_dir.not_running(place).do)
         for previous in sorted(directory.glob("previous-*")):

@@ -109,7 +109,7 @@ def begin(
     _start_cluster(one, chosen)
     _show(one.text("Task"))
     screen.say()
-    screen.say("judge it: brokerdemo exercise check     a hint: brokerdemo exercise hint")
+    screen.say("check it: brokerdemo exercise check     get a hint: brokerdemo exercise hint")
 
 
 def _predict(one: Exercise, progress: Progress) -> None:
@@ -149,7 +149,7 @@ def _start_cluster(one: Exercise, seed: int) -> None:
     for old in state_dir.running():
         if re.fullmatch(r"exercise-\d+", old):
             screen.say()
-            screen.say("The cluster of the last exercise is stopped.")
+            screen.say("Stopping the cluster of the previous exercise.")
             stop_cluster(old, force=True)
     options = judge.cluster_of(one)
     if options is None:
@@ -160,7 +160,7 @@ def _start_cluster(one: Exercise, seed: int) -> None:
         pass
     judge.set_up(one, seed, options.name)
     if state_dir.running() != [options.name]:
-        screen.say(f"Another cluster runs, too. Type first: export BROKERDEMO_CLUSTER={options.name}")
+        screen.say(f"Another cluster is also running. First run: export BROKERDEMO_CLUSTER={options.name}")
 
 
 def check(
@@ -181,7 +181,7 @@ def check(
         raise ClusterError(Code.NOT_FOUND, f"there is no {file} in this folder", "", begin_it)
     options = judge.cluster_of(one)
     if options is not None and options.name not in state_dir.running():
-        raise ClusterError(Code.NOT_FOUND, f"the cluster of exercise {one.number} does not run", "", begin_it)
+        raise ClusterError(Code.NOT_FOUND, f"the cluster of exercise {one.number} is not running", "", begin_it)
     output = file.with_suffix(".out") if one.file else file
     page = file.with_suffix(".check.html")
     if one.file:
@@ -204,9 +204,9 @@ def check(
             section = sequence_diagram.Section(f"Failed with seed {verdict.seed}", verdict.sentence, verdict.more_steps)
             page.write_text(sequence_diagram.page(f"{one.number}. {one.title}", [section]), encoding="utf-8")
             screen.say()
-            screen.say(f"        more of it as a page: {page}")
+            screen.say(f"        full diagram: {page}")
         if one.file:
-            screen.say(f"        the same again: brokerdemo exercise check --seed {verdict.seed}")
+            screen.say(f"        reproduce it: brokerdemo exercise check --seed {verdict.seed}")
         raise typer.Exit(Code.THRESHOLD)
     _show(verdict.sentence, mark=look.paint("PASSED", "good") + "  ")
     _explain(one, progress)
@@ -379,7 +379,7 @@ def _chosen(word: str) -> tuple[Exercise, Progress]:
     """Return the exercise with this number or name (default: the last one started), and the student's progress."""
     progress = Progress()
     if not word and not progress.names():
-        raise ClusterError(Code.USAGE, "no exercise was begun in this folder", "", "brokerdemo exercise 1")
+        raise ClusterError(Code.USAGE, "no exercise has been started in this folder", "", "brokerdemo exercise 1")
     return texts.find(word or progress.names()[-1]), progress
 
 

@@ -153,7 +153,7 @@ def on(
         what = "--pid is only for the fault kill_client" if pid else "kill_client needs --pid, the process to kill"
         raise opt.usage(what, "brokerdemo on OffsetCommit:before:kill_client --pid 4711")
     if topic and "@" in point:
-        raise opt.usage(f"{point!r} names a topic already", "leave out --topic")
+        raise opt.usage(f"{point!r} already includes a topic", "leave out --topic")
     armed = opt.client().call(
         "on", at=f"{point}@{topic}" if topic else point, group=group, client=client,
         times=opt.whole(times, "--times", 1), pid=opt.whole_if_given(pid, "--pid", 2),
@@ -162,7 +162,7 @@ def on(
         screen.emit({"faults": [armed]}, schema="brokerdemo.faults/1")
     else:
         screen.out(f"{armed['fault']}  {lasting_fault(armed)}")
-        screen.say(f"  after the strike: brokerdemo timeline     to disarm it: brokerdemo heal {armed['fault']}")
+        screen.say(f"  once it triggers: brokerdemo timeline     to remove it: brokerdemo heal {armed['fault']}")
 
 
 def _inject(verb: str, for_: str, as_json: bool, **args: Any) -> None:

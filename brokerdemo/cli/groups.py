@@ -41,7 +41,7 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
         ]
         screen.emit({"groups": groups}, schema="brokerdemo.groups/1")
     elif not found:
-        screen.say("no groups.   a consumer with a group.id makes one")
+        screen.say("no groups.   start a consumer with a group.id to create one")
     else:
         rows = [(g.group_id, g.group_state, g.group_type or "-") for g in found]
         screen.print_table(("GROUP", "STATE", "PROTOCOL"), rows)
@@ -153,7 +153,7 @@ def reset_offsets(
         groups = {group.group_id for group in await admin.groups()}
         group = await admin.group(name) if name in groups else None
         if group is not None and group.members:
-            why = "they would commit their own offsets again"
+            why = "they would overwrite the new offsets"
             raise ClusterError(Code.CONFLICT, f"group {name} has members", why, f"stop them, then {again}")
         _, known = await admin.cluster()
         read = group.offsets if group is not None else {}

@@ -111,7 +111,7 @@ async def _create(admin: AdminClient, args: Mapping[str, Any]) -> dict[str, Any]
             await trio.sleep(RECHECK_S if found else 0)
             found = (await _partitions(admin)).get(args["name"], [])
     if scope.cancelled_caught:
-        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "it is created, and not all of its partitions have a leader")
+        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the topic was created, but some partitions have no leader")
     return {"name": args["name"], "partitions": found, "ms": round((trio.current_time() - began) * 1000, 3)}
 
 

@@ -50,7 +50,7 @@ def run(main: Callable[[], Awaitable[T]]) -> T:
         found = cause(group)
         other = next((leaf for leaf in leaves(group) if isinstance(leaf, KafkaError)), None)
         if found is None and other is not None:
-            found = ClusterError(Code.CONFLICT, "this cannot go on", str(other))
+            found = ClusterError(Code.CONFLICT, "a Kafka request failed", str(other))
         if found is None:
             raise
         raise found from None

@@ -112,7 +112,7 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
     """Return the message for Ctrl-C, which stops the wait but leaves the fault in place."""
     if for_ms is not None:
         return (
-            f"\nStopped waiting; {', '.join(targets)} continues by itself, {format_ms(for_ms)} after the pause began."
+            f"\nStopped waiting; {', '.join(targets)} resumes automatically {format_ms(for_ms)} after the pause began."
         )
     paused = verb == "pause" or signal == "STOP"
     if all(target.replace(",", "").replace("-", "").isdigit() for target in targets):

@@ -57,7 +57,7 @@ def logs(
     The logs of brokers, coordination servers and the supervisor are merged in time order.
     """
     if level not in _LEVELS:
-        raise opt.usage(f"--level {level!r}: there are {', '.join(_LEVELS)}", "brokerdemo logs --level warning")
+        raise opt.usage(f"--level {level!r}: choose from {', '.join(_LEVELS)}", "brokerdemo logs --level warning")
     last = opt.whole_if_given(tail, "--tail")
     try:
         pattern = re.compile(grep) if grep else None

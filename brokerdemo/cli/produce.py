@@ -139,7 +139,7 @@ class _Run:
             sending = ProducerLoop(producer, connections, nursery, self._report)
             nursery.start_soon(sending.run)
             if sys.stdin.isatty():
-                screen.say("one record a line; Ctrl-D ends")
+                screen.say("type one record per line; finish with Ctrl-D")
             with trio.move_on_after(within_s) as everything:
                 with trio.CancelScope() as reading:
 
@@ -203,12 +203,14 @@ class _Run:
                 Code.USAGE,
                 f"broker {fields['broker']} rejected {fields['records']} records for {where}",
                 ErrorCode[fields["error"]].message,
-                "what came before them in the input is written",
+                "earlier lines of the input have been written",
             )
         if report.event == "writes_refused":
-            screen.warn(f"{where}: too few replicas are in sync; the records wait")
+            screen.warn(f"{where}: too few replicas are in sync; retrying")
         elif fields["partition"] in self._acknowledged:
-            screen.say(f"{where}: broker {fields['broker']} goes on; the records waited {fields['waited_ms']:.0f} ms")
+            screen.say(
+                f"{where}: broker {fields['broker']} accepts writes; the records waited {fields['waited_ms']:.0f} ms"
+            )
         self._acknowledged.add(fields["partition"])
 
     def finish(self, *, as_json: bool) -> None:
@@ -220,8 +222,8 @@ class _Run:
         took_ms = (time.monotonic_ns() - self._began_ns) / 1e6
         result = {"topic": self._topic, "records": self._written, "ms": round(took_ms, 3)}
         if self._unwritten:
-            what = f"{self._written} records were written, and {self._unwritten} have no answer"
-            why = "they may be written or not: no broker has acknowledged them"
+            what = f"{self._written} records were written, and {self._unwritten} were not acknowledged"
+            why = "the unacknowledged records may or may not have been stored"
             raise ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status", result=result)
         if self._input_error:
             why = f"the lines before it are written: {screen.count(self._written, 'record')}"

@@ -92,7 +92,7 @@ def plan(
         chosen = {broker: rack for broker, rack in racks.items() if not wanted or broker in wanted}
         if wanted and (stuck := [where for where, held in replicas.items() if len(held) > len(wanted)]):
             raise opt.usage(
-                f"{partition_name(*stuck[0])} has {len(replicas[stuck[0]])} replicas: name as many brokers, or more",
+                f"{partition_name(*stuck[0])} has {len(replicas[stuck[0]])} replicas: list at least that many brokers",
                 "brokerdemo reassign plan --brokers 1-3",
             )
         gone = frozenset(broker for held in replicas.values() for broker in held) - chosen.keys()
@@ -115,7 +115,7 @@ def plan(
 def read_plan(content: bytes, name: str = "stdin") -> dict[TopicPartition, list[int] | None]:
     """Parse a plan into the replica list of each partition. Raise ClusterError, naming the file, if it is invalid."""
     if not content.strip():
-        raise ClusterError(Code.USAGE, "the plan is empty", "the command that makes it may have failed", APPLY)
+        raise ClusterError(Code.USAGE, "the plan is empty", "the command that generates it may have failed", APPLY)
     try:
         return _partitions_in(parse_json(decode(content, name), name))
     except ValueError as error:
@@ -131,7 +131,7 @@ def _partitions_in(plan: object) -> dict[TopicPartition, list[int] | None]:
     for one in listed:
         where, replicas = _entry(one)
         if where in found:
-            raise ValueError(f"{partition_name(*where)} stands in it twice")
+            raise ValueError(f"{partition_name(*where)} is listed twice")
         found[where] = replicas
     return found
 
@@ -189,13 +189,13 @@ async def _move(
         while left != 0:
             moving = len(wanted.keys() & (await admin.moving()).keys())
             if moving != left and (moving or left):
-                screen.say(f"  {moving} still to be in sync" if moving else "  complete")
+                screen.say(f"  {moving} not yet in sync" if moving else "  complete")
             left = moving
             if left:
                 await trio.sleep(RECHECK_S)
     if left != 0:
         raise ClusterError(
-            Code.TIMED_OUT, f"the replicas have not all moved within {within_ms} ms", "the controller goes on", STATUS
+            Code.TIMED_OUT, f"the replicas have not all moved within {within_ms} ms", "the move continues", STATUS
         )
 
 
@@ -224,7 +224,7 @@ def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", 
     if rows:
         screen.print_table(("PARTITION", "REPLICAS", "ADDING", "REMOVING"), rows)
     else:
-        screen.say("nothing moves")
+        screen.say("no reassignments in progress")
 
 
 def cancel(

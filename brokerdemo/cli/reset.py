@@ -38,7 +38,7 @@ def reset(
     place = state_dir.select()
     started = state_dir.read_cluster_json(place)
     if not heal_only and "topics" not in started:
-        what = f"version {started.get('version')} has started this cluster, and did not record its first topics"
+        what = f"version {started.get('version')} started this cluster and did not record its initial topics"
         raise ClusterError(Code.CONFLICT, what, "", "brokerdemo down, then brokerdemo up as before")
     if not heal_only and started["keeps_data"] and not yes:
         raise ClusterError(

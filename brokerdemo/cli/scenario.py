@@ -220,7 +220,7 @@ def _external(bootstrap: str, **given: str) -> "ExternalOptions | None":
 
     if not bootstrap:
         if names := [name.replace("_", "-") for name, value in given.items() if value]:
-            raise opt.usage(f"--{names[0]} is for a cluster that --bootstrap names", "--bootstrap HOST:PORT")
+            raise opt.usage(f"--{names[0]} requires --bootstrap", "--bootstrap HOST:PORT")
         return None
     return ExternalOptions(bootstrap=bootstrap, **given)
 
@@ -246,7 +246,7 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
             print_line(f"self-test passed: {what}, as they must")
             code = Code.OK
         else:
-            print_line(f"self-test FAILED: {what} in place of {Code.THRESHOLD}")
+            print_line(f"self-test FAILED: {what} instead of {Code.THRESHOLD}")
             code = Code.SCENARIO_BROKEN
     elif code and wanted.external is None:
         word = one.name if one.file.stem == one.name and one.file.parent.name == "scenarios" else one.file

@@ -165,7 +165,7 @@ def waits(found: JSON) -> list[str]:
         lines.append(f"{some(names)} {verb} offline, waiting for {who}, which may have records that no live broker has")
         if electable := [name for name in names if live & set(partitions[name]["replicas"])]:
             chosen = electable if len(electable) <= NAMED_MAX else sorted({name.split("/")[0] for name in electable})
-            lines.append(f"  to go on without those records: brokerdemo elect --unclean {' '.join(chosen)}")
+            lines.append(f"  to continue without those records: brokerdemo elect --unclean {' '.join(chosen)}")
     return lines
 
 

@@ -64,9 +64,7 @@ def create(
     if as_json:
         screen.emit(found, schema="brokerdemo.topic/1")
     else:
-        screen.out(
-            f"topic {name}: {partitions} partitions, replication factor {rf}, all led after {found['ms']:.1f} ms"
-        )
+        screen.out(f"topic {name}: {partitions} partitions, replication factor {rf}, ready after {found['ms']:.1f} ms")
 
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
@@ -76,7 +74,7 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
         screen.emit(found, schema="brokerdemo.topics/1")
         return
     if not found["topics"]:
-        screen.say("no topics.   make one: brokerdemo topics create orders -p 6 -r 3")
+        screen.say("no topics.   create one: brokerdemo topics create orders -p 6 -r 3")
         return
     rows = [
         (topic["name"], len(parts), _replication_factor(parts), *degraded(parts))
@@ -111,7 +109,7 @@ def describe(
     """Show the leader, replicas and ISR of each partition."""
     if style not in ("table", "kafka", "json"):
         raise opt.usage(
-            f"--format {style!r}: there are table, kafka and json", "brokerdemo topics describe demo --format kafka"
+            f"--format {style!r}: choose from table, kafka and json", "brokerdemo topics describe demo --format kafka"
         )
     topic = ask("topics_describe", bootstrap, client_config, name=name)
     if as_json or style == "json":
@@ -178,7 +176,7 @@ def alter(
         from brokerdemo.cli import kafka_admin  # imported lazily because trio is slow to import
 
         found["partitions"] = count
-        what, do = f"topic {name} keeps its partitions", opt.command("topics", "describe", name)
+        what, do = f"topic {name} cannot get more partitions", opt.command("topics", "describe", name)
         kafka_admin.ask(bootstrap, client_config, what, do, lambda admin: admin.create_partitions(name, count))
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_altered/1")
@@ -186,7 +184,7 @@ def alter(
     for key, value in found.get("settings", {}).items():
         screen.out(f"topic {name}: {key}" + (f"={value}" if value is not None else " unset"))
     if count:
-        screen.out(f"topic {name}: {count} partitions, all led")
+        screen.out(f"topic {name}: {count} partitions, all with a leader")
 
 
 def delete(

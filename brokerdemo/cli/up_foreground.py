@@ -105,7 +105,7 @@ def _print(event: dict[str, Any], client: ControlClient, as_json: bool) -> None:
 def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:
     """Stop the cluster gracefully and print the progress. A second signal kills it."""
     screen.say()
-    screen.say("Stopping: each broker says goodbye. Ctrl-C again kills them.")
+    screen.say("Stopping the brokers gracefully. Press Ctrl-C again to kill them.")
     try:
         with client.request("down", force=False) as answers:
             lines = _Lines(answers)

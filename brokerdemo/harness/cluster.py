@@ -513,7 +513,7 @@ def _check_names_one(verb: str, target: int | str) -> None:
     parts = targets.parse(target)
     if len(parts) > 1 or parts[0].kind == "all" or len(parts[0].ids) > 1:
         do = f'kill_together("{target}")' if verb == "kill" else f"{verb} them one by one"
-        raise ClusterError(Code.USAGE, f"{verb}({target!r}): this method takes a target that names one process", "", do)
+        raise ClusterError(Code.USAGE, f"{verb}({target!r}): the target must be a single process", "", do)
 
 
 class Config:

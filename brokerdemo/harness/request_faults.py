@@ -123,7 +123,7 @@ class RequestFault:
         if not counts:
             return f"the fault {self.rule} did not strike: no client sent a request inside the block"
         lines = [f"{count:>6}  {text}" for text, count in counts[:REQUESTS_SHOWN]]
-        return "\n".join([f"the fault {self.rule} did not strike. These requests came inside the block:", *lines])
+        return "\n".join([f"the fault {self.rule} did not strike. Requests received inside the block:", *lines])
 
 
 @dataclass(frozen=True, slots=True)

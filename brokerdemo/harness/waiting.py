@@ -39,7 +39,7 @@ class NotInTime(AssertionError):
         shown = "\n".join(f"  {event_line.line(event)}" for event in events[-EVENTS_SHOWN:])
         super().__init__(
             f"waited {format_ms(within_ms)} for {waited_for}\n"
-            + (f"last {min(len(events), EVENTS_SHOWN)} events:\n{shown}" if events else "no event came at all")
+            + (f"last {min(len(events), EVENTS_SHOWN)} events:\n{shown}" if events else "no events occurred")
         )
 
 

@@ -208,7 +208,7 @@ def pytest_runtest_makereport(
             item.nodeid + item.stash.get(VARIANT, ""), item.config.rootpath / item.config.getoption("--brokers-report")
         )
     except Exception as error:
-        text = f"the cluster could not be asked: {error!r}"
+        text = f"the cluster state could not be read: {error!r}"
     if item.config.getoption("--brokers-keep"):
         text += f"\n{_how_to_look_at(found.name)}"
     report.sections.append(("brokers", text))
@@ -221,4 +221,4 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 
 
 def _how_to_look_at(name: str) -> str:
-    return f"kept: brokerdemo status --cluster {name}; to end it: brokerdemo down --cluster {name}"
+    return f"kept: brokerdemo status --cluster {name}; to stop it: brokerdemo down --cluster {name}"

@@ -231,7 +231,7 @@ def find(word: str) -> list[Scenario]:
         Code.NOT_FOUND,
         f"there is no scenario {word!r}",
         f"there are {', '.join(path.stem for path in known) or 'none here'}",
-        "brokerdemo scenario list, or give a file: brokerdemo scenario run ./my_story.py",
+        "brokerdemo scenario list, or give a file: brokerdemo scenario run ./my_scenario.py",
     )
 
 

@@ -173,7 +173,7 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
         with trio.fail_after(timeout_ms / 1000):
             await scenario(cluster)
     except trio.TooSlowError:
-        one.trouble = Trouble("assertion", "story", f"the story took longer than its timeout ({timeout_ms} ms)")
+        one.trouble = Trouble("assertion", "story", f"the scenario took longer than its timeout ({timeout_ms} ms)")
     except Exception as error:
         one.trouble = Trouble.of(error)
     finally:

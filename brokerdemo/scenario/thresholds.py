@@ -156,7 +156,7 @@ def check_known(threshold: Threshold, metrics: Mapping[str, Kind]) -> None:
             f"and a scenario adds its own with metrics={{'{threshold.metric}': 'ms'}}"
         )
     if threshold.aggregation == "rate" and kind != "rate":
-        raise ThresholdError(f"{threshold.metric}: 'rate' is the share of true values; this metric is of kind {kind!r}")
+        raise ThresholdError(f"{threshold.metric}: 'rate' needs a metric of kind 'rate', not {kind!r}")
 
 
 def nearest_rank(values: Sequence[float], percentile: float) -> float:

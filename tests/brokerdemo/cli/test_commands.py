@@ -64,10 +64,10 @@ def test_a_cluster_of_an_earlier_version_is_told_of(fake: Fake, cli: Cli, home: 
         ("topics create t -p 0", 2, "--partitions '0'"),
         ("topics create t --partitions=", 2, "--partitions '' is not a whole number"),
         ("dashboard --port 70000", 2, "'70000' is not a port"),
-        ("topics describe t --format xml", 2, "there are table, kafka and json"),
+        ("topics describe t --format xml", 2, "choose from table, kafka and json"),
         ("reassign apply /dev/null", 2, "the plan is empty"),
         ("scenario run nothing_of_the_sort", 3, "there is no scenario 'nothing_of_the_sort'"),
-        ("logs --level loud", 2, "there are debug, info, warning, error"),
+        ("logs --level loud", 2, "choose from debug, info, warning, error"),
         ("--cluster ../x status", 2, "cannot be the name of a cluster"),
     ],
 )
@@ -167,7 +167,7 @@ def test_a_dashboard_in_the_foreground_says_how_to_end_it(cli: Cli, monkeypatch:
     monkeypatch.setattr(server, "run", run)
     ran = cli("dashboard --no-open --port 0")
     assert "http://127.0.0.1:" in ran.out
-    assert "Ctrl-C ends the page, not the cluster." in ran.err
+    assert "Ctrl-C stops the dashboard; the cluster keeps running." in ran.err
 
 
 def test_a_cluster_is_up_even_if_its_dashboard_is_not(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,7 +230,7 @@ def test_config_get(fake: Fake, cli: Cli) -> None:
         "SETTING  VALUE  DEFAULT  FROM",
         "a        1      2        /config/cluster  Does this. Does this. Does this. Does",
     ]
-    assert "also holds old, which no broker knows" in ran.err
+    assert "also holds old, which the brokers do not recognize" in ran.err
 
 
 def test_topics(fake: Fake, cli: Cli) -> None:
@@ -246,7 +246,7 @@ def test_topics(fake: Fake, cli: Cli) -> None:
     assert cli("topics describe demo --format json").json == cli("topics describe demo --json").json
     assert (
         cli("topics create t -p 2 -r 1 -c a=b").out
-        == "topic t: 2 partitions, replication factor 1, all led after 12.3 ms\n"
+        == "topic t: 2 partitions, replication factor 1, ready after 12.3 ms\n"
     )
     assert fake.requests[-1] == {
         "verb": "topics_create", "name": "t", "partitions": 2, "rf": 1, "configs": {"a": "b"}, "within_ms": 30_000,

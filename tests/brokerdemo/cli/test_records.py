@@ -38,7 +38,7 @@ def test_json_of_kcat() -> None:
 @pytest.mark.parametrize(
     ("line", "says"),
     [
-        ("consume demo -f %q", "there is no %q"),
+        ("consume demo -f %q", "unknown token %q"),
         ("consume demo --from yesterday", "beginning, end, an offset"),
         ("consume demo -c x", "--count 'x' is not a whole number"),
         ("consume demo -b localhost", "'localhost' is not HOST:PORT"),
@@ -85,7 +85,7 @@ def test_a_plan_is_read_as_editors_save_it(encoding: str) -> None:
         (plan_of({**FIRST, "replicas": [1 << 31]}), "where something like"),
         ("[]", 'no list "partitions"'),
         ('{"topics": [{"topic": "orders"}], "version": 1}', 'no list "partitions"'),
-        (plan_of(FIRST, {**FIRST, "replicas": [3]}), "orders/0 stands in it twice"),
+        (plan_of(FIRST, {**FIRST, "replicas": [3]}), "orders/0 is listed twice"),
         (plan_of({"topic": "orders", "partition": 0}), "where something like"),
         (plan_of({**FIRST, "replicas": "12"}), "where something like"),
         (plan_of({**FIRST, "replicas": [1.5]}), "where something like"),

@@ -112,5 +112,5 @@ def test_status_names_the_brokers_that_a_partition_waits_for(fake: Fake, cli: Cl
     )
     assert cli("status").lines[-2:] == [
         "! t/0, t/1 are offline, waiting for brokers 2,3, which may have records that no live broker has",
-        "!   to go on without those records: brokerdemo elect --unclean t/0",
+        "!   to continue without those records: brokerdemo elect --unclean t/0",
     ]

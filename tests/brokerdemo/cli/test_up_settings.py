@@ -71,7 +71,7 @@ def test_errors_name_the_file(text: str, says: str, read: Read) -> None:
         ("topics create t -r 99999", "above the limit of 32,767"),
         ("topics alter t -p 99999999999", "above the limit of"),
         ("consume t --from 99999999999999999999", "above the limit of"),
-        ("consume t --from ²", "there are beginning, end"),
+        ("consume t --from ²", "expected beginning, end"),
         ("logs --tail " + "9" * 5000, "above the limit of"),
     ],
     ids=lambda value: value[:30],

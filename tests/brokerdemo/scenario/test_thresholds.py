@@ -75,7 +75,7 @@ def test_a_declared_metric_is_known() -> None:
 
 
 def test_rate_needs_a_rate() -> None:
-    with pytest.raises(ThresholdError, match="share of true values"):
+    with pytest.raises(ThresholdError, match="needs a metric of kind 'rate'"):
         parse_all({"recovery_ms": "rate<1"}, metrics={})
 
 
