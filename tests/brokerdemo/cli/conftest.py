@@ -10,8 +10,10 @@ import os
 import signal
 import socket
 import subprocess
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -19,8 +21,10 @@ from typing import Any
 import pytest
 
 from brokerdemo.__main__ import main
-from brokerdemo.cli import screen
+from brokerdemo.cli import produce, screen
+from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cluster import state_dir
+from brokerdemo.errors import ClusterError
 
 STATUS: dict[str, Any] = {
     "schema": "brokerdemo.status/1",
@@ -200,8 +204,11 @@ def cli(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
     monkeypatch.setattr(screen, "_look", None)
     before = signal.getsignal(signal.SIGINT)
 
-    def run(line: str | list[str], **environ: str) -> Ran:
-        with monkeypatch.context() as patch:
+    def run(line: str | list[str], stdin: bytes = b"", **environ: str) -> Ran:
+        with monkeypatch.context() as patch, tempfile.TemporaryFile() as file:
+            file.write(stdin)
+            file.seek(0)
+            patch.setattr(produce, "STDIN", file.fileno())
             patch.setenv("BROKERDEMO_CLUSTER", "")
             for name, value in environ.items():
                 patch.setenv(name, value)
@@ -223,3 +230,10 @@ def in_a_process(home: Path, command: list[str], **environ: str) -> Ran:
         env=environ_of(home, **environ),
     )  # fmt: skip
     return Ran(done.returncode, done.stdout, done.stderr)
+
+
+def stop_all_clusters() -> None:
+    """Kill every cluster in the current BROKERDEMO_HOME."""
+    for name in state_dir.running():
+        with suppress(ClusterError):  # it is already stopping
+            stop_cluster(name, force=True)

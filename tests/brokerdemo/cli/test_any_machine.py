@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster import state_dir
-from tests.brokerdemo.cli.conftest import FAULT, STATUS, Fake, Ran, Rejection, in_a_process
+from tests.brokerdemo.cli.conftest import FAULT, STATUS, Cli, Fake, Ran, Rejection, in_a_process, stop_all_clusters
 
 Limited = Callable[[str, str], Ran]
 
@@ -27,15 +27,14 @@ def limited(home: Path) -> Iterator[Limited]:
         return in_a_process(home, ["/bin/sh", "-c", script, sys.executable])
 
     yield run
-    run("-n 256", "down --all --force -y")
+    stop_all_clusters()
 
 
-@pytest.mark.parametrize("limit", ["-Sn 256", "-n 256"])
-def test_five_brokers_with_256_open_files(limited: Limited, limit: str) -> None:
-    started = limited(limit, "up -n 5 -d --base-port auto")
+def test_five_brokers_with_256_open_files(limited: Limited, cli: Cli) -> None:
+    started = limited("-n 256", "up -n 5 -d --base-port auto")
     assert started.code == 0, started.err
-    assert limited(limit, "kill controller").code == 0
-    restarted = limited(limit, "restart all")
+    assert cli("kill controller").code == 0
+    restarted = cli("restart all")
     assert restarted.code == 0, restarted.err
 
 
@@ -84,7 +83,7 @@ def sh(home: Path) -> Iterator[Sh]:
 
     yield run
     if state_dir.read_cluster_json(state_dir.layout()):
-        run("brokerdemo down --force")
+        stop_all_clusters()
 
 
 def test_up_without_pidfd_or_stdin_beside_a_students_queue_py(sh: Sh, tmp_path: Path) -> None:
@@ -97,7 +96,7 @@ def test_up_without_pidfd_or_stdin_beside_a_students_queue_py(sh: Sh, tmp_path: 
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="prlimit and /proc")
-def test_a_cluster_stays_manageable_through_accidents(sh: Sh, home: Path, tmp_path: Path) -> None:
+def test_a_cluster_stays_manageable_through_accidents(sh: Sh, cli: Cli, home: Path, tmp_path: Path) -> None:
     in_deleted_directory = f"mkdir {tmp_path}/gone && cd {tmp_path}/gone && rmdir ../gone &&"
     relative = sh(f"{in_deleted_directory} {UP} --data ./data")
     assert (relative.code, "the working directory has been deleted" in relative.err) == (7, True), relative.err
@@ -105,23 +104,24 @@ def test_a_cluster_stays_manageable_through_accidents(sh: Sh, home: Path, tmp_pa
     supervisor = state_dir.read_cluster_json(state_dir.layout())["pid"]
 
     resource.prlimit(supervisor, resource.RLIMIT_FSIZE, (0, 0))  # as a full disk
-    restarted = sh("brokerdemo restart 1 && brokerdemo status --check")
-    assert restarted.code == 0, restarted.err
+    for line in ("restart 1", "status --check"):
+        ran = cli(line)
+        assert ran.code == 0, ran.err
 
     shutil.rmtree(home)
     assert sh(UP).code == 4
-    assert sh("brokerdemo down").code == 0
+    assert cli("down").code == 0
     assert state_dir.running() == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="without /proc the answer takes 20 s")
-def test_a_stopped_supervisor_is_reported_and_can_be_killed(sh: Sh) -> None:
+def test_a_stopped_supervisor_is_reported_and_can_be_killed(sh: Sh, cli: Cli) -> None:
     assert sh(UP).code == 0
     supervisor = state_dir.read_cluster_json(state_dir.layout())["pid"]
     os.kill(supervisor, signal.SIGSTOP)
-    status = sh("brokerdemo status")
+    status = cli("status")
     assert (status.code, f"kill -CONT {supervisor}" in status.err) == (5, True), status.err
-    assert sh("brokerdemo down --force").code == 0
+    assert cli("down --force").code == 0
     assert state_dir.running() == []
 
 

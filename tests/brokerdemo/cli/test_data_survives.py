@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster import state_dir
-from tests.brokerdemo.cli.conftest import Ran, environ_of
+from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, stop_all_clusters
 
 UP = "up -d --base-port auto --load 0 --session-timeout 3s"
 Shell = Callable[..., Ran]
@@ -27,15 +27,24 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture
-def shell(home: Path) -> Iterator[Shell]:
-    def run(line: str, stdin: str = "", code: int | None = 0) -> Ran:
-        command = [sys.executable, "-m", "brokerdemo", *shlex.split(line)]
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True, env=environ_of(home), check=False)
-        assert code in (None, done.returncode), done.stderr
-        return Ran(done.returncode, done.stdout, done.stderr)
+def shell(home: Path, cli: Cli) -> Iterator[Shell]:
+    """Run a command line and check its exit code. Only `up` gets a process of its own."""
+
+    def run(line: str, stdin: str = "", code: int = 0) -> Ran:
+        words = shlex.split(line)
+        if words[0] == "up":
+            command = [sys.executable, "-m", "brokerdemo", *words]
+            done = subprocess.run(
+                command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environ_of(home)
+            )
+            ran = Ran(done.returncode, done.stdout, done.stderr)
+        else:
+            ran = cli(words, stdin.encode())
+        assert ran.code == code, ran.err
+        return ran
 
     yield run
-    run("down --all --force -y", code=None)
+    stop_all_clusters()
 
 
 def suggested(ran: Ran) -> str:

@@ -1,7 +1,5 @@
 """The commands on real processes: one cluster, every verb, every exit code that needs one."""
 
-import contextlib
-import io
 import json
 import os
 import re
@@ -14,10 +12,7 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.__main__ import main
-from brokerdemo.cli import screen
-from brokerdemo.cli.produce import LINE_BYTES_MAX
-from tests.brokerdemo.cli.conftest import Ran, environ_of, in_a_process
+from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, in_a_process, stop_all_clusters
 
 Run = Callable[..., Ran]
 BROKERDEMO = (sys.executable, "-m", "brokerdemo")
@@ -27,8 +22,10 @@ BROKERDEMO = (sys.executable, "-m", "brokerdemo")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The home of the module's clusters; whatever still runs at the end is killed."""
     home = tmp_path_factory.mktemp("home")
-    yield home
-    in_a_process(home, [*BROKERDEMO, *["down", "--all", "--force", "-y"]])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("BROKERDEMO_HOME", str(home))
+        yield home
+        stop_all_clusters()
 
 
 def words_of(line: str | list[str]) -> list[str]:
@@ -39,29 +36,6 @@ def words_of(line: str | list[str]) -> list[str]:
 def shell(home: Path) -> Run:
     """A command line as a user's shell runs it: a process of its own."""
     return lambda line: in_a_process(home, [*BROKERDEMO, *words_of(line)])
-
-
-@pytest.fixture
-def run(home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
-    """A command line in this process, for the verbs that only ask the cluster: the cluster is as real as ever, and a
-    new interpreter for each of a hundred questions would cost more than all of their answers.
-    """
-    before = signal.getsignal(signal.SIGINT)
-    for name in set(os.environ) - set(environ_of(home)):
-        monkeypatch.delenv(name)
-    monkeypatch.setenv("BROKERDEMO_HOME", str(home))
-    monkeypatch.setenv("BROKERDEMO_CLUSTER", "")  # --cluster sets it, and it must not stay
-    monkeypatch.setattr(screen, "_look", None)
-
-    def here(line: str | list[str]) -> Ran:
-        assert words_of(line)[0] != "up", "`up` starts processes: let a shell run it"
-        out, err = io.StringIO(), io.StringIO()
-        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
-            code = main(words_of(line))
-        return Ran(code, out.getvalue(), err.getvalue())
-
-    yield here
-    signal.signal(signal.SIGINT, before)
 
 
 @pytest.fixture(scope="module")
@@ -76,14 +50,14 @@ def up(home: Path, shell: Run) -> Ran:
 
 
 @pytest.fixture
-def whole(run: Run, up: Ran) -> Iterator[None]:
+def whole(cli: Cli, up: Ran) -> Iterator[None]:
     """After the test every broker lives again."""
     yield
-    status = run("status --json").json
+    status = cli("status --json").json
     # One that was killed a moment ago is suspect until its end is proven: it needs a start as much as a dead one.
     hit = [str(broker["id"]) for broker in status["brokers"] if broker["state"] != "live"]
     if hit:
-        assert run(["restart", ",".join(hit)]).code == 0
+        assert cli(["restart", ",".join(hit)]).code == 0
 
 
 def steps_of(ran: Ran) -> list[dict[str, Any]]:
@@ -116,8 +90,8 @@ def test_a_busy_port_is_a_conflict(shell: Run, up: Ran) -> None:
     assert f"port {port} is in use" in ran.err
 
 
-def test_status_key_by_key(run: Run, up: Ran) -> None:
-    found = run("status --json").json
+def test_status_key_by_key(cli: Cli, up: Ran) -> None:
+    found = cli("status --json").json
     assert found["schema"] == "brokerdemo.status/1"
     assert found["cluster"] == "default"
     assert found["uptime_ms"] > 0
@@ -141,9 +115,9 @@ def test_status_key_by_key(run: Run, up: Ran) -> None:
 
 
 @pytest.mark.usefixtures("whole")
-def test_kill_the_controller_key_by_key(run: Run, shell: Run) -> None:
-    before = shell("status --json").json
-    (fault,) = shell("kill controller --json").json["faults"]
+def test_kill_the_controller_key_by_key(cli: Cli) -> None:
+    before = cli("status --json").json
+    (fault,) = cli("kill controller --json").json["faults"]
     assert fault["schema"] == "brokerdemo.fault/1"
     assert re.fullmatch(r"f\d+", fault["fault"])
     assert (fault["kind"], fault["target"]) == ("kill", before["controller"]["id"])
@@ -153,17 +127,17 @@ def test_kill_the_controller_key_by_key(run: Run, shell: Run) -> None:
     stages = [fault["stages_ms"][name] for name in ("detected", "controller", "reassigned", "serving")]
     assert stages == sorted(stages)
     assert stages[0] > 0
-    after = run("status --json").json
+    after = cli("status --json").json
     assert after["controller"]["epoch"] == before["controller"]["epoch"] + 1
-    assert shell("status --check").code == 6
-    again = shell("timeline last --json").json
+    assert cli("status --check").code == 6
+    again = cli("timeline last --json").json
     assert again["stages_ms"] == fault["stages_ms"]  # one measurement, however often it is looked at
-    assert run(f"timeline {fault['fault']}").out.startswith(f"SIGKILL -> broker {fault['target']} (controller")
+    assert cli(f"timeline {fault['fault']}").out.startswith(f"SIGKILL -> broker {fault['target']} (controller")
 
 
 @pytest.mark.usefixtures("whole")
-def test_a_deadline_that_cannot_be_met_is_exit_5(run: Run) -> None:
-    ran = run("kill 1 --within 1ms --json")
+def test_a_deadline_that_cannot_be_met_is_exit_5(cli: Cli) -> None:
+    ran = cli("kill 1 --within 1ms --json")
     assert ran.code == 5
     assert ran.json["error"]["code"] == 5
     assert ran.json["faults"][0]["recovered"] is False
@@ -171,12 +145,12 @@ def test_a_deadline_that_cannot_be_met_is_exit_5(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("whole")
-def test_kill_a_dead_broker_is_a_conflict(run: Run) -> None:
-    assert run("kill 2").code == 0
-    ran = run("kill 2")
+def test_kill_a_dead_broker_is_a_conflict(cli: Cli) -> None:
+    assert cli("kill 2").code == 0
+    ran = cli("kill 2")
     assert ran.code == 4
     assert "broker 2" in ran.err
-    left = run("kill all --no-wait --json")
+    left = cli("kill all --no-wait --json")
     assert (left.code, [fault["target"] for fault in left.json["faults"]]) == (
         0,
         [1, 3],
@@ -187,16 +161,16 @@ def test_kill_a_dead_broker_is_a_conflict(run: Run) -> None:
     "line",
     ["kill 9", "kill nobody", "kill 3-1", "kill leader:nope/0", "restart 9", "topics describe nope", "timeline f999"],
 )
-def test_what_does_not_exist_is_exit_3(line: str, run: Run, up: Ran) -> None:
-    ran = run(line)
+def test_what_does_not_exist_is_exit_3(line: str, cli: Cli, up: Ran) -> None:
+    ran = cli(line)
     assert ran.code == 3, ran.err
     assert "try: " in ran.err
     assert "Traceback" not in ran.err
 
 
-def test_unknown_targets_list_the_valid_ones(run: Run, up: Ran) -> None:
-    assert "valid targets: 1, 2, 3, controller" in run("kill 9").err
-    assert "valid targets: 1, 2, 3, controller" in run("kill nobody").err
+def test_unknown_targets_list_the_valid_ones(cli: Cli, up: Ran) -> None:
+    assert "valid targets: 1, 2, 3, controller" in cli("kill 9").err
+    assert "valid targets: 1, 2, 3, controller" in cli("kill nobody").err
 
 
 @pytest.mark.parametrize(
@@ -209,23 +183,23 @@ def test_unknown_targets_list_the_valid_ones(run: Run, up: Ran) -> None:
         "topics create ._prober",  # too much like __prober
     ],
 )
-def test_what_cannot_be_meant_is_exit_2(line: str, run: Run, up: Ran) -> None:
-    ran = run(line)
+def test_what_cannot_be_meant_is_exit_2(line: str, cli: Cli, up: Ran) -> None:
+    ran = cli(line)
     assert ran.code == 2, ran.err
     assert "Traceback" not in ran.err
 
 
-def test_a_limit_of_the_supervisor_is_told_in_the_users_words(run: Run, up: Ran) -> None:
-    assert run("pause 1 --for 2h").err == "error: the duration is out of bounds: 2h.\n  it may be 0ms to 1h\n"
+def test_a_limit_of_the_supervisor_is_told_in_the_users_words(cli: Cli, up: Ran) -> None:
+    assert cli("pause 1 --for 2h").err == "error: the duration is out of bounds: 2h.\n  it may be 0ms to 1h\n"
 
 
-def test_a_short_pause_goes_unnoticed_and_restart_reports(run: Run, up: Ran) -> None:
-    ran = run("pause 3 --for 100ms --json")
+def test_a_short_pause_goes_unnoticed_and_restart_reports(cli: Cli, up: Ran) -> None:
+    ran = cli("pause 3 --for 100ms --json")
     assert ran.code == 0
     (fault,) = ran.json["faults"]
     assert fault["kind"] == "pause"
     assert (fault["detected_by"], fault["moved"]) == (None, [])
-    found = run("restart 3 --json").json
+    found = cli("restart 3 --json").json
     assert found["schema"] == "brokerdemo.restart/1"
     assert found["restarted"][0]["broker"] == 3
     assert found["restarted"][0]["in_sync_ms"] >= found["restarted"][0]["registered_ms"] > 0
@@ -234,69 +208,82 @@ def test_a_short_pause_goes_unnoticed_and_restart_reports(run: Run, up: Ran) -> 
 # --- what else a cluster is asked
 
 
-def test_config(run: Run, up: Ran) -> None:
-    found = run("config set cluster reassign.delay=9s --json").json
+def test_config(cli: Cli, up: Ran) -> None:
+    found = cli("config set cluster reassign.delay=9s --json").json
     assert sorted(one["broker"] for one in found["applied"]) == [1, 2, 3]
     assert all(one["delay_ms"] > 0 for one in found["applied"])
-    assert run("config get cluster reassign.delay.ms").out == "9000\n"
-    bad = run("config set cluster reasign.delay.ms=0")
+    assert cli("config get cluster reassign.delay.ms").out == "9000\n"
+    bad = cli("config set cluster reasign.delay.ms=0")
     assert bad.code == 2
     assert "did you mean reassign.delay.ms?" in bad.err
-    assert run("config get --json").json["config"] == {"reassign.delay.ms": "9000"}, "nothing was written"
-    assert run("config unset cluster reassign.delay.ms").code == 0
-    assert run("config get cluster reassign.delay.ms").out == "10000\n"
-    assert run("config unset cluster reassign.delay.ms").code == 3
+    assert cli("config get --json").json["config"] == {"reassign.delay.ms": "9000"}, "nothing was written"
+    assert cli("config unset cluster reassign.delay.ms").code == 0
+    assert cli("config get cluster reassign.delay.ms").out == "10000\n"
+    assert cli("config unset cluster reassign.delay.ms").code == 3
 
 
-def test_topics(run: Run, up: Ran) -> None:
-    assert run("topics create orders -p 4 -r 2").code == 0
-    assert run("topics create orders -p 4 -r 2").code == 4
-    assert {topic["name"] for topic in run("topics list --json").json["topics"]} == {"demo", "orders"}
-    described = run("topics describe orders --json").json
+def test_topics(cli: Cli, up: Ran) -> None:
+    assert cli("topics create orders -p 4 -r 2").code == 0
+    assert cli("topics create orders -p 4 -r 2").code == 4
+    assert {topic["name"] for topic in cli("topics list --json").json["topics"]} == {"demo", "orders"}
+    described = cli("topics describe orders --json").json
     assert [len(p["replicas"]) for p in described["partitions"]] == [2, 2, 2, 2]
-    assert run("topics delete orders -y").code == 0
-    assert run("topics describe orders").code == 3
+    assert cli("topics delete orders -y").code == 0
+    assert cli("topics describe orders").code == 3
 
 
-def test_groups_partitions_and_replicas(run: Run, up: Ran, tmp_path: Path) -> None:
-    assert run("topics create moved -p 1 -r 1").code == 0
-    assert run("topics alter moved -p 2 -c retention=10m").code == 0
-    assert run("topics alter moved -p 1").code == 2
-    assert run("topics describe moved --json").json["config"] == {"retention.ms": "600000"}
+def test_groups_partitions_and_replicas(cli: Cli, up: Ran, tmp_path: Path) -> None:
+    assert cli("topics create moved -p 1 -r 1").code == 0
+    assert cli("topics alter moved -p 2 -c retention=10m").code == 0
+    assert cli("topics alter moved -p 1").code == 2
+    assert cli("topics describe moved --json").json["config"] == {"retention.ms": "600000"}
 
     plan = tmp_path / "plan.json"
-    plan.write_text(run("reassign plan --topic moved --brokers 3").out)
-    assert run(f"reassign apply {plan}").code == 0
-    assert [p["replicas"] for p in run("topics describe moved --json").json["partitions"]] == [[3], [3]]
-    assert run("reassign status --json").json["partitions"] == []
-    assert run("elect moved --json").json["partitions"] == []
+    plan.write_text(cli("reassign plan --topic moved --brokers 3").out)
+    assert cli(f"reassign apply {plan}").code == 0
+    assert [p["replicas"] for p in cli("topics describe moved --json").json["partitions"]] == [[3], [3]]
+    assert cli("reassign status --json").json["partitions"] == []
+    assert cli("elect moved --json").json["partitions"] == []
 
-    assert run("groups describe billing").code == 3
-    assert run("groups reset-offsets billing --to end --topic moved").code == 0
-    assert {"name": "billing", "state": "Empty", "protocol_type": "", "protocol": "classic"} in run(
+    assert cli("groups describe billing").code == 3
+    assert cli("groups reset-offsets billing --to end --topic moved").code == 0
+    assert {"name": "billing", "state": "Empty", "protocol_type": "", "protocol": "classic"} in cli(
         "groups list --json"
     ).json["groups"]
     partition = {"topic": "moved", "offset": 0, "end": 0, "lag": 0, "member": None}
-    described = run("groups describe billing --json").json["partitions"]
+    described = cli("groups describe billing --json").json["partitions"]
     assert described == [{**partition, "partition": 0}, {**partition, "partition": 1}]
-    assert run("topics delete moved -y").code == 0
+    assert cli("topics delete moved -y").code == 0
 
 
-@pytest.mark.parametrize(("detach", "lines"), [("-d", 1), ("-d", 9), ("", 1), ("", 9)])
-def test_up_ends_when_its_reader_has_gone(home: Path, shell: Run, detach: str, lines: int) -> None:
-    """After a step of the start, or once the cluster is ready. A detached cluster stays."""
-    command = f"{sys.executable} -m brokerdemo up -n 1 --name piped --base-port auto {detach} 2>&1 | head -n {lines}"
-    done = subprocess.run(["sh", "-c", command], capture_output=True, timeout=60, check=True, env=environ_of(home))
+def up_into_head(home: Path, options: str, lines: int) -> None:
+    command = f"{sys.executable} -m brokerdemo up -n 1 --name piped --base-port auto {options} 2>&1"
+    done = subprocess.run(
+        ["sh", "-c", f"{command} | head -n {lines}"], capture_output=True, timeout=60, check=True, env=environ_of(home)
+    )
     assert len(done.stdout.splitlines()) == lines
-    assert shell("status --cluster piped").code == (0 if detach else 3)
-    shell("down --cluster piped")
+
+
+@pytest.mark.parametrize("lines", [1, 9], ids=["while starting", "when ready"])
+def test_a_foreground_cluster_stops_when_its_output_is_closed(home: Path, cli: Cli, lines: int) -> None:
+    up_into_head(home, "", lines)
+    assert cli("status --cluster piped").code == 3
+
+
+def test_a_detached_cluster_survives_closed_output_until_down(home: Path, cli: Cli) -> None:
+    up_into_head(home, "-d", 1)
+    pid = cli("--cluster piped status --json").json["brokers"][0]["pid"]
+    assert cli("--cluster piped down --json").json["schema"] == "brokerdemo.down/1"
+    with pytest.raises(ProcessLookupError):
+        os.kill(pid, 0)
+    assert cli("--cluster piped down").code == 3
 
 
 @pytest.mark.usefixtures("whole")
-def test_produce_and_consume_in_pipes(home: Path, run: Run, up: Ran) -> None:
+def test_produce_and_consume_in_pipes(home: Path, cli: Cli, up: Ran) -> None:
     """One record a line, in and out, while a leader dies; each record is there once."""
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": environ_of(home), "text": True}
-    assert run("topics create piped -p 2").code == 0
+    assert cli("topics create piped -p 2").code == 0
     with (
         subprocess.Popen([*BROKERDEMO, "produce", "piped", "-K:", "--json"], **pipes) as producer,
         subprocess.Popen([*BROKERDEMO, "consume", "piped", "-g", "shop", "-f", "%k=%s\\n"], **pipes) as consumer,
@@ -306,47 +293,45 @@ def test_produce_and_consume_in_pipes(home: Path, run: Run, up: Ran) -> None:
         producer.stdin.write("1:a\n2:b\n")
         producer.stdin.flush()
         assert {consumer.stdout.readline(), consumer.stdout.readline()} == {"1=a\n", "2=b\n"}
-        assert run("kill leader:piped/0").code == 0
+        assert cli("kill leader:piped/0").code == 0
         producer.stdin.writelines(f"{n}:c\n" for n in range(100))
         out, _ = producer.communicate()
         assert json.loads(out)["records"] == 102
         assert sorted(consumer.stdout.readline() for _ in range(100)) == sorted(f"{n}=c\n" for n in range(100))
         consumer.send_signal(signal.SIGINT)
         assert consumer.wait() == 130
-    with subprocess.Popen([*BROKERDEMO, "consume", "piped", "-g", "shop", "-e"], **pipes) as consumer:
-        assert consumer.communicate()[0] == "", "the group goes on where it was"
+    resumed = cli("consume piped -g shop -e")
+    assert (resumed.code, resumed.out) == (0, ""), "the group resumes from its committed offsets"
     with subprocess.Popen([*BROKERDEMO, "consume", "piped", "-e", "--json"], **pipes) as consumer:
         assert consumer.stdout
         assert json.loads(consumer.stdout.readline())["topic"] == "piped"
         consumer.stdout.close()  # as `| head -1` does
         assert consumer.wait() == 0
-    assert run("topics delete piped -y").code == 0
+    assert cli("topics delete piped -y").code == 0
 
 
 @pytest.mark.usefixtures("whole")
-def test_produce_stores_what_a_line_means(home: Path, run: Run, up: Ran) -> None:
+def test_produce_stores_what_a_line_means(cli: Cli, up: Ran, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ends of lines from Windows are no content, and a line without the separator is a record without a key."""
 
     def produce(lines: bytes, *options: str) -> Ran:
-        command = [*BROKERDEMO, "produce", "typed", "--json", *options]
-        done = subprocess.run(command, input=lines, capture_output=True, env=environ_of(home), check=False)
-        return Ran(done.returncode, done.stdout.decode(), done.stderr.decode())
+        return cli(["produce", "typed", "--json", *options], lines)
 
-    assert run("topics create typed -p 1").code == 0
+    monkeypatch.setattr("brokerdemo.cli.produce.LINE_BYTES_MAX", 1000)
+    assert cli("topics create typed -p 1").code == 0
     assert produce(b"\xef\xbb\xbf1:a\r\n2:b\r", "-K:").json["records"] == 2
     ran = produce(b"3:c\nx y\n\n", "-K:")
     assert (ran.code, ran.err) == (0, "warning: 2 lines had no ':' and got no key; the first is line 2\n")
     assert produce(b"d\n", "-K:", "-k", "4").err == "", "-k is the key of lines without one"
     assert produce("5:é\r\n".encode("utf-16"), "-K:").json["records"] == 1
-    endless = produce(b"6:f\n" + b"x" * (LINE_BYTES_MAX + 2), "-K:")
+    endless = produce(b"6:f\n" + b"x" * 1002, "-K:")
     assert (endless.code, "stdin:2: the line is longer than the limit" in endless.err) == (2, True), endless.err
-    command = [*BROKERDEMO, "consume", "typed", "-e", "-f", "%k=%s;"]
-    assert subprocess.check_output(command, env=environ_of(home)) == "1=a;2=b;3=c;=x y;=;4=d;5=é;6=f;".encode()
-    assert run("topics delete typed -y").code == 0
+    assert cli("consume typed -e -f %k=%s;").out == "1=a;2=b;3=c;=x y;=;4=d;5=é;6=f;"
+    assert cli("topics delete typed -y").code == 0
 
 
-def test_events_are_in_order_and_whole(run: Run, up: Ran) -> None:
-    events = [json.loads(line) for line in run("events --json").lines]
+def test_events_are_in_order_and_whole(cli: Cli, up: Ran) -> None:
+    events = [json.loads(line) for line in cli("events --json").lines]
     seqs = [event["seq"] for event in events]
     assert seqs == sorted(set(seqs))
     assert {"cluster_ready", "broker_registered", "controller_elected", "leader_started"} <= {
@@ -355,28 +340,17 @@ def test_events_are_in_order_and_whole(run: Run, up: Ran) -> None:
     assert all({"t_ns", "source", "event"} <= set(event) for event in events)
 
 
-def test_logs_are_those_of_every_process(run: Run, up: Ran) -> None:
-    out = run("logs").out
+def test_logs_are_those_of_every_process(cli: Cli, up: Ran) -> None:
+    out = cli("logs").out
     for process in ("coordination", "broker 1", "broker 3"):
         assert process in out
     assert "earlier cluster" not in out
-    only = run("logs 2 --json").lines
+    only = cli("logs 2 --json").lines
     assert only
     assert {json.loads(line)["process"] for line in only} == {"broker 2"}
-    assert run("logs 17").code == 3
+    assert cli("logs 17").code == 3
 
 
-def test_no_secret_is_in_events_and_logs(run: Run, up: Ran) -> None:
-    printed = run("events --json").out + run("logs --json").out + run("status --json").out
+def test_no_secret_is_in_events_and_logs(cli: Cli, up: Ran) -> None:
+    printed = cli("events --json").out + cli("logs --json").out + cli("status --json").out
     assert "password" not in printed.lower()
-
-
-def test_down_and_then_nothing_is_there(run: Run, shell: Run) -> None:
-    name = ["--cluster", "short"]
-    assert shell("up -n 1 -d --name short --base-port auto --topic t:1:1").code == 0
-    pid = run([*name, "status", "--json"]).json["brokers"][0]["pid"]
-    ran = shell([*name, "down", "--json"])
-    assert ran.json["schema"] == "brokerdemo.down/1"
-    with pytest.raises(ProcessLookupError):
-        os.kill(pid, 0)
-    assert run([*name, "down"]).code == 3

@@ -1,6 +1,5 @@
 """`run`, `reset` and `watch`, driven by shell scripts as a test runner in another language would drive them."""
 
-import json
 import os
 import signal
 import subprocess
@@ -8,85 +7,87 @@ import sys
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Consumer, Producer
 
 from brokerdemo.cluster import state_dir
+from tests.brokerdemo.cli.conftest import Cli, Ran
 
 RUN = [sys.executable, "-m", "brokerdemo", "run", "--session-timeout", "8s"]
 
-WRITE = """
-import os, sys
-from confluent_kafka import Consumer, Producer
+SUITE = """
+brokerdemo status > /dev/null
+echo "$BROKERDEMO_CLUSTER $KAFKA_BOOTSTRAP_SERVERS $ZOOKEEPER_CONNECT"
+read code
+exit $code
+"""
+"""Stands in for a test suite while the test itself runs the commands, which saves a process for each of them."""
 
-settings = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "log_level": 0}
-producer = Producer(settings)
-producer.produce("orders", b"order-1")
-assert producer.flush(60) == 0
-if "commit" in sys.argv:
-    consumer = Consumer({**settings, "group.id": "shop", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+
+@pytest.fixture(autouse=True)
+def project(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", os.defpath)  # as if the virtual environment were not activated
+    monkeypatch.chdir(tmp_path)
+
+
+def start_suite(*options: str, script: str = SUITE) -> subprocess.Popen[str]:
+    pipe = subprocess.PIPE
+    return subprocess.Popen([*RUN, *options, "sh", "-ec", script], stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+
+
+def write_order(bootstrap: str) -> None:
+    producer = Producer({"bootstrap.servers": bootstrap, "log_level": 0})
+    producer.produce("orders", b"order-1")
+    assert producer.flush(60) == 0
+
+
+def commit_order(bootstrap: str) -> None:
+    settings = {"group.id": "shop", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    consumer = Consumer({"bootstrap.servers": bootstrap, "log_level": 0, **settings})
     consumer.subscribe(["orders"])
     assert consumer.poll(60).value() == b"order-1"
     consumer.commit(asynchronous=False)
     consumer.close()
-"""
-
-SUITE = """
-exits() { expected=$1; shift; code=0; "$@" || code=$?; test $code = $expected; }
-echo "stdin: $(cat)"
-
-brokerdemo watch begin
-brokerdemo kill leader:orders/0
-"$PYTHON" write.py
-brokerdemo watch end --json > passed.json
-exits 3 brokerdemo watch end
-
-brokerdemo topics create extra --rf 2
-brokerdemo config set cluster reassign.delay.ms=600000
-brokerdemo watch begin --expect extra=orders
-"$PYTHON" write.py commit
-exits 10 brokerdemo watch end --json > failed.json
-
-brokerdemo reset
-brokerdemo status --check --json > status.json
-test -z "$(brokerdemo consume orders --exit)"
-brokerdemo config get cluster --json > config.json
-brokerdemo watch begin
-exits 11 brokerdemo watch end
-echo "$KAFKA_BOOTSTRAP_SERVERS $ZOOKEEPER_CONNECT" > addresses
-exit 42
-"""
 
 
-@pytest.fixture(autouse=True)
-def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
-    monkeypatch.setenv("PATH", os.defpath)  # as if the virtual environment were not activated
-    monkeypatch.setenv("PYTHON", sys.executable)
-    monkeypatch.chdir(tmp_path)
+def test_a_suite_gets_verdicts_isolation_and_a_report(cli: Cli) -> None:
+    def brokerdemo(line: str, code: int = 0) -> Ran:
+        ran = cli(line, BROKERDEMO_CLUSTER=name)
+        assert ran.code == code, ran.err
+        return ran
 
-
-def read(name: str):
-    return json.loads(Path(name).read_text())
-
-
-def test_a_suite_gets_verdicts_isolation_and_a_report() -> None:
-    Path("write.py").write_text(WRITE)
     Path("brokerdemo.toml").write_text('name = "shared"\nbase-port = 1\ndata = "shared-data"\n')  # for `up` only
-    command = [*RUN, "-n", "3", "--topic", "orders:1:3", "--", "sh", "-euxc", SUITE]
-    done = subprocess.run(command, input="typed", capture_output=True, text=True)
-    assert done.returncode == 42, done.stderr
-    assert done.stdout.startswith("stdin: typed\n")
+    with start_suite("-n", "3", "--topic", "orders:1:3", "--") as suite:
+        name, bootstrap, zookeeper = suite.stdout.readline().split()
 
-    assert [(one["verdict"], one["lost"]) for one in map(read, ("passed.json", "failed.json"))] == [
-        ("passed", 0),
-        ("failed", 1),
-    ]
-    status = read("status.json")
-    assert Path("addresses").read_text().split() == [status["bootstrap"], status["coordination"]["connect"]]
-    assert [topic["name"] for topic in status["topics"] + status["internal_topics"]] == ["orders"]
-    assert read("config.json")["config"] == {}
+        brokerdemo("watch begin")
+        brokerdemo("kill leader:orders/0")
+        write_order(bootstrap)
+        passed = brokerdemo("watch end --json").json
+        assert (passed["verdict"], passed["lost"]) == ("passed", 0)
+        brokerdemo("watch end", 3)
+
+        brokerdemo("topics create extra --rf 2")
+        brokerdemo("config set cluster reassign.delay.ms=600000")
+        brokerdemo("watch begin --expect extra=orders")
+        write_order(bootstrap)
+        commit_order(bootstrap)
+        failed = brokerdemo("watch end --json", 10).json
+        assert (failed["verdict"], failed["lost"]) == ("failed", 1)
+
+        brokerdemo("reset")
+        status = brokerdemo("status --check --json").json
+        assert (status["bootstrap"], status["coordination"]["connect"]) == (bootstrap, zookeeper)
+        assert [topic["name"] for topic in status["topics"] + status["internal_topics"]] == ["orders"]
+        assert brokerdemo("consume orders --exit").out == ""
+        assert brokerdemo("config get cluster --json").json["config"] == {}
+        brokerdemo("watch begin")
+        brokerdemo("watch end", 11)
+
+        _, err = suite.communicate("42\n")
+    assert suite.returncode == 42, err
 
     (report,) = Path("brokers-report").glob("*/brokers.txt")
-    for text in (done.stderr.partition("sh ended with exit code 42")[2], report.read_text()):
+    for text in (err.partition("sh ended with exit code 42")[2], report.read_text()):
         assert "SIGKILL -> broker" in text
         assert "failed: 1 written" in text
     assert report.with_name("report.html").exists()
@@ -99,7 +100,9 @@ def test_a_suite_gets_verdicts_isolation_and_a_report() -> None:
 )
 def test_no_process_is_left_after_a_signal(victim: str, number: int, code: int) -> None:
     script = "trap 'exit 7' TERM; sleep 600 & brokerdemo ps > /dev/null; echo $$ $BROKERDEMO_CLUSTER; wait"
-    with subprocess.Popen([*RUN, "-n", "1", "--", "sh", "-c", script], stdout=subprocess.PIPE, text=True) as run:
+    with subprocess.Popen(
+        [*RUN, "-n", "1", "--topic", "none", "--", "sh", "-c", script], stdout=subprocess.PIPE, text=True
+    ) as run:
         runner, name = run.stdout.readline().split()
         place = state_dir.layout(name)
         assert state_dir.is_running(place)
@@ -110,23 +113,22 @@ def test_no_process_is_left_after_a_signal(victim: str, number: int, code: int) 
     assert not place.state_dir.exists()
 
 
-def test_a_successful_run_leaves_nothing_and_reset_spares_kept_data() -> None:
-    script = """
-        sleep 600 &
-        echo order | brokerdemo produce demo
-        brokerdemo reset && exit 1
-        brokerdemo reset --heal-only
-        brokerdemo consume demo --exit
-    """
-    done = subprocess.run([*RUN, "-n", "1", "--data", "data", "sh", "-ec", script], capture_output=True, text=True)
-    assert (done.returncode, done.stdout) == (0, "order\n"), done.stderr
-    assert "reset would delete data" in done.stderr
+def test_a_successful_run_leaves_nothing_and_reset_spares_kept_data(cli: Cli) -> None:
+    with start_suite("-n", "1", "--data", "data", script=f"sleep 600 & {SUITE}") as suite:
+        assert suite.stdout.readline()
+        assert cli("produce demo", b"order\n").code == 0
+        refused = cli("reset")
+        assert (refused.code, "reset would delete data" in refused.err) == (4, True)
+        assert cli("reset --heal-only").code == 0
+        assert cli("consume demo --exit").out == "order\n"
+        _, err = suite.communicate("0\n")  # returns only if `sleep` is killed, because it holds the pipes open
+    assert suite.returncode == 0, err
     assert not Path("brokers-report").exists()
 
 
-def test_mistakes_are_reported_before_a_cluster_starts() -> None:
-    assert subprocess.run([*RUN, "--", "no-such-runner"], capture_output=True).returncode == 127
+def test_mistakes_are_reported_before_a_cluster_starts(cli: Cli) -> None:
+    assert cli("run -- no-such-runner").code == 127
     kept = state_dir.layout("kept").broker_dir(1) / "data"
     kept.mkdir(parents=True)
-    done = subprocess.run([*RUN, "--name", "kept", "--", "true"], capture_output=True, text=True)
-    assert (done.returncode, kept.exists()) == (4, True), done.stderr
+    ran = cli("run --name kept -- true")
+    assert (ran.code, kept.exists()) == (4, True), ran.err

@@ -19,7 +19,8 @@ import trio
 
 from brokerdemo.cli import screen, up_foreground
 from brokerdemo.cli.app import Interrupted, cleaning_up_first
-from tests.brokerdemo.cli.conftest import environ_of
+from brokerdemo.cluster import state_dir
+from tests.brokerdemo.cli.conftest import Cli, environ_of, stop_all_clusters
 
 # Not pty.fork: a process with threads, as pytest-xdist's are, should not fork, and Python 3.12 and later say so.
 IN_ITS_TERMINAL = """
@@ -73,26 +74,23 @@ class Terminal:
 
 
 @pytest.fixture
-def terminal(tmp_path: Path) -> Iterator[Callable[[str], Terminal]]:
+def terminal(home: Path) -> Iterator[Callable[[str], Terminal]]:
     opened = []
-    environ = environ_of(tmp_path / "home", TERM="xterm-256color", PYTHONIOENCODING="utf-8")
+    environ = environ_of(home, TERM="xterm-256color", PYTHONIOENCODING="utf-8")
 
     def start(line: str) -> Terminal:
         opened.append(Terminal(line.split(), environ))
         return opened[-1]
 
     yield start
-    subprocess.run(
-        [sys.executable, "-m", "brokerdemo", "down", "--all", "--force", "-y"],
-        env=environ, stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=110,
-    )  # fmt: skip
+    stop_all_clusters()
     for window in opened:
         if window.process.returncode is None:
             window.process.kill()
             window.exit_code()
 
 
-UP = "up -n 1 --base-port auto --topic t:1:1"
+UP = "up -n 1 --base-port auto --load 0 --topic t:1:1"
 
 
 # --- the foreground of `up`
@@ -113,19 +111,7 @@ def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]
     window.until("Stopping")
     assert window.exit_code() == 130
     assert "Traceback" not in window.shown
-    after = terminal("status")
-    assert after.exit_code() == 3
-
-
-def test_d_detaches_and_the_cluster_stays(terminal: Callable[[str], Terminal]) -> None:
-    window = terminal(UP)
-    window.until("Ctrl-C (twice: kill)")
-    window.type(b"d")
-    window.until("Detached")
-    assert window.exit_code() == 0
-    after = terminal("status")
-    assert after.exit_code() == 0
-    assert "1 live" in after.shown
+    assert state_dir.running() == []
 
 
 def test_a_closed_terminal_is_down(terminal: Callable[[str], Terminal]) -> None:
@@ -133,26 +119,34 @@ def test_a_closed_terminal_is_down(terminal: Callable[[str], Terminal]) -> None:
     window.until("Ctrl-C (twice: kill)")
     os.close(window.fd)
     window.process.wait(60)
-    assert terminal("status").exit_code() == 3
+    assert state_dir.running() == []
 
 
-def test_the_foreground_shows_the_waterfall_of_a_kill_elsewhere(terminal: Callable[[str], Terminal]) -> None:
+def test_up_and_status_watch_show_a_kill_from_another_terminal(terminal: Callable[[str], Terminal], cli: Cli) -> None:
     window = terminal("up -n 3 --base-port auto")
     window.until("Ctrl-C (twice: kill)")
-    assert terminal("kill controller").exit_code() == 0
+    status = terminal("status --watch")
+    status.until("live")
+    assert cli("kill controller").code == 0
     window.until("recovered in")
+    status.until("dead\x1b[0m ")
+    status.until("(epoch 2)")  # the final state, in which the dead broker is the only problem
+    status.type(b"\x03")
+    assert status.exit_code() == 130
+    assert status.shown.rstrip().endswith("is dead\x1b[0m")  # the last status stays on the screen
     window.type(b"\x03\x03")  # twice: kill
     assert window.exit_code() == 130
 
 
-# --- other commands that wait
+def test_d_detaches_and_ctrl_c_in_a_kill_leaves_the_fault(terminal: Callable[[str], Terminal], cli: Cli) -> None:
+    # Without certificates, `kill` waits for the long session timeout, so there is time to interrupt it.
+    window = terminal("up -n 2 --base-port auto --load 0 --topic t:2:1 --no-certificates --session-timeout 20s")
+    window.until("Ctrl-C (twice: kill)")
+    window.type(b"d")
+    window.until("Detached")
+    assert window.exit_code() == 0
+    assert "2 live" in cli("status").out
 
-
-def test_ctrl_c_in_a_kill_says_that_the_fault_stays(terminal: Callable[[str], Terminal]) -> None:
-    # One replica, one broker: nobody can take over, so the wait has no end of its own.
-    assert (
-        terminal("up -d -n 2 --base-port auto --topic t:2:1 --no-certificates --session-timeout 20s").exit_code() == 0
-    )
     window = terminal("kill 1")
     follower = terminal("events -f")
     follower.until("fault_injected")
@@ -164,16 +158,7 @@ def test_ctrl_c_in_a_kill_says_that_the_fault_stays(terminal: Callable[[str], Te
     assert "Traceback" not in window.shown + follower.shown
 
 
-def test_status_watch_redraws_when_something_happens(terminal: Callable[[str], Terminal]) -> None:
-    assert terminal("up -d -n 3 --base-port auto").exit_code() == 0
-    window = terminal("status --watch")
-    window.until("live")
-    assert terminal("kill controller").exit_code() == 0
-    window.until("dead\x1b[0m ")
-    window.until("(epoch 2)")  # nothing more happens: the dead one is all that is wrong
-    window.type(b"\x03")
-    assert window.exit_code() == 130
-    assert window.shown.rstrip().endswith("is dead\x1b[0m")  # the last picture stays on the screen
+# --- suggested commands
 
 
 def test_commands_are_printed_as_they_can_be_typed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+import unicodedata
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,19 +16,37 @@ import pytest
 
 from brokerdemo.__main__ import main
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.scenario.declare import load_file, scenario
 from brokerdemo.scenario.thresholds import ThresholdError
 
 HEADER = "from brokerdemo.scenario import Cluster, scenario\n\n"
 SMALL = "brokers=2, topics={'t': (2, 2)}"
 
+SHARED = "shared"
 RESULT_KEYS = {"schema", "name", "status", "thresholds", "metrics", "seed", "runs", "environment"}
 
 
+@pytest.fixture(scope="module")
+def state_home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("BROKERDEMO_HOME", str(tmp_path_factory.mktemp("home")))
+        yield
+
+
+@pytest.fixture(scope="module")
+def shared(state_home: None) -> Iterator[tuple[str, str]]:
+    """The options that run a scenario on a shared cluster, for tests that do not need a new one."""
+    options = UpOptions(name=SHARED, brokers=2, topics=(TopicSpec(name="t", partitions=2, rf=2),), base_port=0)
+    with fresh_cluster(options) as name:
+        yield "--on", name
+
+
 @pytest.fixture
-def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
-    monkeypatch.delenv("BROKERDEMO_CLUSTER", raising=False)
+def home(state_home: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The working directory."""
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
@@ -41,20 +60,13 @@ def write(home: Path, name: str, body: str, arguments: str = SMALL) -> Path:
     return path
 
 
-def run(*words: str) -> tuple[int, str, str]:
-    done = subprocess.run(
-        [sys.executable, "-m", "brokerdemo", "scenario", "run", *words],
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=110, check=False,
-    )  # fmt: skip
-    return done.returncode, done.stdout, done.stderr
-
-
+Shared = tuple[str, str]
 Call = Callable[..., tuple[int, str, str]]
 
 
 @pytest.fixture
 def call(home: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Call]:
-    """The same in this process, for what starts no cluster."""
+    """Run `brokerdemo scenario run` in this process, and return its exit code, stdout and stderr."""
     before = signal.getsignal(signal.SIGINT)
 
     def run_here(*words: str) -> tuple[int, str, str]:
@@ -67,18 +79,26 @@ def call(home: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Call]:
     signal.signal(signal.SIGINT, before)
 
 
-def no_cluster_left(home: Path) -> bool:
-    return state_dir.running() == []
+def no_cluster_left() -> bool:
+    """Return True if all clusters except the shared one have been stopped and deleted."""
+    return {*state_dir.running(), *state_dir.known()} <= {SHARED}
 
 
-def test_a_passed_run_leaves_everything(home: Path) -> None:
+def test_a_passed_run_writes_all_results_and_its_seed_reproduces_it(home: Path, call: Call) -> None:
+    body = """\
+cluster.metric('roll', cluster.random.randrange(10**9) * 10 + cluster.controller)
+async with cluster.watch():  # fails unless the runner has enabled the request logs
+    fault = await cluster.kill('controller')
+    r = await cluster.recovered(fault, within='5s')
+    cluster.metric('mine', r.serving_ms)
+    await cluster.mark('half')
+    await cluster.restart(fault.target)"""
     file = write(
-        home, "good",
-        "fault = await cluster.kill('controller')\nr = await cluster.recovered(fault, within='5s')\n"
-        "cluster.metric('mine', r.serving_ms)\nawait cluster.mark('half')\nawait cluster.restart(fault.target)",
-        SMALL + ", metrics={'mine': 'ms'}, thresholds={'recovery_ms': ['max<5000', 'p(95)<5000'], 'mine': 'count==2'}",
+        home, "good", body,
+        "brokers=3, topics={'t': (2, 2)}, metrics={'mine': 'ms', 'roll': 'count'},"
+        " thresholds={'recovery_ms': ['max<5000', 'p(95)<5000'], 'mine': 'count==2'}",
     )  # fmt: skip
-    code, out, err = run(str(file), "--repeat", "2", "--seed", "7", "--out", "out", "--junit", "j.xml", "--json")
+    code, out, err = call(str(file), "--repeat", "2", "--seed", "7", "--out", "out", "--junit", "j.xml", "--json")
     assert code == 0, err
     result = json.loads(out)
     assert set(result) >= RESULT_KEYS
@@ -98,16 +118,20 @@ def test_a_passed_run_leaves_everything(home: Path) -> None:
     assert [names.count(n) for n in ("scenario_started", "mark", "scenario_ended")] == [2, 2, 2]
     suite = ElementTree.parse(home / "j.xml").getroot()[0]
     assert (suite.get("tests"), suite.get("failures"), suite.get("errors")) == ("4", "0", "0")
-    assert no_cluster_left(home)
-    assert list((home / "home" / "clusters").iterdir()) == []
+    assert no_cluster_left()
+
+    first, second = (one["values"]["roll"] for one in result["runs"])
+    again = json.loads(call(str(file), "--seed", "7", "--only-run", "2", "--json")[1])
+    assert first != second
+    assert [one["values"]["roll"] for one in again["runs"]] == [second]
 
 
-def test_a_breached_threshold_is_10(home: Path) -> None:
+def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> None:
     file = write(
         home, "slow", "fault = await cluster.kill(1)\nawait cluster.recovered(fault)\nawait cluster.restart(1)",
         SMALL + ", thresholds={'recovery_ms': 'max<0.001'}",
     )  # fmt: skip
-    code, out, err = run(str(file), "--junit", "j.xml", "--out", "out", "--json")
+    code, out, err = call(*shared, str(file), "--junit", "j.xml", "--out", "out", "--json")
     assert code == 10, err
     result = json.loads(out)
     assert result["status"] == "failed"
@@ -115,7 +139,7 @@ def test_a_breached_threshold_is_10(home: Path) -> None:
     assert '"expr":"max\\u003c0.001"' in report
     assert "Every partition has a leader again." in report
     assert result["thresholds"][0]["passed"] is False
-    assert result["thresholds"][0]["worst"]["fault"] == "f1"
+    assert result["thresholds"][0]["worst"]["fault"] == result["runs"][0]["faults"][0]["fault"]
     assert "FAIL  recovery_ms" in err
     assert "rerun    brokerdemo scenario run" in err
     failure = ElementTree.parse(home / "j.xml").getroot().find(".//failure")
@@ -123,9 +147,9 @@ def test_a_breached_threshold_is_10(home: Path) -> None:
     assert "does not meet max<0.001" in str(failure.get("message"))
 
 
-def test_a_threshold_of_the_command_line_counts(home: Path) -> None:
+def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "fine", "pass")
-    code, out, _ = run(str(file), "--threshold", "leader_moves:count>0")
+    code, out, _ = call(*shared, str(file), "--threshold", "leader_moves:count>0")
     assert code == 10
     assert "FAIL  leader_moves" in out
 
@@ -138,31 +162,30 @@ def test_a_threshold_that_cannot_be_judged_starts_nothing(flag: str, home: Path,
     assert "run 1" not in out
 
 
-def test_a_failed_assertion_is_10_and_says_where(home: Path) -> None:
+def test_a_failed_assertion_is_10_and_says_where(home: Path, call: Call, shared: Shared) -> None:
     file = write(home, "wrong", "assert cluster.controller == 99, 'not 99'")
-    code, out, _ = run(str(file))
+    code, out, _ = call(*shared, str(file))
     assert code == 10
     assert "not 99" in out
     assert "wrong.py:6  assert cluster.controller == 99" in out
-    assert no_cluster_left(home)
 
 
-def test_a_wait_in_vain_shows_the_last_events_and_what_was_missing(home: Path) -> None:
+def test_a_wait_in_vain_shows_the_last_events_and_what_was_missing(home: Path, call: Call, shared: Shared) -> None:
     body = "await cluster.kill(1)\nawait cluster.steady(within='1500ms')"
-    code, out, _ = run(str(write(home, "never", body)))
+    code, out, _ = call(*shared, str(write(home, "never", body)))
     assert code == 10
     assert "waited 1500ms for brokers 1 (dead) to be live" in out
     assert re.search(r"last \d+ events:\n +\d+  \S", out)
 
 
-def test_a_story_that_hangs_is_stopped_and_healed(home: Path) -> None:
+def test_a_story_that_hangs_is_stopped_and_healed(home: Path, call: Call, shared: Shared) -> None:
     file = write(
         home, "hangs", "import trio\nawait cluster.pause(1)\nawait trio.sleep_forever()", SMALL + ", timeout='1s'"
     )
-    code, out, _ = run(str(file))
+    code, out, _ = call(*shared, str(file))
     assert code == 10
     assert "took longer than its timeout (1000 ms)" in out
-    assert no_cluster_left(home)
+    assert [row["state"] for row in ControlClient.find(SHARED).call("status")["brokers"]] == ["live", "live"]
 
 
 @pytest.mark.parametrize(
@@ -173,13 +196,14 @@ def test_a_story_that_hangs_is_stopped_and_healed(home: Path) -> None:
         ("pass", "brokers=2, topics={'t': (2, 3)}", "3"),
     ],
 )
-def test_a_broken_scenario_is_11(body: str, arguments: str, says: str, home: Path) -> None:
-    code, out, _ = run(str(write(home, "broken", body, arguments)), "--junit", "j.xml")
+def test_a_broken_scenario_is_11(body: str, arguments: str, says: str, home: Path, call: Call, shared: Shared) -> None:
+    where = shared if arguments == SMALL else ()  # the other case fails to start its cluster
+    code, out, _ = call(*where, str(write(home, "broken", body, arguments)), "--junit", "j.xml")
     assert code == 11
     assert says in out
     suite = ElementTree.parse(home / "j.xml").getroot()[0]
     assert suite.get("errors") == "1"
-    assert no_cluster_left(home)
+    assert no_cluster_left()
 
 
 def test_a_file_that_cannot_be_loaded_is_11(home: Path, call: Call) -> None:
@@ -196,14 +220,14 @@ def test_a_file_that_cannot_be_loaded_is_11(home: Path, call: Call) -> None:
     assert call("missing.py")[0] == 3
 
 
-def test_self_test_proves_that_the_gate_can_fail(home: Path) -> None:
+def test_self_test_proves_that_the_gate_can_fail(home: Path, call: Call, shared: Shared) -> None:
     file = write(
         home,
         "gate",
         "cluster.metric('mine', 1)",
         SMALL + ", metrics={'mine': 'count'}, thresholds={'mine': 'count==1'}",
     )
-    code, out, _ = run(str(file), "--self-test")
+    code, out, _ = call(*shared, str(file), "--self-test")
     assert code == 0, out
     assert "self-test passed: 1 impossible thresholds gave exit code 10" in out
 
@@ -216,7 +240,10 @@ def test_a_story_without_thresholds_has_no_gate_to_test(home: Path, call: Call) 
 
 def test_ctrl_c_leaves_a_result_and_no_cluster(home: Path) -> None:
     file = write(
-        home, "long", "import trio\nawait cluster.mark('here')\nprint('HERE', flush=True)\nawait trio.sleep_forever()"
+        home,
+        "long",
+        "import trio\nawait cluster.mark('here')\nprint('HERE', flush=True)\nawait trio.sleep_forever()",
+        "brokers=1, topics={}",
     )
     process = subprocess.Popen(
         [sys.executable, "-m", "brokerdemo", "scenario", "run", str(file), "--out", "out"],
@@ -234,22 +261,24 @@ def test_ctrl_c_leaves_a_result_and_no_cluster(home: Path) -> None:
     assert "Traceback" not in err
     result = json.loads((home / "out" / "result.json").read_text())
     assert (result["status"], result["trouble"]["message"]) == ("failed", "interrupted")
-    assert no_cluster_left(home)
+    assert no_cluster_left()
 
 
-def test_the_seed_fixes_the_choices(home: Path) -> None:
-    arguments = "brokers=3, topics={'t': (1, 1)}, metrics={'roll': 'count'}"
-    # The controller is fixed, too: a choice among the other brokers would differ otherwise.
-    body = "cluster.metric('roll', cluster.random.randrange(10**9) * 10 + cluster.controller)"
-    file = write(home, "dice", body, arguments)
-
-    def rolls(*words: str) -> list[Any]:
-        found = json.loads(run(str(file), "--json", *words)[1])
-        return [value for one in found["runs"] for value in one["values"]["roll"]]
-
-    both = rolls("--seed", "5", "--repeat", "2")
-    assert both[0] != both[1]
-    assert rolls("--seed", "5", "--only-run", "2") == both[1:]
+def test_scenarios_with_any_name_run_and_share_one_junit_file(call: Call) -> None:
+    story = "from brokerdemo.scenario import scenario\n@scenario(brokers=1, topics={{}})\nasync def {}(cluster): {}\n"
+    Path("scenarios").mkdir()
+    Path("scenarios/other.py").write_bytes("# für später".encode("cp1252"))
+    Path("scenarios/mine.py").write_text(story.format("réplica", "pass"), "utf-8")
+    Path("anna's story.py").write_text(story.format("注文", "assert False"), "utf-8")
+    code, out, err = call(unicodedata.normalize("NFD", "réplica"), "anna's story.py", "--junit", "new/folder/junit.xml")
+    assert code == 10, out + err
+    suites = ElementTree.parse("new/folder/junit.xml").getroot()
+    assert [(one.get("name"), one.get("failures")) for one in suites] == [
+        ("brokerdemo.réplica", "0"),
+        ("brokerdemo.注文", "1"),
+    ]
+    assert """anna'"'"'s story.py' --seed 42""" in out
+    assert no_cluster_left()
 
 
 # --- declaring and finding, without a cluster

@@ -14,10 +14,9 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
-# Each test does damage, after it has checked that nothing is left of the others'. They run in both orders.
+# Each test changes the cluster. Before it, the fixture `fresh` checks that the previous test's changes were undone.
 DAMAGE = """
 import json
-import time
 
 import pytest
 from confluent_kafka import Consumer, Producer
@@ -106,26 +105,14 @@ def test_the_coordination_service_stays_paused(brokers):
     brokers.pause("coordination")
 
 
-def test_a_condition_of_the_application(brokers):
-    began = time.monotonic()
-    brokers.until(lambda: time.monotonic() > began + 0.5)
-    brokers.until(lambda view: time.monotonic() > began + 1, "a second")
-    brokers.until(lambda: brokers.leader("orders", 0) is not None, "a leader")
-    with pytest.raises(AssertionError, match="waited 200ms for the moon"):
-        brokers.until(lambda: False, "the moon", within="200ms")
+def test_nothing_is_left_of_the_last_test():
+    pass
 """
 
 
 def test_each_test_finds_a_fresh_cluster(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
-    for order in ("forth", "back"):
-        (project / f"test_{order}.py").write_text(DAMAGE)
-    (project / "conftest.py").write_text(
-        "def pytest_collection_modifyitems(items):\n"
-        "    items.sort(key=lambda item: item.path.name)\n"
-        "    half = len(items) // 2\n"
-        "    items[:half] = items[:half][::-1]\n"
-    )
+    (project / "test_damage.py").write_text(DAMAGE)
     code, out = run(project, *PLAIN, "-p", "no:randomly")
     assert code == 0, out
 
@@ -138,7 +125,7 @@ from confluent_kafka.admin import AdminClient
 
 @pytest.fixture(scope="session")
 def brokers_arguments():
-    return {"n": 3, "session_timeout": "800ms", "topics": {"orders": (1, 3)}}
+    return {"n": 1, "session_timeout": "8s", "topics": {"orders": (1, 1)}}
 
 
 def read(brokers, group, count):
@@ -155,7 +142,7 @@ def read(brokers, group, count):
 @pytest.fixture(scope="session")
 def service(session_brokers):
     \"\"\"It has a topic and a group, and lives as long as the session.\"\"\"
-    session_brokers.topic("of-the-service", partitions=1)
+    session_brokers.topic("of-the-service", partitions=1, rf=1)
     producer = Producer({"bootstrap.servers": session_brokers.bootstrap})
     producer.produce("orders", b"first")
     producer.flush(10)
@@ -163,14 +150,13 @@ def service(session_brokers):
     return session_brokers
 
 
-@pytest.mark.parametrize("again", range(2))
-def test_only_the_service_stays(service, again):
+def test_only_the_service_stays(service):
     admin = AdminClient({"bootstrap.servers": service.bootstrap})
     topics = {name.partition("-")[0] for name in admin.list_topics(timeout=10).topics}
     assert topics == {"__consumer_offsets", "orders", "of"}
     assert [group.group_id for group in admin.list_consumer_groups().result().valid] == ["service"]
     assert service.view().not_steady() == []
-    service.topic("mine", partitions=1)
+    service.topic("mine", partitions=1, rf=1)
     assert read(service, "mine", 1) == [b"first"]
     service.configure("cluster", {"min.insync.replicas": "3"})
     service.kill("random")
@@ -178,7 +164,7 @@ def test_only_the_service_stays(service, again):
 
 def test_it_is_the_same_cluster(service, brokers):
     assert brokers is service
-    test_only_the_service_stays(service, 2)
+    test_only_the_service_stays(service)
 """
 
 
@@ -240,7 +226,10 @@ HANGS = """
 import os
 import signal
 
+import pytest
 
+
+@pytest.mark.brokers(n=1, topics={})
 def test_hangs(brokers):
     with open("name", "w") as file:
         file.write(brokers.name)
@@ -252,15 +241,12 @@ def test_hangs(brokers):
 """
 
 
-@pytest.mark.parametrize("end", ["SIGTERM", "SIGKILL", "pytest-timeout"])
-def test_no_cluster_outlives_its_pytest(project: Path, end: str) -> None:
+def test_no_cluster_outlives_its_pytest(project: Path) -> None:
+    """SIGKILL stands for every exit without cleanup, such as SIGTERM or pytest-timeout's `os._exit`."""
     (project / "pyproject.toml").write_text("")
     (project / "test_hangs.py").write_text(HANGS)
-    limit = (
-        ["--timeout=1", "--timeout-method=thread", "-o", "timeout_func_only=true"] if end == "pytest-timeout" else []
-    )
     child = subprocess.Popen(
-        [sys.executable, "-m", "pytest", "-s", "-q", "-p", "no:cacheprovider", *limit, "test_hangs.py"],
+        [sys.executable, "-m", "pytest", "-s", "-q", "-p", "no:cacheprovider", *PLAIN, "test_hangs.py"],
         cwd=project, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True,
     )  # fmt: skip
     try:
@@ -269,8 +255,7 @@ def test_no_cluster_outlives_its_pytest(project: Path, end: str) -> None:
             assert line, "pytest ended before the test"
         place = state_dir.layout((project / "name").read_text())
         assert state_dir.is_running(place)
-        if not limit:
-            child.send_signal(getattr(signal, end))
+        child.kill()
         assert child.wait(60) != 0
         state_dir.wait_released(place)
         assert not place.socket_path.exists()

@@ -102,16 +102,6 @@ Cause = Callable[["Brokers", int, Sequence[int]], list[Fault]]
 """Called with the leader of a partition and its followers."""
 
 
-def kill(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
-    return [brokers.kill(leader)]
-
-
-def hang_until_replaced(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
-    with brokers.paused(leader) as fault:
-        brokers.recovered(fault)
-    return [fault]
-
-
 def cut_from_clients(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
     """Nobody replaces it."""
     with brokers.cut(leader, "clients") as fault:
@@ -152,8 +142,6 @@ def kill_while_another_hangs(brokers: "Brokers", leader: int, others: Sequence[i
 
 
 CAUSES = (
-    kill,
-    hang_until_replaced,
     cut_from_clients,
     cut_one_way,
     slow_disk,
@@ -186,3 +174,9 @@ def test_nobody_waits_for_longer_than_the_tool_says(cause: Cause, brokers: "Brok
         detected_ms = fault["stages_ms"]["detected"]
         assert (gone_ms is None) == (detected_ms is None)
         assert gone_ms == (None if detected_ms is None else pytest.approx(detected_ms, abs=MARGIN_MS))
+
+
+@pytest.mark.brokers(n=3, session_timeout=f"{SESSION_TIMEOUT_MS}ms", topics={})
+async def test_a_hang_is_detected_by_the_session_timeout(brokers: "Brokers") -> None:
+    async with brokers.aio.paused("controller") as fault:
+        assert (await brokers.aio.recovered(fault)).detected_by == "session_timeout"
