@@ -1,7 +1,7 @@
-"""A command line to call, and a small fake supervisor that speaks the control protocol.
+"""Fixtures that run CLI commands, and a fake supervisor that speaks the control protocol.
 
-The fake answers from a table, so that a command's text, JSON and exit code can be tested without a cluster; the tests
-in test_real.py and test_terminal.py run the real thing.
+The fake responds from a table, so a command's text, JSON and exit code can be tested without a cluster. The tests in
+test_real.py and test_terminal.py use real clusters.
 """
 
 import fcntl
@@ -78,7 +78,7 @@ Answer = Callable[[Mapping[str, Any]], Any]
 
 
 class Rejection(Exception):
-    """Raised by an answer of the fake: becomes the protocol's error object."""
+    """Raised by a handler of the fake supervisor to send an error response."""
 
     def __init__(self, code: int, what: str, why: str = "", do: str = "", result: Any = None) -> None:
         super().__init__(what)
@@ -89,7 +89,7 @@ class Rejection(Exception):
 
 @dataclass
 class Fake:
-    """A supervisor that answers `verb` with `answers[verb](request)`: streamed lines and a result, or a result only."""
+    """A fake supervisor. `answers[verb](request)` returns the result, or a tuple of streamed lines and the result."""
 
     name: str
     answers: dict[str, Answer] = field(default_factory=dict)
@@ -123,7 +123,7 @@ class Fake:
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A state directory of the test's own; nothing of the developer's clusters is seen."""
+    """A temporary BROKERDEMO_HOME, which hides the developer's own clusters from the test."""
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
     for name in ("BROKERDEMO_CLUSTER", "NO_COLOR", "FORCE_COLOR"):
         monkeypatch.delenv(name, raising=False)
@@ -132,7 +132,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def start_fake(home: Path) -> Iterator[Callable[[str], Fake]]:
-    """Start fakes; each holds its cluster's lock as a supervisor does."""
+    """A function that starts a fake supervisor for a cluster name. Each holds the cluster's lock, like a real one."""
     running: list[tuple[socket.socket, int, Path, threading.Thread]] = []
 
     def start(name: str) -> Fake:
@@ -166,12 +166,12 @@ def start_fake(home: Path) -> Iterator[Callable[[str], Fake]]:
 
 @pytest.fixture
 def fake(start_fake: Callable[[str], Fake]) -> Fake:
-    """One fake supervisor, of the cluster `default`."""
+    """A fake supervisor for the cluster `default`."""
     return start_fake("default")
 
 
 def environ_of(home: Path, **more: str) -> dict[str, str]:
-    """The environment of a process whose clusters are in `home`."""
+    """Return the environment for a subprocess, with `home` as its BROKERDEMO_HOME."""
     kept = {
         k: v for k, v in os.environ.items() if not k.startswith("BROKERDEMO") and k not in ("NO_COLOR", "FORCE_COLOR")
     }
@@ -180,7 +180,7 @@ def environ_of(home: Path, **more: str) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Ran:
-    """What a command left."""
+    """The exit code and output of a finished command."""
 
     code: int
     out: str
@@ -200,7 +200,7 @@ Cli = Callable[..., Ran]
 
 @pytest.fixture
 def cli(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Cli:
-    """Run a command line in this process: a hundred of them in the time ten new interpreters take."""
+    """A function that runs a command in this process, which is much faster than starting an interpreter."""
     monkeypatch.setattr(screen, "_look", None)
     before = signal.getsignal(signal.SIGINT)
 
@@ -224,7 +224,7 @@ def cli(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
 
 
 def in_a_process(home: Path, command: list[str], **environ: str) -> Ran:
-    """Run a command as a user's shell would, in a process of its own, without a terminal."""
+    """Run a command in a subprocess without a terminal, with `home` as its BROKERDEMO_HOME."""
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=110, check=False,
         env=environ_of(home, **environ),

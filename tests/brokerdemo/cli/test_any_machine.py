@@ -1,4 +1,4 @@
-"""The first commands of a user whose machine is unlike the developers'."""
+"""The CLI in hostile environments: low limits, missing system calls, closed streams and full disks."""
 
 import os
 import re
@@ -20,7 +20,7 @@ Limited = Callable[[str, str], Ran]
 
 @pytest.fixture
 def limited(home: Path) -> Iterator[Limited]:
-    """Run a command in a shell with this limit of open files, as `-Sn 256`. Its cluster is stopped afterwards."""
+    """A function that runs a command under a `ulimit` such as `-n 256`. Clusters are stopped after the test."""
 
     def run(limit: str, line: str) -> Ran:
         script = f'ulimit {limit}; exec "$0" -m brokerdemo {line}'
@@ -38,7 +38,7 @@ def test_five_brokers_with_256_open_files(limited: Limited, cli: Cli) -> None:
     assert restarted.code == 0, restarted.err
 
 
-def test_a_limit_that_is_too_low_is_named_at_once(limited: Limited) -> None:
+def test_a_low_open_file_limit_is_reported_with_the_fix(limited: Limited) -> None:
     rejected = limited("-n 100", "up -n 5 -d --base-port auto")
     assert rejected.code == 7
     assert "only 100 files" in rejected.err
@@ -50,8 +50,8 @@ def test_a_limit_that_is_too_low_is_named_at_once(limited: Limited) -> None:
 
 
 @pytest.mark.parametrize("module", ["brokerdemo", "coordination"])
-def test_windows_gets_one_sentence(module: str) -> None:
-    """Before any module is imported that Windows lacks."""
+def test_windows_gets_a_one_line_error(module: str) -> None:
+    """The check must run before importing any module that Windows lacks."""
     windows = "import os, sys; del os.fork; sys.modules.update(fcntl=None, resource=None, termios=None, pwd=None)"
     start = f"import runpy; runpy.run_module('{module}', run_name='__main__', alter_sys=True)"
     done = subprocess.run([sys.executable, "-c", f"{windows}; {start}"], capture_output=True, text=True, check=False)
@@ -75,7 +75,7 @@ Sh = Callable[..., Ran]
 
 @pytest.fixture
 def sh(home: Path) -> Iterator[Sh]:
-    """Run a line of shell, in which `brokerdemo` is the installed command."""
+    """A function that runs a shell script in which `brokerdemo` is the installed command."""
 
     def run(script: str, **environ: str) -> Ran:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -86,7 +86,7 @@ def sh(home: Path) -> Iterator[Sh]:
         stop_all_clusters()
 
 
-def test_up_without_pidfd_or_stdin_beside_a_students_queue_py(sh: Sh, tmp_path: Path) -> None:
+def test_up_works_without_pidfd_or_stdin_and_with_a_queue_py_in_the_cwd(sh: Sh, tmp_path: Path) -> None:
     for name, file, text in (("site", "sitecustomize.py", ODD_MACHINE), ("homework", "queue.py", "raise SystemExit")):
         (tmp_path / name).mkdir()
         (tmp_path / name / file).write_text(text)
@@ -96,14 +96,16 @@ def test_up_without_pidfd_or_stdin_beside_a_students_queue_py(sh: Sh, tmp_path: 
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="prlimit and /proc")
-def test_a_cluster_stays_manageable_through_accidents(sh: Sh, cli: Cli, home: Path, tmp_path: Path) -> None:
+def test_a_cluster_stays_manageable_with_deleted_directories_and_a_full_disk(
+    sh: Sh, cli: Cli, home: Path, tmp_path: Path
+) -> None:
     in_deleted_directory = f"mkdir {tmp_path}/gone && cd {tmp_path}/gone && rmdir ../gone &&"
     relative = sh(f"{in_deleted_directory} {UP} --data ./data")
     assert (relative.code, "the working directory has been deleted" in relative.err) == (7, True), relative.err
     assert sh(f"{in_deleted_directory} {UP}").code == 0
     supervisor = state_dir.read_cluster_json(state_dir.layout())["pid"]
 
-    resource.prlimit(supervisor, resource.RLIMIT_FSIZE, (0, 0))  # as a full disk
+    resource.prlimit(supervisor, resource.RLIMIT_FSIZE, (0, 0))  # simulate a full disk
     for line in ("restart 1", "status --check"):
         ran = cli(line)
         assert ran.code == 0, ran.err
@@ -125,7 +127,7 @@ def test_a_stopped_supervisor_is_reported_and_can_be_killed(sh: Sh, cli: Cli) ->
     assert state_dir.running() == []
 
 
-def test_a_home_that_cannot_be_written_is_named(sh: Sh, tmp_path: Path) -> None:
+def test_an_unwritable_home_is_reported(sh: Sh, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     ran = sh(f"BROKERDEMO_HOME={tmp_path}/file {UP}")
     assert ran.code == 7
@@ -133,7 +135,7 @@ def test_a_home_that_cannot_be_written_is_named(sh: Sh, tmp_path: Path) -> None:
     assert "export BROKERDEMO_HOME=" in ran.err
 
 
-def test_a_name_that_no_certificate_can_have_is_a_usage_error(sh: Sh) -> None:
+def test_a_host_name_that_is_invalid_in_a_certificate_is_a_usage_error(sh: Sh) -> None:
     ran = sh(f"{UP} --tls --advertise kafka_1")
     assert (ran.code, "a certificate cannot have the name kafka_1" in ran.err) == (2, True), ran.err
 
@@ -160,7 +162,7 @@ def test_output_to_a_full_disk_is_an_error(line: str, fake: Fake, sh: Sh) -> Non
     assert (ran.code, "No space left on device" in ran.err, "Traceback" in ran.err) == (7, True, False), ran.err
 
 
-def test_no_python_that_we_start_imports_from_the_working_directory() -> None:
+def test_child_interpreters_do_not_import_from_the_working_directory() -> None:
     root = Path(__file__).parents[3]
     sources = [
         path for package in ("brokerdemo", "coordination", "exercises") for path in (root / package).rglob("*.py")

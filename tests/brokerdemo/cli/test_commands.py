@@ -1,4 +1,4 @@
-"""Commands against a fake supervisor: what they ask, what they print, how they end."""
+"""Commands against a fake supervisor: the requests they send, their output and their exit codes."""
 
 import importlib.util
 import os
@@ -18,8 +18,8 @@ from brokerdemo.errors import ClusterError, Code
 from tests.brokerdemo.cli.conftest import STATUS, Cli, Fake, Rejection, in_a_process
 
 
-def test_client_verbs_import_nothing_heavy(fake: Fake, home: Path) -> None:
-    """The time to an answer is mostly imports."""
+def test_simple_commands_import_nothing_heavy(fake: Fake, home: Path) -> None:
+    """Imports dominate the run time of these commands."""
     for line in (["status"], ["kill", "2"], ["events"], ["config", "get"]):
         fake.answers.setdefault("events", lambda request: ([], {"last_seq": 0}))
         fake.answers.setdefault(
@@ -33,7 +33,7 @@ def test_client_verbs_import_nothing_heavy(fake: Fake, home: Path) -> None:
         assert done.stdout.splitlines()[-1] == "0 []", line
 
 
-def test_a_cluster_of_an_earlier_version_is_told_of(fake: Fake, cli: Cli, home: Path) -> None:
+def test_an_unsupported_request_names_the_clusters_older_version(fake: Fake, cli: Cli, home: Path) -> None:
     def reject(request: object) -> object:
         raise Rejection(2, "unknown verb 'cut'")
 
@@ -111,7 +111,7 @@ def test_several_clusters_need_a_name(start_fake: Callable[[str], Fake], cli: Cl
     ran = cli("status")
     assert ran.code == 3
     assert "2 clusters are running: a, b" in ran.err
-    assert cli("status --cluster b").code == 0  # a global flag may stand at the end
+    assert cli("status --cluster b").code == 0  # global options may come last
     assert cli("--cluster a status").code == 0
     assert cli("status", BROKERDEMO_CLUSTER="a").code == 0
 
@@ -207,7 +207,7 @@ def test_config_set_waits_and_shows_each_delay(fake: Fake, cli: Cli) -> None:
     assert fake.requests[-1]["settings"] == {"log.level": None}
 
 
-def test_a_bad_setting_of_another_client_is_named_with_the_remedy(fake: Fake, cli: Cli) -> None:
+def test_another_clients_invalid_setting_is_reported_with_the_fix(fake: Fake, cli: Cli) -> None:
     bad = {"broker": 1, "key": "log.levle", "value": "loud", "reason": "no such setting"}
     fake.answers["config_set"] = lambda request: {
         "scope": "cluster", "znode": "/config/cluster", "version": 3, "settings": request["settings"],
@@ -251,7 +251,7 @@ def test_topics(fake: Fake, cli: Cli) -> None:
     assert fake.requests[-1] == {
         "verb": "topics_create", "name": "t", "partitions": 2, "rf": 1, "configs": {"a": "b"}, "within_ms": 30_000,
     }  # fmt: skip
-    assert cli("topics delete t").out == "topic t is gone\n"  # never asks without a terminal
+    assert cli("topics delete t").out == "topic t is gone\n"  # no prompt without a terminal
 
 
 def test_print_config_shows_where_each_value_comes_from(
@@ -274,7 +274,7 @@ def test_a_misspelt_setting_in_a_file_is_rejected(cli: Cli, tmp_path: Path, monk
     assert "'sesion_timeout' is not a setting" in ran.err
 
 
-def test_help_cuts_no_description_short(cli: Cli) -> None:
+def test_help_does_not_truncate_command_summaries(cli: Cli) -> None:
     listed = cli("--help", COLUMNS="80").out.partition("Commands:")[2].partition("Examples:")[0]
     assert "dashboard" in listed
     assert [line for line in listed.splitlines() if line.endswith("...")] == []
@@ -318,7 +318,7 @@ def test_version(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("name", ["--name b", "--name=b", "--cluster b"])
-def test_both_words_name_a_cluster_everywhere(start_fake: Any, cli: Cli, name: str) -> None:
+def test_cluster_and_name_options_both_select_a_cluster(start_fake: Any, cli: Cli, name: str) -> None:
     start_fake("a")
     fake = start_fake("b")
     assert cli(f"status {name}").code == 0
@@ -338,7 +338,7 @@ def test_both_words_name_a_cluster_everywhere(start_fake: Any, cli: Cli, name: s
         ("consume demo -c x", "consume demo -c 5"),
     ],
 )
-def test_a_wrong_number_is_corrected_in_the_command(
+def test_an_invalid_number_is_corrected_in_the_suggested_command(
     fake: Fake, cli: Cli, monkeypatch: pytest.MonkeyPatch, line: str, advice: str
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["brokerdemo", *line.split()])
@@ -347,6 +347,6 @@ def test_a_wrong_number_is_corrected_in_the_command(
     assert ran.err.endswith(f"try: brokerdemo {advice}\n")
 
 
-def test_a_start_rejected_leaves_no_interpreter_for_the_next(cli: Cli) -> None:
+def test_a_rejected_up_discards_its_early_zygote(cli: Cli) -> None:
     assert cli("up -n none").code == 2
     assert launcher._early is None

@@ -1,4 +1,4 @@
-"""Stored records survive failed starts and crashes, and every error names the command that opens them."""
+"""Stored records survive failed starts and crashes, and error messages suggest the command that reopens the data."""
 
 import json
 import os
@@ -21,7 +21,7 @@ Shell = Callable[..., Ran]
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A home whose name needs quoting in a shell."""
+    """A BROKERDEMO_HOME whose path needs shell quoting."""
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "anna's home"))
     return tmp_path / "anna's home"
 
@@ -94,6 +94,6 @@ def test_data_of_a_crashed_cluster_can_be_reopened_also_after_another_start(shel
 
 
 def test_a_failed_first_start_leaves_no_data(shell: Shell, tmp_path: Path) -> None:
-    """Half a cluster would keep the next start from using other options."""
+    """Partial data would prevent the next start from using different options."""
     shell(f"{UP} -n 1 --data {tmp_path}/data --topic a.b:1:1 --topic a_b:1:1", code=2)
     assert [*tmp_path.glob("data/coordination"), *tmp_path.glob("data/brokers/*/data")] == []

@@ -1,4 +1,4 @@
-"""Commands that show what has happened: events, timeline and logs, also after the end of a cluster."""
+"""The commands `events`, `timeline` and `logs`, on running and on stopped clusters."""
 
 import json
 from pathlib import Path
@@ -24,13 +24,13 @@ def test_events(fake: Fake, cli: Cli) -> None:
     assert [r["since"] for r in fake.requests] == [0, "last-fault"]
 
 
-def test_an_event_nobody_wrote_a_sentence_for_is_shown_whole(fake: Fake, cli: Cli) -> None:
+def test_an_unknown_event_is_shown_with_all_its_fields(fake: Fake, cli: Cli) -> None:
     event = {"seq": 1, "t_ns": 5, "source": "x", "event": "brand_new", "colour": "blue"}
     fake.answers["events"] = lambda request: ([{"event": event}], {"last_seq": 1})
     assert cli("events").out.rstrip().endswith("brand_new                colour=blue")
 
 
-def test_timeline_svg_is_one_whole_document(fake: Fake, cli: Cli, tmp_path: Path) -> None:
+def test_timeline_svg_is_self_contained(fake: Fake, cli: Cli, tmp_path: Path) -> None:
     file = tmp_path / "f7.svg"
     ran = cli(["timeline", "f7", "--svg", str(file)])
     assert (ran.code, ran.out) == (0, "")
@@ -38,7 +38,7 @@ def test_timeline_svg_is_one_whole_document(fake: Fake, cli: Cli, tmp_path: Path
     text = " ".join(root.itertext())
     for said in ("recovered in 36.0 ms", "+11.8 ms", "SERVING", "prefers-color-scheme: dark"):
         assert said in text
-    assert "http" not in file.read_text().replace("http://www.w3.org/2000/svg", "")  # opens from disk, offline
+    assert "http" not in file.read_text().replace("http://www.w3.org/2000/svg", "")  # no external resources
 
 
 def test_timeline_shows_the_events_it_was_measured_from(fake: Fake, cli: Cli) -> None:
@@ -78,7 +78,7 @@ def test_logs_of_one_member_of_an_ensemble(home: Path, cli: Cli) -> None:
     assert (ran.code, "coordination:1, coordination:2" in ran.err) == (3, True)
 
 
-def test_the_last_words_of_a_broker_are_the_last_line_of_its_log(home: Path, cli: Cli) -> None:
+def test_a_brokers_crash_output_comes_last_in_its_log(home: Path, cli: Cli) -> None:
     place = state_dir.layout("gone")
     place.prepare()
     place.events.touch()

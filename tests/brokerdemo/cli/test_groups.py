@@ -1,4 +1,4 @@
-"""`brokerdemo groups describe`: what is between the partitions that members have, and those that they shall have."""
+"""`brokerdemo groups describe` while members are reconciling towards their target assignment."""
 
 import json
 from typing import Any
@@ -20,7 +20,7 @@ def reconciling(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("reconciling")
-def test_people_see_epochs_and_what_a_member_has_to_give_up(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_table_shows_epochs_and_partitions_to_revoke(capsys: pytest.CaptureFixture[str]) -> None:
     assert app.run(["groups", "describe", "shop"]) == 0
     out, err = capsys.readouterr()
     assert "group shop: reconciling, epoch 2, 2 members, 1 without partitions" in err
@@ -33,7 +33,7 @@ def test_people_see_epochs_and_what_a_member_has_to_give_up(capsys: pytest.Captu
 
 
 @pytest.mark.usefixtures("reconciling")
-def test_programs_see_the_same(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_shows_epochs_and_partitions_to_revoke(capsys: pytest.CaptureFixture[str]) -> None:
     assert app.run(["groups", "describe", "shop", "--json"]) == 0
     found: dict[str, Any] = json.loads(capsys.readouterr().out)
     moving = ["orders/2", "orders/3"]

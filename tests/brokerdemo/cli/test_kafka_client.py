@@ -1,4 +1,4 @@
-"""`--client-config` with files as users of Kafka have them: a TLS handshake or the user tells what was read."""
+"""`--client-config` with realistic Kafka client files, verified by a TLS handshake or by the parsed credentials."""
 
 import ssl
 from collections.abc import Callable
@@ -29,7 +29,7 @@ def authority() -> trustme.CA:
 
 @pytest.fixture
 def read(tmp_path: Path, authority: trustme.CA) -> Read:
-    """The login that a file gives; `DIR` in it is a directory with certificates in every form."""
+    """A function that parses a config file's text into a `Login`. `DIR` in the text is a directory of certificates."""
     pem = authority.cert_pem.bytes()
     (tmp_path / "ca.pem").write_bytes(pem)
     one = pkcs12.PKCS12Certificate(x509.load_pem_x509_certificate(pem), b"caroot")
@@ -55,7 +55,7 @@ def read(tmp_path: Path, authority: trustme.CA) -> Read:
 
 
 def shake_hands(login: Login, authority: trustme.CA, name: str = "localhost", *, ask: bool = False) -> str:
-    """Connect to a broker with a certificate for `name`; the name in the client's own certificate, if it has one."""
+    """Do a TLS handshake with a server certified for `name`. Return the name in the client's certificate, if any."""
     server_side = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(name).configure_cert(server_side)
     authority.configure_trust(server_side)
@@ -94,7 +94,7 @@ def test_a_trust_store_trusts_its_own_authority_and_no_other(trust: str, read: R
 
 
 @pytest.mark.parametrize("end", ["\\n\\\n", " \\\n", "\\n", " "])
-def test_certificates_stand_in_the_file_itself(end: str, read: Read, authority: trustme.CA) -> None:
+def test_certificates_can_be_inlined_in_the_file(end: str, read: Read, authority: trustme.CA) -> None:
     text = end.join(authority.cert_pem.bytes().decode().splitlines())
     shake_hands(read(f"security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.certificates={text}"), authority)
 
@@ -117,7 +117,7 @@ def test_checks_can_be_turned_off(read: Read, authority: trustme.CA) -> None:
         "ssl.keystore.location=DIR/client.p12\nssl.keystore.password=test1234\nssl.key.password=test1234",
     ],
 )
-def test_a_client_shows_its_own_certificate(own: str, read: Read, authority: trustme.CA) -> None:
+def test_a_client_presents_its_own_certificate(own: str, read: Read, authority: trustme.CA) -> None:
     login = read(f"security.protocol=SSL\n{TRUST[0]}\nssl.enabled.protocols=TLSv1.2\n{own}\n")
     assert shake_hands(login, authority, ask=True) == "client"
 
@@ -134,13 +134,13 @@ def test_a_client_shows_its_own_certificate(own: str, read: Read, authority: tru
         ("sasl.username=alice\nsasl.password=se\\cr=et", ("alice", "se\\cr=et")),
     ],
 )
-def test_the_user_of_a_file(settings: str, user: tuple[str, str], read: Read) -> None:
+def test_sasl_credentials_are_read(settings: str, user: tuple[str, str], read: Read) -> None:
     others = "sasl.kerberos.service.name=kafka\nclient.dns.lookup=use_all_dns_ips\nacks=all\n"
     login = read(f"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n{others}{settings}\n")
     assert (login.mechanism, login.user, login.password) == ("PLAIN", *user)
 
 
-def test_both_files_that_a_cluster_writes(tmp_path: Path) -> None:
+def test_both_generated_client_files_can_be_read(tmp_path: Path) -> None:
     options = UpOptions(tls=True, sasl='alice:s\\e"c=r#et')
     security_files.make(tmp_path / "security", ["localhost"], options)
     security_files.write_client_settings(tmp_path / "security", ["localhost:9093"], options)
@@ -191,7 +191,7 @@ def test_a_file_that_cannot_be_used_is_rejected(settings: str, says: str, read: 
         "config unset cluster log.level",
     ],
 )
-def test_commands_that_read_such_a_file(command: str, tmp_path: Path, cli: Cli) -> None:
+def test_commands_accept_a_client_config(command: str, tmp_path: Path, cli: Cli) -> None:
     file = tmp_path / "client.properties"
     file.write_text("ssl.cipher.suites=x")
     ran = cli(f"{command} --client-config {file}")
@@ -220,7 +220,7 @@ def test_a_file_names_its_cluster_in_any_encoding(line: str, encoding: str, tmp_
         ("security.protocol=SSL\n\nssl.ca.location=/no/ca.pem", "kcat.conf:3: /no/ca.pem: No such file"),
     ],
 )
-def test_an_unclear_file_never_means_the_local_cluster(
+def test_an_ambiguous_file_never_selects_the_local_cluster(
     text: str, says: str, tmp_path: Path, fake: Fake, cli: Cli
 ) -> None:
     (tmp_path / "kcat.conf").write_text(text)

@@ -1,4 +1,4 @@
-"""Commands that cause faults, against a fake supervisor: what they ask, and how they show a recovery."""
+"""The fault commands against a fake supervisor: the requests they send, and how they display a recovery."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def test_kill_works_on_a_cluster_of_the_first_release(fake: Fake, cli: Cli) -> N
     assert cli("kill controller --json").json["faults"][0]["schema"] == "brokerdemo.fault/1"
 
 
-def test_kill_asks_and_waits(fake: Fake, cli: Cli) -> None:
+def test_kill_sends_its_options_and_waits(fake: Fake, cli: Cli) -> None:
     assert cli("kill 1,3 controller -s TERM --within 2s").code == 0
     asked = next(request for request in fake.requests if request["verb"] == "kill")
     assert asked == {
@@ -39,7 +39,7 @@ def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
     assert out.startswith("SIGKILL -> broker 2 (controller, leads demo/1, demo/4)")
     for said in ("+11.8 ms  DETECTED", "by a death certificate", "broker 3, epoch 1 -> 2", "recovered in 36.0 ms"):
         assert said in out
-    assert "session timeout (1500 ms)" in out  # never a number without it
+    assert "session timeout (1500 ms)" in out  # timings are always shown with the session timeout
     assert "brokerdemo restart 2" in out
     assert max(map(len, out.splitlines())) <= 100
 
@@ -49,7 +49,7 @@ def test_kill_of_several_has_the_same_shape(fake: Fake, cli: Cli) -> None:
     assert [fault["fault"] for fault in cli("kill 2 3 --json").json["faults"]] == ["f7", "f8"]
 
 
-def test_a_deadline_missed_is_drawn_and_exit_5(fake: Fake, cli: Cli) -> None:
+def test_a_timeout_shows_the_partial_recovery_and_is_exit_5(fake: Fake, cli: Cli) -> None:
     slow = {**FAULT, "recovered": False, "stages_ms": {**FAULT["stages_ms"], "serving": None}}
 
     def late(request: object) -> object:
@@ -77,7 +77,7 @@ def test_a_deadline_missed_is_drawn_and_exit_5(fake: Fake, cli: Cli) -> None:
         ("pause", ["leader:demo/0"], None, "leader:demo/0 is still paused.   brokerdemo resume all"),
     ],
 )
-def test_giving_up_waiting_says_what_stays_and_how_to_end_it(
+def test_ctrl_c_says_that_the_fault_remains_and_how_to_undo_it(
     verb: str, targets: list[str], signal: str | None, said: str
 ) -> None:
     assert still_down_text(verb, targets, signal).endswith(said)

@@ -1,4 +1,4 @@
-"""The commands on real processes: one cluster, every verb, every exit code that needs one."""
+"""End-to-end tests of the commands and their exit codes against a real cluster."""
 
 import json
 import os
@@ -20,7 +20,7 @@ BROKERDEMO = (sys.executable, "-m", "brokerdemo")
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The home of the module's clusters; whatever still runs at the end is killed."""
+    """The BROKERDEMO_HOME for this module. Clusters that are still running at the end are killed."""
     home = tmp_path_factory.mktemp("home")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("BROKERDEMO_HOME", str(home))
@@ -34,13 +34,13 @@ def words_of(line: str | list[str]) -> list[str]:
 
 @pytest.fixture(scope="module")
 def shell(home: Path) -> Run:
-    """A command line as a user's shell runs it: a process of its own."""
+    """A function that runs a command in a subprocess."""
     return lambda line: in_a_process(home, [*BROKERDEMO, *words_of(line)])
 
 
 @pytest.fixture(scope="module")
 def up(home: Path, shell: Run) -> Ran:
-    """The module's cluster: three brokers, ports chosen by the system."""
+    """Start the module's cluster of three brokers on free ports, and return the output of `up`."""
     earlier = home / "clusters" / "default" / "coordination.log"
     earlier.parent.mkdir(parents=True)
     earlier.write_text("a line of an earlier cluster\n")
@@ -51,10 +51,10 @@ def up(home: Path, shell: Run) -> Ran:
 
 @pytest.fixture
 def whole(cli: Cli, up: Ran) -> Iterator[None]:
-    """After the test every broker lives again."""
+    """Restart any dead brokers after the test."""
     yield
     status = cli("status --json").json
-    # One that was killed a moment ago is suspect until its end is proven: it needs a start as much as a dead one.
+    # A broker that was just killed is `suspect` until its exit is detected, and needs a restart too.
     hit = [str(broker["id"]) for broker in status["brokers"] if broker["state"] != "live"]
     if hit:
         assert cli(["restart", ",".join(hit)]).code == 0
@@ -67,7 +67,7 @@ def steps_of(ran: Ran) -> list[dict[str, Any]]:
 # --- up
 
 
-def test_up_tells_each_step_and_then_the_cluster(up: Ran) -> None:
+def test_up_reports_each_step_and_then_the_cluster(up: Ran) -> None:
     *steps, last = steps_of(up)
     assert [step["step"]["name"] for step in steps] == ["coordination", "brokers 1-3", "controller", "topic demo"]
     assert last["schema"] == "brokerdemo.up/1"
@@ -90,7 +90,7 @@ def test_a_busy_port_is_a_conflict(shell: Run, up: Ran) -> None:
     assert f"port {port} is in use" in ran.err
 
 
-def test_status_key_by_key(cli: Cli, up: Ran) -> None:
+def test_status_json_fields(cli: Cli, up: Ran) -> None:
     found = cli("status --json").json
     assert found["schema"] == "brokerdemo.status/1"
     assert found["cluster"] == "default"
@@ -102,7 +102,7 @@ def test_status_key_by_key(cli: Cli, up: Ran) -> None:
     for broker in found["brokers"]:
         assert {"id", "state", "pid", "host", "port", "epoch", "leads", "follows"} <= set(broker)
         assert broker["state"] in ("live", "suspect", "dead", "paused")
-        os.kill(broker["pid"], 0)  # it exists
+        os.kill(broker["pid"], 0)  # raises if the process does not exist
     (topic,) = found["topics"]
     assert topic["name"] == "demo"
     for partition in topic["partitions"]:
@@ -115,7 +115,7 @@ def test_status_key_by_key(cli: Cli, up: Ran) -> None:
 
 
 @pytest.mark.usefixtures("whole")
-def test_kill_the_controller_key_by_key(cli: Cli) -> None:
+def test_kill_controller_json_fields(cli: Cli) -> None:
     before = cli("status --json").json
     (fault,) = cli("kill controller --json").json["faults"]
     assert fault["schema"] == "brokerdemo.fault/1"
@@ -131,12 +131,12 @@ def test_kill_the_controller_key_by_key(cli: Cli) -> None:
     assert after["controller"]["epoch"] == before["controller"]["epoch"] + 1
     assert cli("status --check").code == 6
     again = cli("timeline last --json").json
-    assert again["stages_ms"] == fault["stages_ms"]  # one measurement, however often it is looked at
+    assert again["stages_ms"] == fault["stages_ms"]  # `timeline` reports the same measurement as `kill`
     assert cli(f"timeline {fault['fault']}").out.startswith(f"SIGKILL -> broker {fault['target']} (controller")
 
 
 @pytest.mark.usefixtures("whole")
-def test_a_deadline_that_cannot_be_met_is_exit_5(cli: Cli) -> None:
+def test_a_missed_timeout_is_exit_5(cli: Cli) -> None:
     ran = cli("kill 1 --within 1ms --json")
     assert ran.code == 5
     assert ran.json["error"]["code"] == 5
@@ -154,14 +154,14 @@ def test_kill_a_dead_broker_is_a_conflict(cli: Cli) -> None:
     assert (left.code, [fault["target"] for fault in left.json["faults"]]) == (
         0,
         [1, 3],
-    )  # nobody means the dead by `all`
+    )  # `all` skips dead brokers
 
 
 @pytest.mark.parametrize(
     "line",
     ["kill 9", "kill nobody", "kill 3-1", "kill leader:nope/0", "restart 9", "topics describe nope", "timeline f999"],
 )
-def test_what_does_not_exist_is_exit_3(line: str, cli: Cli, up: Ran) -> None:
+def test_an_unknown_target_topic_or_fault_is_exit_3(line: str, cli: Cli, up: Ran) -> None:
     ran = cli(line)
     assert ran.code == 3, ran.err
     assert "try: " in ran.err
@@ -180,16 +180,16 @@ def test_unknown_targets_list_the_valid_ones(cli: Cli, up: Ran) -> None:
         "config get planet",
         "config get cluster x",
         "topics create t -c x=1",
-        "topics create ._prober",  # too much like __prober
+        "topics create ._prober",  # collides with __prober
     ],
 )
-def test_what_cannot_be_meant_is_exit_2(line: str, cli: Cli, up: Ran) -> None:
+def test_an_invalid_argument_is_exit_2(line: str, cli: Cli, up: Ran) -> None:
     ran = cli(line)
     assert ran.code == 2, ran.err
     assert "Traceback" not in ran.err
 
 
-def test_a_limit_of_the_supervisor_is_told_in_the_users_words(cli: Cli, up: Ran) -> None:
+def test_a_supervisor_limit_is_reported_in_command_line_terms(cli: Cli, up: Ran) -> None:
     assert cli("pause 1 --for 2h").err == "error: the duration is out of bounds: 2h.\n  it may be 0ms to 1h\n"
 
 
@@ -205,7 +205,7 @@ def test_a_short_pause_goes_unnoticed_and_restart_reports(cli: Cli, up: Ran) -> 
     assert found["restarted"][0]["in_sync_ms"] >= found["restarted"][0]["registered_ms"] > 0
 
 
-# --- what else a cluster is asked
+# --- settings, topics, records and logs
 
 
 def test_config(cli: Cli, up: Ran) -> None:
@@ -281,7 +281,7 @@ def test_a_detached_cluster_survives_closed_output_until_down(home: Path, cli: C
 
 @pytest.mark.usefixtures("whole")
 def test_produce_and_consume_in_pipes(home: Path, cli: Cli, up: Ran) -> None:
-    """One record a line, in and out, while a leader dies; each record is there once."""
+    """Each record is produced and consumed exactly once, although a leader is killed in between."""
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": environ_of(home), "text": True}
     assert cli("topics create piped -p 2").code == 0
     with (
@@ -311,8 +311,8 @@ def test_produce_and_consume_in_pipes(home: Path, cli: Cli, up: Ran) -> None:
 
 
 @pytest.mark.usefixtures("whole")
-def test_produce_stores_what_a_line_means(cli: Cli, up: Ran, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ends of lines from Windows are no content, and a line without the separator is a record without a key."""
+def test_produce_handles_line_endings_encodings_and_keys(cli: Cli, up: Ran, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Windows line endings are stripped, and a line without the delimiter becomes a record without a key."""
 
     def produce(lines: bytes, *options: str) -> Ran:
         return cli(["produce", "typed", "--json", *options], lines)
@@ -330,7 +330,7 @@ def test_produce_stores_what_a_line_means(cli: Cli, up: Ran, monkeypatch: pytest
     assert cli("topics delete typed -y").code == 0
 
 
-def test_events_are_in_order_and_whole(cli: Cli, up: Ran) -> None:
+def test_events_are_ordered_and_have_the_common_fields(cli: Cli, up: Ran) -> None:
     events = [json.loads(line) for line in cli("events --json").lines]
     seqs = [event["seq"] for event in events]
     assert seqs == sorted(set(seqs))
@@ -340,7 +340,7 @@ def test_events_are_in_order_and_whole(cli: Cli, up: Ran) -> None:
     assert all({"t_ns", "source", "event"} <= set(event) for event in events)
 
 
-def test_logs_are_those_of_every_process(cli: Cli, up: Ran) -> None:
+def test_logs_cover_every_process(cli: Cli, up: Ran) -> None:
     out = cli("logs").out
     for process in ("coordination", "broker 1", "broker 3"):
         assert process in out

@@ -1,4 +1,4 @@
-"""Commands that speak to brokers: the formats of records, wrong options, and an address where no broker is."""
+"""The commands that act as Kafka clients: record formats, invalid options and plans, and unreachable brokers."""
 
 import json
 import socket
@@ -56,9 +56,9 @@ def test_records_with_wrong_options(line: str, says: str, cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("line", ["consume demo", "produce demo", "groups list", "reassign status", "elect"])
-def test_an_address_without_a_broker_is_told_at_once(line: str, cli: Cli) -> None:
+def test_an_unreachable_address_fails_immediately(line: str, cli: Cli) -> None:
     with socket.socket() as silent:
-        silent.bind(("127.0.0.1", 0))  # it does not listen
+        silent.bind(("127.0.0.1", 0))  # bound, but not listening
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         ran = cli(f"{line} -b {address}")
     assert (ran.code, f"no Kafka broker answers at {address}" in ran.err) == (3, True), ran.err
@@ -93,7 +93,7 @@ def test_a_plan_is_read_as_editors_save_it(encoding: str) -> None:
         (plan_of("orders"), "where something like"),
     ],
 )
-def test_what_is_no_plan_is_rejected_in_a_sentence(text: str, says: str) -> None:
+def test_an_invalid_plan_is_rejected_with_the_reason(text: str, says: str) -> None:
     with pytest.raises(ClusterError) as refused:
         read_plan(text.encode())
     assert refused.value.code == 2

@@ -1,4 +1,4 @@
-"""`run`, `reset` and `watch`, driven by shell scripts as a test runner in another language would drive them."""
+"""`run`, `reset` and `watch`, used as a test suite in another language would use them."""
 
 import os
 import signal
@@ -20,7 +20,7 @@ echo "$BROKERDEMO_CLUSTER $KAFKA_BOOTSTRAP_SERVERS $ZOOKEEPER_CONNECT"
 read code
 exit $code
 """
-"""Stands in for a test suite while the test itself runs the commands, which saves a process for each of them."""
+"""A placeholder test suite: prints its environment, then waits for the test to send it an exit code on stdin."""
 
 
 @pytest.fixture(autouse=True)
@@ -107,7 +107,7 @@ def test_no_process_is_left_after_a_signal(victim: str, number: int, code: int) 
         place = state_dir.layout(name)
         assert state_dir.is_running(place)
         os.kill(run.pid if victim == "run" else int(runner), number)
-        assert run.stdout.read() == ""  # the pipe ends with its last writer, which includes `sleep`
+        assert run.stdout.read() == ""  # EOF comes only when all writers have exited, including `sleep`
     assert run.returncode == code
     state_dir.wait_released(place)
     assert not place.state_dir.exists()

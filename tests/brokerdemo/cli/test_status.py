@@ -32,7 +32,7 @@ def test_status_table(fake: Fake, cli: Cli) -> None:
         ),
     ],
 )
-def test_status_says_how_a_lost_broker_returns(
+def test_status_suggests_how_to_bring_a_lost_broker_back(
     state: str, broken: dict[str, Any] | None, command: str, fake: Fake, cli: Cli
 ) -> None:
     fake.answers["status"] = lambda request: (
@@ -77,7 +77,7 @@ def test_check_is_exit_6_and_says_what_is_wrong(change: dict[str, Any], says: st
     ran = cli("status --check")
     assert ran.code == 6
     assert says in ran.err
-    assert ran.out  # a partial answer while degraded
+    assert ran.out  # the status is printed even if the check fails
 
 
 def test_check_of_a_healthy_cluster_is_0(fake: Fake, cli: Cli) -> None:
@@ -97,7 +97,7 @@ def test_json_has_bootstrap_servers(host: str, states: list[str], bootstrap: str
     assert cli("status --json").json["bootstrap"] == bootstrap
 
 
-def test_status_shows_the_load_that_is_reached(fake: Fake, cli: Cli) -> None:
+def test_status_shows_the_achieved_write_rate(fake: Fake, cli: Cli) -> None:
     prober = {"topic": "__prober", "rate_per_s": 100_000, "reached_per_s": 41_000}
     fake.answers["status"] = lambda request: STATUS | {"prober": prober}
     assert "100000 writes/s to __prober   only 41000/s are reached" in cli("status").out

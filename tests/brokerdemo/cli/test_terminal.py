@@ -1,4 +1,4 @@
-"""Commands in a terminal: the foreground of `up`, what keys and a closed window do to it, and screens that redraw."""
+"""Commands on a pseudo-terminal: `up` in the foreground, key presses, a closed terminal, and live redrawing."""
 
 import fcntl
 import os
@@ -22,7 +22,7 @@ from brokerdemo.cli.app import Interrupted, cleaning_up_first
 from brokerdemo.cluster import state_dir
 from tests.brokerdemo.cli.conftest import Cli, environ_of, stop_all_clusters
 
-# Not pty.fork: a process with threads, as pytest-xdist's are, should not fork, and Python 3.12 and later say so.
+# Avoid pty.fork: pytest-xdist workers have threads, and Python 3.12 and later warn about forking such a process.
 IN_ITS_TERMINAL = """
 import fcntl, os, sys, termios
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -31,7 +31,7 @@ os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 
 
 class Terminal:
-    """A command with a terminal of its own, as in a window of a user's screen."""
+    """A command that runs on its own pseudo-terminal."""
 
     def __init__(self, words: list[str], environ: dict[str, str]) -> None:
         self.fd, other_end = pty.openpty()
@@ -44,7 +44,7 @@ class Terminal:
         self.shown = ""
 
     def until(self, text: str, within_s: float = 60) -> str:
-        """Read until `text` has been shown."""
+        """Read output until it contains `text`, and return all output so far."""
         deadline = time.monotonic() + within_s
         while text not in self.shown:
             left = deadline - time.monotonic()
@@ -61,7 +61,7 @@ class Terminal:
         os.write(self.fd, keys)
 
     def exit_code(self) -> int:
-        """Drain what is left and reap."""
+        """Read the remaining output, wait for the process, and return its exit code."""
         while True:
             try:
                 if not (piece := os.read(self.fd, 65536)):
@@ -106,7 +106,7 @@ def test_up_asks_before_it_starts_many_brokers(terminal: Callable[[str], Termina
 
 def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]) -> None:
     window = terminal(UP)
-    assert "\x1b[" in window.until("Ctrl-C (twice: kill)")  # colours: it is a terminal
+    assert "\x1b[" in window.until("Ctrl-C (twice: kill)")  # the output is coloured on a terminal
     window.type(b"\x03")
     window.until("Stopping")
     assert window.exit_code() == 130
@@ -114,7 +114,7 @@ def test_ctrl_c_stops_the_cluster_gracefully(terminal: Callable[[str], Terminal]
     assert state_dir.running() == []
 
 
-def test_a_closed_terminal_is_down(terminal: Callable[[str], Terminal]) -> None:
+def test_closing_the_terminal_stops_the_cluster(terminal: Callable[[str], Terminal]) -> None:
     window = terminal(UP)
     window.until("Ctrl-C (twice: kill)")
     os.close(window.fd)
@@ -179,8 +179,8 @@ def test_commands_are_printed_as_they_can_be_typed(tmp_path: Path, monkeypatch: 
 # --- signals, without a terminal
 
 
-def test_a_signal_is_seen_before_the_interpreter_has_a_moment_for_it() -> None:
-    """As one that comes just before select: Python's handler would run when select has ended, which it never does."""
+def test_a_signal_wakes_select_before_the_python_handler_runs() -> None:
+    """If a signal arrives just before `select`, Python's handler would only run after `select`, which would hang."""
     seen = []
 
     with up_foreground._signals() as wake:
@@ -197,7 +197,7 @@ def test_a_signal_is_seen_before_the_interpreter_has_a_moment_for_it() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_lets_the_event_loop_clean_up(number: signal.Signals) -> None:
-    """How a command ends that has processes of its own."""
+    """`cleaning_up_first` lets a command run its `finally` blocks, for example to stop its child processes."""
     cleaned_up = []
 
     async def work() -> None:

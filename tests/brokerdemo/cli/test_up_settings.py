@@ -1,4 +1,4 @@
-"""brokerdemo.toml as people write it, and the limits of `up` and of other commands."""
+"""Parsing of brokerdemo.toml, and the numeric limits of `up` and other commands."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -35,7 +35,7 @@ def test_a_file_means_the_same_in_every_encoding(encoding: str, read: Read) -> N
     assert options.topics == (TopicSpec(name="x", partitions=1), TopicSpec(name="y", partitions=2))
 
 
-def test_an_unknown_key_beside_the_table_gets_a_warning(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_key_outside_the_up_table_is_a_warning(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
     assert read("brokres = 3\n[up]\nseed = 1").seed == 1
     assert "'brokres' is not a setting of `up`, and is ignored" in capsys.readouterr().err
 

@@ -1,4 +1,4 @@
-"""`brokers`, `brokers.aio` and a scenario's `Cluster` have the same methods, also under asyncio."""
+"""The API of the `brokers` fixture, and its equivalence with `brokers.aio` and a scenario's `Cluster`."""
 
 import asyncio
 import inspect
@@ -145,7 +145,7 @@ def test_until_takes_a_condition_with_or_without_the_view(brokers):
 # --- targets and topics
 
 
-def test_random_comes_first(brokers):
+def test_random_chooses_a_live_broker(brokers):
     fault = brokers.kill("random")
     assert fault.target in (1, 2, 3)
 
@@ -156,7 +156,7 @@ def setting_of(brokers, topic, name):
     return admin.describe_configs([resource])[resource].result(10)[name].value
 
 
-def test_coordinators(brokers):
+def test_topic_settings_and_coordinator_targets(brokers):
     assert brokers.topic("orders", partitions=1, config={"max.message.bytes": "2000"}, exact=True) == "orders"
     assert setting_of(brokers, "orders", "max.message.bytes") == "2000"
     assert setting_of(brokers, "orders", "min.insync.replicas") == "2"
@@ -179,7 +179,7 @@ def test_coordinators(brokers):
 
 
 @pytest.mark.parametrize("role", ["controller", "leader:orders/0"])
-def test_the_successor_is_next(brokers, role):
+def test_killing_a_role_twice_kills_its_successor(brokers, role):
     brokers.topic("orders", partitions=1, exact=True)
     assert brokers.kill(role).target != brokers.kill(role).target
 
@@ -200,7 +200,7 @@ def produce(brokers, topic, values, **settings):
 
 
 @pytest.mark.usefixtures("orders")
-def test_a_careful_producer(brokers):
+def test_watch_finds_no_loss_for_a_producer_that_retries(brokers):
     with brokers.watch() as seen:
         brokers.kill("leader:orders/0")
         produce(brokers, "orders", [b"%d" % number for number in range(20)])
@@ -211,7 +211,7 @@ def test_a_careful_producer(brokers):
 
 
 @pytest.mark.usefixtures("orders")
-def test_a_record_that_was_given_up(brokers, monkeypatch):
+def test_watch_finds_a_record_that_the_producer_gave_up_on(brokers, monkeypatch):
     monkeypatch.setattr(watch, "judge", partial(watch.judge, settled_within_s=1))  # the producer will not retry
     with brokers.watch() as seen:
         for _ in range(2):
@@ -223,7 +223,7 @@ def test_a_record_that_was_given_up(brokers, monkeypatch):
 
 
 @pytest.mark.usefixtures("orders")
-def test_a_program_that_commits_before_it_has_written_its_copy(brokers):
+def test_watch_finds_offsets_committed_before_the_output_was_written(brokers):
     brokers.topic("invoices", partitions=1, exact=True)
     produce(brokers, "orders", [b"1", b"2", b"3"])
     consumer = Consumer(

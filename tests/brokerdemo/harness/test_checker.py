@@ -1,4 +1,4 @@
-"""The checker finds what it is there to find."""
+"""The checker detects two leaders in one epoch, diverging replicas and lost records."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,7 +24,7 @@ DELETED = {"event": "topic_deleted", "topic": "t"}
     ("events", "problems"),
     [
         ([started(1, 0), started(2, 1), started(1, 2)], 0),
-        ([started(1, 0), started(1, 0)], 0),  # it has registered again and goes on
+        ([started(1, 0), started(1, 0)], 0),  # the same broker, after registering again
         ([started(1, 0), started(2, 0, "other")], 0),
         ([started(1, 0), started(2, 0)], 1),
         ([started(1, 0), DELETED, started(2, 0)], 0),
@@ -39,7 +39,7 @@ def batch(offset: int, value: bytes, epoch: int = 0) -> bytes:
 
 
 def log(root: Path, broker: int, *segments: list[bytes]) -> Path:
-    """A partition's directory with these segments."""
+    """Write these segments to a partition directory of `broker`, and return the directory."""
     directory = root / str(broker) / "t-0"
     directory.mkdir(parents=True)
     for segment in segments:
@@ -56,9 +56,9 @@ A, B, C = (batch(offset, value) for offset, value in enumerate((b"a", b"b", b"c"
     [
         ([[A, B, C]], []),
         ([[A], [B, C]], []),  # another segment size
-        ([[B, C]], []),  # retention has been there
-        ([[A, B]], []),  # it has not copied what is above the high watermark
-        ([[A, B, batch(2, b"x")]], []),  # nor has anything above it to be the same
+        ([[B, C]], []),  # retention has deleted the first batch
+        ([[A, B]], []),  # a batch above the high watermark is missing
+        ([[A, B, batch(2, b"x")]], []),  # a batch above the high watermark differs
         ([[A, batch(1, b"x"), C]], ["t-0: brokers 1 and 2 differ at offset 1, below 2"]),
         ([[A, batch(1, b"b", epoch=1), C]], ["t-0: brokers 1 and 2 differ at offset 1, below 2"]),
         ([[A]], ["t-0: brokers 1 and 2 differ at offset 1, below 2"]),
@@ -73,7 +73,7 @@ def test_replicas_are_the_same_below_the_high_watermark(
 
 @pytest.mark.brokers(n=1, topics={})
 def test_lost_records_are_found(brokers: "Brokers") -> None:
-    """With one replica, a new disk loses everything, whatever was acknowledged."""
+    """With a single replica, restarting on an empty disk loses all acknowledged records."""
     brokers.load("100/s")
     assert brokers.check().lost == 0
     brokers.restart(1, clean=True)

@@ -1,5 +1,4 @@
-"""What the tool measures, beside an independent client and an independent watch: for each kind of fault, and for faults
-that overlap. Nobody may have waited for longer than the tool says."""
+"""Compares the reported outage and detection times with those seen by independent Kafka and ZooKeeper clients."""
 
 import threading
 import time
@@ -24,14 +23,15 @@ QUICK = {
     "reconnect.backoff.max.ms": 50, "socket.timeout.ms": 300, "topic.metadata.refresh.fast.interval.ms": 20,
     "log_level": 0,
 }  # fmt: skip
-"""The settings with which this client finds a new leader quickly."""
+"""Producer settings for finding a new leader quickly."""
 
 
 class Judge:
-    """Writes to the partitions of a topic while the block runs. It ends when every write is acknowledged.
+    """Writes to every partition of a topic inside a `with` block, and waits for all acknowledgements on exit.
 
-    A stock Kafka client, beside a stock ZooKeeper client that watches the brokers. They share nothing with the prober
-    but the clock.
+    It uses a stock Kafka client, and a stock ZooKeeper client that watches the broker registrations. They share only
+    the
+    clock with the prober.
     """
 
     def __init__(self, bootstrap: str, zookeeper: str, topic: str, partitions: int) -> None:
@@ -43,7 +43,7 @@ class Judge:
         self._thread = threading.Thread(target=self._write, daemon=True)
         self._zookeeper = KazooClient(zookeeper)
         self.seen: list[tuple[int, set[str]]] = []
-        """The registered brokers, and when they were seen."""
+        """The time and the registered broker ids at each change."""
 
     def __enter__(self) -> Self:
         self._zookeeper.start()
@@ -82,11 +82,13 @@ class Judge:
         return heard
 
     def longest_wait_ms(self, since_ns: int) -> float:
-        """The longest wait of a write since then."""
+        """Return the longest time that a write waited for its acknowledgement after `since_ns`."""
         return max((acked - max(due, since_ns)) / 1e6 for due, acked in self._waits)
 
     def gone_ms(self, broker: int, since_ns: int) -> float | None:
-        """When this broker was not registered any more, in ms after `since_ns`."""
+        """Return the milliseconds from `since_ns` until the broker's registration disappeared, or None if it
+        did not.
+        """
         gone = (t_ns for t_ns, ids in self.seen if t_ns > since_ns and str(broker) not in ids)
         return next(((t_ns - since_ns) / 1e6 for t_ns in gone), None)
 
@@ -94,16 +96,16 @@ class Judge:
 PARTITIONS = 3
 SESSION_TIMEOUT_MS = 600
 MARGIN_MS = 1200
-"""For a busy machine, and for the time that each client needs to find a new leader."""
+"""The tolerance for a busy machine, and for the time that each client needs to find a new leader."""
 LONG_S = 2.0
-"""An outage that nobody repairs lasts for so long, so a wait that was cut short would stand out."""
+"""The duration of outages that cause no failover. It exceeds the margin, so an underreported wait is detected."""
 
 Cause = Callable[["Brokers", int, Sequence[int]], list[Fault]]
-"""Called with the leader of a partition and its followers."""
+"""A function that injects faults, given the leader and the followers of a partition."""
 
 
 def cut_from_clients(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
-    """Nobody replaces it."""
+    """Cut the leader off from clients, which causes no failover."""
     with brokers.cut(leader, "clients") as fault:
         time.sleep(LONG_S)
     return [fault]
@@ -128,7 +130,7 @@ def full_disk(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fa
 
 
 def two_of_three(brokers: "Brokers", leader: int, others: Sequence[int]) -> list[Fault]:
-    """Writes are rejected until one of them is back."""
+    """Kill both followers, so that writes are rejected until one of them is back."""
     faults = [*brokers.kill_together(*others)]
     time.sleep(LONG_S)
     return faults
@@ -153,7 +155,7 @@ CAUSES = (
 
 @pytest.mark.brokers(n=3, session_timeout=f"{SESSION_TIMEOUT_MS}ms", topics={})
 @pytest.mark.parametrize("cause", CAUSES)
-def test_nobody_waits_for_longer_than_the_tool_says(cause: Cause, brokers: "Brokers") -> None:
+def test_reported_times_match_those_of_independent_clients(cause: Cause, brokers: "Brokers") -> None:
     topic = brokers.topic("judged", partitions=PARTITIONS)
     brokers.load("50/s")
     leader = brokers.leader(topic, 0)

@@ -1,4 +1,4 @@
-"""A failed test says why: in the report of pytest, and in a folder."""
+"""A failed test gets cluster diagnostics in pytest's report and in a report directory."""
 
 import re
 from pathlib import Path
@@ -56,7 +56,7 @@ def test_a_failed_test_explains_itself(project: Path) -> None:
         assert "2 failed, 2 passed" in out
         assert "client billing wrote 1 record to orders" in out
         assert "client billing read no records of orders, and started after 1 record (auto.offset.reset)" in out
-        assert out.count("SIGKILL ->") == 2  # not the fault of the test before
+        assert out.count("SIGKILL ->") == 2  # the previous test's fault is not shown
         assert re.search(r"orders/0 took no writes with acks=all: .* is 2, in sync was only broker \d", out)
         assert re.search(r"client shop was rejected \d+ times: Produce of orders/0 got NOT_ENOUGH_REPLICAS", out)
         assert "delivery.timeout.ms: 1 record was given up" in out
@@ -64,7 +64,7 @@ def test_a_failed_test_explains_itself(project: Path) -> None:
         assert "next:" not in out
         folder = project / "brokers-report" / "test_shop.py-test_paid"
         assert {"report.html", "brokers.txt", "events.ndjson", "brokers"} <= {path.name for path in folder.iterdir()}
-        # The one that failed is as it was, and the next test had another one.
+        # The failed test's cluster was left untouched, and the next test got a new one.
         assert len(names) == 2
         states = []
         for name in names:

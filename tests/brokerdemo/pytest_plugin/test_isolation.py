@@ -1,4 +1,4 @@
-"""Each test of a user finds a fresh cluster, and no cluster outlives its pytest process."""
+"""The `brokers` fixture gives each test a clean cluster, and no cluster outlives its pytest process."""
 
 import os
 import signal
@@ -168,7 +168,7 @@ def test_it_is_the_same_cluster(service, brokers):
 """
 
 
-def test_a_fixture_of_the_session_keeps_what_is_its_own(project: Path) -> None:
+def test_session_fixtures_keep_their_topics_and_groups(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_service.py").write_text(SERVICE)
     code, out = run(project, *PLAIN, "test_service.py")
@@ -207,7 +207,7 @@ def test_second(brokers):
 """
 
 
-def test_without_isolation_tests_share_what_has_a_fixed_name(project: Path) -> None:
+def test_without_isolation_tests_share_topics_with_fixed_names(project: Path) -> None:
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
     (project / "test_ordered.py").write_text(ORDERED)
     code, out = run(project, *PLAIN)
@@ -217,7 +217,7 @@ def test_without_isolation_tests_share_what_has_a_fixed_name(project: Path) -> N
 @pytest.mark.parametrize(
     ("advertise", "message"), [("two words", "cannot be resolved"), ("127.0.0.2", "listen on 127.0.0.1 only")]
 )
-def test_an_address_at_which_brokers_cannot_reach_each_other_is_rejected(advertise: str, message: str) -> None:
+def test_an_unreachable_advertised_address_is_rejected(advertise: str, message: str) -> None:
     with pytest.raises(ClusterError, match=message), fresh_cluster(UpOptions(advertise=advertise)):
         pass
 
@@ -261,5 +261,5 @@ def test_no_cluster_outlives_its_pytest(project: Path) -> None:
         assert not place.socket_path.exists()
         assert not place.state_dir.exists()
     finally:
-        os.killpg(child.pid, signal.SIGKILL)  # the program of the test
+        os.killpg(child.pid, signal.SIGKILL)  # the child that the test forked
         child.communicate()

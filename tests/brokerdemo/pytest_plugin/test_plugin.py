@@ -1,6 +1,6 @@
-"""The pytest plugin as its users meet it: a pytest of its own, in a directory of its own.
+"""End-to-end tests of the pytest plugin, each running pytest as a subprocess in a temporary project.
 
-The test in the README and the scenario in the tutorial run here, too.
+They also run the example test in the README and the example scenario in the tutorial.
 """
 
 import re
@@ -60,7 +60,7 @@ async def too_slow(cluster: Cluster) -> None:
 
 
 def example(page: str, begin: str) -> str:
-    """The Python example that begins so; its limit in ms is raised for a busy machine."""
+    """Return the page's Python example that starts with `begin`, with its time limit raised for busy machines."""
     found = re.search(rf"```python\n({re.escape(begin)}.*?)```", (ROOT / page).read_text(), re.DOTALL)
     assert found is not None
     return re.sub(r"(< ?)1000\b", r"\g<1>20000", found[1])
@@ -113,7 +113,7 @@ def test_no_brokers(brokers):
 """
 
 
-def test_mistakes_are_told_in_a_few_lines(project: Path) -> None:
+def test_usage_mistakes_are_reported_concisely(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_mistakes.py").write_text(MISTAKES)
     _code, out = run(project, *PLAIN, "test_mistakes.py")
@@ -147,8 +147,8 @@ def test_scenarios_are_collected_and_judged(project: Path) -> None:
     assert '<property name="recovery_ms"' in (project / "j.xml").read_text()
 
 
-def test_who_does_not_use_it_pays_nothing(project: Path) -> None:
-    """Loaded into every pytest of the environment: no event loop, no client, no cluster code."""
+def test_the_plugin_imports_nothing_heavy_unless_it_is_used(project: Path) -> None:
+    """Every pytest run in the environment loads the plugin, so it must not import trio, kazoo or the harness."""
     (project / "test_plain.py").write_text(
         "import sys\n\n\ndef test_nothing():\n"
         "    heavy = {'trio', 'kazoo', 'structlog', 'typer', 'brokerdemo.harness.cluster',\n"

@@ -1,11 +1,11 @@
-"""Runs pytest as a user does, in a project of its own."""
+"""Runs pytest as a subprocess in a temporary project."""
 
 import os
 import subprocess
 import sys
 from pathlib import Path
 
-# A pytest without these starts in half the time: pytest-trio brings hypothesis with it, which is most of the imports.
+# Disabling these plugins halves pytest's start-up time, mostly because pytest-trio imports hypothesis.
 PLAIN = [word for name in ("trio", "hypothesispytest", "xdist", "timeout", "anyio") for word in ("-p", f"no:{name}")]
 
 

@@ -1,4 +1,4 @@
-"""Scenarios on real clusters, and the ways they end: 0 passed, 10 the product's failure, 11 the scenario's own."""
+"""`brokerdemo scenario run` on real clusters, and its exit codes: 0 passed, 10 failed, 11 could not run."""
 
 import json
 import os
@@ -46,7 +46,7 @@ def shared(state_home: None) -> Iterator[tuple[str, str]]:
 
 @pytest.fixture
 def home(state_home: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The working directory."""
+    """A temporary working directory."""
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
@@ -155,7 +155,7 @@ def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: 
 
 
 @pytest.mark.parametrize("flag", ["recovery:max<1", "recovery_ms:max<1s", "recovery_ms"])
-def test_a_threshold_that_cannot_be_judged_starts_nothing(flag: str, home: Path, call: Call) -> None:
+def test_an_invalid_threshold_is_rejected_before_any_run(flag: str, home: Path, call: Call) -> None:
     code, out, err = call(str(write(home, "fine", "pass")), "--threshold", flag)
     assert code == 2
     assert err.startswith("error: --threshold: ")
@@ -170,7 +170,7 @@ def test_a_failed_assertion_is_10_and_says_where(home: Path, call: Call, shared:
     assert "wrong.py:6  assert cluster.controller == 99" in out
 
 
-def test_a_wait_in_vain_shows_the_last_events_and_what_was_missing(home: Path, call: Call, shared: Shared) -> None:
+def test_a_timeout_shows_the_unmet_condition_and_the_last_events(home: Path, call: Call, shared: Shared) -> None:
     body = "await cluster.kill(1)\nawait cluster.steady(within='1500ms')"
     code, out, _ = call(*shared, str(write(home, "never", body)))
     assert code == 10
@@ -178,7 +178,7 @@ def test_a_wait_in_vain_shows_the_last_events_and_what_was_missing(home: Path, c
     assert re.search(r"last \d+ events:\n +\d+  \S", out)
 
 
-def test_a_story_that_hangs_is_stopped_and_healed(home: Path, call: Call, shared: Shared) -> None:
+def test_a_scenario_that_hangs_is_stopped_and_healed(home: Path, call: Call, shared: Shared) -> None:
     file = write(
         home, "hangs", "import trio\nawait cluster.pause(1)\nawait trio.sleep_forever()", SMALL + ", timeout='1s'"
     )
@@ -232,7 +232,7 @@ def test_self_test_proves_that_the_gate_can_fail(home: Path, call: Call, shared:
     assert "self-test passed: 1 impossible thresholds gave exit code 10" in out
 
 
-def test_a_story_without_thresholds_has_no_gate_to_test(home: Path, call: Call) -> None:
+def test_self_test_needs_thresholds(home: Path, call: Call) -> None:
     code, _, err = call(str(write(home, "gateless", "pass")), "--self-test")
     assert code == 2
     assert "there is no gate to test" in err
@@ -284,7 +284,7 @@ def test_scenarios_with_any_name_run_and_share_one_junit_file(call: Call) -> Non
 # --- declaring and finding, without a cluster
 
 
-def test_the_stories_that_come_with_it_load_and_teach() -> None:
+def test_built_in_scenarios_load_and_are_documented() -> None:
     folder = Path(__file__).resolve().parents[3] / "scenarios"
     stories = [story for path in sorted(folder.glob("*.py")) for story in load_file(path)]
     assert {story.name for story in stories} == {
@@ -317,13 +317,13 @@ def test_the_stories_that_come_with_it_load_and_teach() -> None:
 )
 def test_a_wrong_declaration_fails_at_import(arguments: dict[str, Any], says: str) -> None:
     async def story(cluster: Any) -> None:
-        """Nothing."""
+        """Do nothing."""
 
     with pytest.raises((ThresholdError, ValueError)) as refused:
         scenario(**arguments)(story)
     assert says in str(refused.value)
 
 
-def test_only_async_functions_are_stories() -> None:
+def test_a_scenario_must_be_an_async_function() -> None:
     with pytest.raises(ValueError, match="must be an async function"):
         scenario()(lambda cluster: None)  # type: ignore[arg-type, return-value]

@@ -1,4 +1,4 @@
-"""Thresholds as a table: what is read, what is rejected, what comes of it."""
+"""Parsing and evaluation of thresholds, and parsing of durations."""
 
 import math
 
@@ -66,7 +66,7 @@ def test_rejected_expressions(expr: str, says: str) -> None:
 def test_an_unknown_metric_is_an_error_before_the_run() -> None:
     with pytest.raises(ThresholdError, match="nothing records this metric") as refused:
         parse_all({"recvoery_ms": "max<1"}, metrics={})
-    assert "recovery_ms" in str(refused.value)  # the list of those that exist
+    assert "recovery_ms" in str(refused.value)  # the error lists the known metrics
 
 
 def test_a_declared_metric_is_known() -> None:
@@ -74,7 +74,7 @@ def test_a_declared_metric_is_known() -> None:
     assert judge(threshold, [Sample(0.0), Sample(1.0)], "rate").value == 0.5
 
 
-def test_rate_needs_a_rate() -> None:
+def test_the_rate_aggregation_needs_a_rate_metric() -> None:
     with pytest.raises(ThresholdError, match="needs a metric of kind 'rate'"):
         parse_all({"recovery_ms": "rate<1"}, metrics={})
 
@@ -155,7 +155,7 @@ def test_durations(text: str, ms: int) -> None:
     ("text", "says"),
     [("15", "write 15ms or 15s"), ("soon", "250ms, 2s or 1m"), ("", "250ms"), ("2 x", "250ms"), ("-1s", "250ms")],
 )
-def test_what_is_no_duration_is_rejected_with_a_hint(text: str, says: str) -> None:
+def test_an_invalid_duration_is_rejected_with_a_hint(text: str, says: str) -> None:
     with pytest.raises(ValueError, match=r"duration|unit") as refused:
         parse_ms(text)
     assert says in str(refused.value)
