@@ -2,7 +2,7 @@
 
 import time
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -11,6 +11,10 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.status import waits
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
+
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import AddReply, RemoveReply, Status
+
 
 SHARE_WITHIN_S = 5.0
 
@@ -67,7 +71,7 @@ def restart(
         screen.out(f"{screen.look().paint(name, 'strong')} restarted   " + "   ".join(parts))
 
 
-def _wait_for_shares(brokers: set[int], status: dict[str, Any]) -> None:
+def _wait_for_shares(brokers: set[int], status: "Status") -> None:
     """Wait briefly until brokers whose replicas were all reassigned during their downtime have received new ones."""
     client, deadline = opt.client(), time.monotonic() + SHARE_WITHIN_S
     if not (empty := _due_for_a_share(status) & brokers):
@@ -83,11 +87,11 @@ def _wait_for_shares(brokers: set[int], status: dict[str, Any]) -> None:
             status = client.call("status")
 
 
-def _due_for_a_share(status: dict[str, Any]) -> set[int]:
+def _due_for_a_share(status: "Status") -> set[int]:
     return {due["broker"] for due in status.get("replica_moves_due", ()) if due["reason"] == "broker_joined"}
 
 
-def _receiving(status: dict[str, Any]) -> set[int]:
+def _receiving(status: "Status") -> set[int]:
     return {broker for topic in status["topics"] for partition in topic["partitions"] for broker in partition["adding"]}
 
 
@@ -108,7 +112,7 @@ def add_brokers(
         total = brokers + len(opt.client().call("status")["brokers"])
         if total <= BROKERS_MAX:  # above the maximum, the supervisor rejects the request anyway
             opt.confirm_many_brokers(total)
-    found = opt.client().call("add", brokers=brokers, within_ms=within_ms)
+    found: AddReply = opt.client().call("add", brokers=brokers, within_ms=within_ms)
     if as_json:
         screen.emit(found, schema="brokerdemo.add/1")
         return
@@ -126,7 +130,7 @@ def remove_brokers(
     """Remove brokers permanently and delete their data."""
     on_step = None if as_json else screen.say_step
     within_ms = opt.duration_ms(within, "--within")
-    found = opt.client().call("remove", on_step, targets=targets, drain=drain, within_ms=within_ms)
+    found: RemoveReply = opt.client().call("remove", on_step, targets=targets, drain=drain, within_ms=within_ms)
     if as_json:
         screen.emit(found, schema="brokerdemo.remove/1")
         return

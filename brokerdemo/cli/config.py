@@ -2,14 +2,16 @@
 
 import textwrap
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 
-JSON = Mapping[str, Any]
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import ConfigGetReply, ConfigSetReply, SettingValue
+
 
 Scope = Annotated[
     str, typer.Argument(metavar="SCOPE", help="One of cluster, broker:ID, topic:NAME or group:ID.", show_default=False)
@@ -60,7 +62,7 @@ def get(
 
     Lists each setting of the scope (default: cluster) with its value, its default, and where the value comes from.
     """
-    found = ask("config_get", bootstrap, client_config, scope=scope, key=key or None)
+    found: ConfigGetReply = ask("config_get", bootstrap, client_config, scope=scope, key=key or None)
     if as_json:
         screen.emit(found, schema="brokerdemo.settings/1")
         return
@@ -75,7 +77,7 @@ def get(
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
 
 
-def table_of(settings: Sequence[JSON], width: int) -> list[str]:
+def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
     """Format the settings as a table, with each description wrapped in the last column."""
     rows = [(one["name"], one["value"] or "-", one["default"] or "-", one["source"]) for one in settings]
     table = screen.table(("SETTING", "VALUE", "DEFAULT", "FROM"), rows)
@@ -125,7 +127,9 @@ def _write(
     scope: str, wanted: Mapping[str, str | None], within: str, bootstrap: str, client_config: str, as_json: bool
 ) -> None:
     within_ms = opt.duration_ms(within, "--within") or 10_000
-    found = ask("config_set", bootstrap, client_config, scope=scope, settings=dict(wanted), within_ms=within_ms)
+    found: ConfigSetReply = ask(
+        "config_set", bootstrap, client_config, scope=scope, settings=dict(wanted), within_ms=within_ms
+    )
     if as_json:
         screen.emit(found, schema="brokerdemo.config_set/1")
         return
@@ -134,8 +138,8 @@ def _write(
     screen.out(f"{found['znode']}  " + "  ".join(written))
     for one in sorted(found["applied"], key=lambda one: float(one["delay_ms"])):
         screen.out(f"  broker {one['broker']}  {paint('applied', 'good')} after {one['delay_ms']:.1f} ms")
-    for key, one in {one["key"]: one for one in found.get("rejected", ())}.items():
-        screen.warn(f"{found['znode']} also holds {key}={one['value']!r}, which the brokers reject: {one['reason']}")
+    for key, bad in {one["key"]: one for one in found.get("rejected", ())}.items():
+        screen.warn(f"{found['znode']} also holds {key}={bad['value']!r}, which the brokers reject: {bad['reason']}")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")
 
 
@@ -150,7 +154,7 @@ def watch(scope: Scope = "cluster", as_json: opt.Json = False) -> None:
     screen.stop_when_output_ends()
     client = opt.client()
     since = client.call("events")["last_seq"]
-    found = client.call("config_get", scope=scope)
+    found: ConfigGetReply = client.call("config_get", scope=scope)
     if as_json:
         screen.emit(found, schema="brokerdemo.settings/1")
     else:

@@ -5,7 +5,7 @@ import signal
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -15,6 +15,9 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.errors import ClusterError, Code
+
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import DownReply
 
 
 def add(app: typer.Typer) -> None:
@@ -56,14 +59,14 @@ def down(
         screen.out("No cluster is running.")
 
 
-def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: bool) -> dict[str, Any]:
+def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = None, **how: bool) -> "DownReply":
     """Stop a cluster, wait until its supervisor has exited, and return the response to `down`.
 
     With `force`, an unresponsive supervisor is killed. Its child processes exit with it, and their data is kept.
     """
     began, place = time.monotonic(), state_dir.layout(name)
     try:
-        result: dict[str, Any] = ControlClient.find(name).call("down", on_step, **how)
+        result: DownReply = ControlClient.find(name).call("down", on_step, **how)
     except ClusterError as error:
         recorded = state_dir.read_cluster_json(place)
         pid = recorded.get("pid")

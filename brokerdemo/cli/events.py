@@ -6,6 +6,7 @@ After `down` they read events.ndjson in the cluster's state directory. The next 
 import os
 import re
 import time
+from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any
@@ -76,7 +77,7 @@ def events(
 _MONOTONIC_BEGAN_NS = time.time_ns() - time.monotonic_ns()
 
 
-def clock_of(event: dict[str, Any]) -> str:
+def clock_of(event: Mapping[str, Any]) -> str:
     """Format the monotonic timestamp of an event from this host as the local time of day."""
     return time_of_day(event["t_ns"] + _MONOTONIC_BEGAN_NS)
 
@@ -86,7 +87,7 @@ def time_of_day(time_ns: int) -> str:
     return datetime.fromtimestamp(time_ns / 1e9).strftime("%H:%M:%S.%f")[:-3]
 
 
-def show(event: dict[str, Any], *, as_json: bool) -> None:
+def show(event: Mapping[str, Any], *, as_json: bool) -> None:
     if as_json:
         screen.emit(event)
     else:

@@ -70,8 +70,8 @@ def list_(ctx: typer.Context) -> None:
     width = max(map(len, titles.values()))
     for one in every:
         state = progress.of(one.name).state
-        marked = screen.look().paint(state, "good" * (state == "passed"))
-        screen.out(f"{one.number:>3}  {titles[one]:<{width * bool(state)}}  {marked}".rstrip())
+        marked = screen.look().paint(state, "good" if state == "passed" else "")
+        screen.out(f"{one.number:>3}  {titles[one]:<{width if state else 0}}  {marked}".rstrip())
     following = next((one for one in every if not progress.of(one.name).passed), None)
     if following is not None:
         screen.say()
@@ -211,7 +211,8 @@ def check(
     _show(verdict.sentence, mark=look.paint("PASSED", "good") + "  ")
     _explain(one, progress)
     screen.say()
-    screen.say("next: brokerdemo exercise" + "     stop the cluster: brokerdemo down" * bool(options))
+    stop = "     stop the cluster: brokerdemo down" if options else ""
+    screen.say(f"next: brokerdemo exercise{stop}")
 
 
 def _show_end_of(output: Path) -> None:
@@ -227,7 +228,7 @@ def _explain(one: Exercise, progress: Progress) -> None:
     """Print the student's prediction, the right answer and the explanation."""
     prediction = progress.of(one.name).prediction
     if prediction is not None:
-        _show(f"You predicted: {prediction['choice']}. " + "That was right." * prediction["right"])
+        _show(f"You predicted: {prediction['choice']}. " + ("That was right." if prediction["right"] else ""))
     if prediction is None or not prediction["right"]:
         _show("The answer: " + next(choice.text for choice in one.choices if choice.is_right) + ".")
     _show(one.text("Explanation"))
@@ -390,6 +391,6 @@ def _seed(text: str) -> int:
 
 def _show(text: str, *, mark: str = "") -> None:
     """Print a blank line and then `text`, wrapped to the terminal width. `mark` is an 8-column prefix."""
-    indent = " " * 8 * bool(mark)
+    indent = " " * 8 if mark else ""
     lines = texts.wrapped(text, min(screen.look().width, WIDTH_MAX) - len(indent))
     screen.document("\n" + mark + screen.typeable(f"\n{indent}".join(lines)))

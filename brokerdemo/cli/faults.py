@@ -1,12 +1,16 @@
 """The commands `cut`, `slow`, `disk` and `on`, which inject lasting faults, and `heal`, which removes them."""
 
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.observe.fault_kinds import lasting_fault
+
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import ActiveFault, HealReply
+    from brokerdemo.observe.fault_report import FaultReport
 
 
 def _target(metavar: str, help_: str) -> Any:
@@ -154,7 +158,7 @@ def on(
         raise opt.usage(what, "brokerdemo on OffsetCommit:before:kill_client --pid 4711")
     if topic and "@" in point:
         raise opt.usage(f"{point!r} already includes a topic", "leave out --topic")
-    armed = opt.client().call(
+    armed: ActiveFault = opt.client().call(
         "on", at=f"{point}@{topic}" if topic else point, group=group, client=client,
         times=opt.whole(times, "--times", 1), pid=opt.whole_if_given(pid, "--pid", 2),
     )  # fmt: skip
@@ -167,7 +171,7 @@ def on(
 
 def _inject(verb: str, for_: str, as_json: bool, **args: Any) -> None:
     for_ms = opt.duration_ms(for_, "--for")
-    faults = opt.client().call(verb, **args, for_ms=for_ms)["faults"]
+    faults: list[FaultReport] = opt.client().call(verb, **args, for_ms=for_ms)["faults"]
     if as_json:
         screen.emit({"faults": faults}, schema="brokerdemo.faults/1")
         return
@@ -187,7 +191,7 @@ def heal(
 
     Killed and paused brokers are not affected; use `restart` or `resume` for them.
     """
-    found = opt.client().call("heal", faults=faults or None)
+    found: HealReply = opt.client().call("heal", faults=faults or None)
     if as_json:
         screen.emit(found, schema="brokerdemo.heal/1")
     else:

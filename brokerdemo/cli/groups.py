@@ -66,14 +66,14 @@ def describe(
     readers = {partition: member for member in group.members for partition in member.partitions}
     partitions = [
         {
-            "topic": where[0],
-            "partition": where[1],
-            "offset": (offset := group.offsets.get(where)),
+            "topic": topic,
+            "partition": partition,
+            "offset": (offset := group.offsets.get((topic, partition))),
             "end": end,
             "lag": None if offset is None else max(0, end - offset),
-            "member": readers[where].member_id if where in readers else None,
+            "member": readers[topic, partition].member_id if (topic, partition) in readers else None,
         }
-        for where, end in sorted(ends.items())
+        for (topic, partition), end in sorted(ends.items())
     ]
     if as_json:
         members = [
@@ -157,7 +157,7 @@ def reset_offsets(
             raise ClusterError(Code.CONFLICT, f"group {name} has members", why, f"stop them, then {again}")
         _, known = await admin.cluster()
         read = group.offsets if group is not None else {}
-        chosen = [one for one in sorted(known) if (one[0] == topic if topic else one in read)]
+        chosen = [(t, number) for t, number in sorted(known) if (t == topic if topic else (t, number) in read)]
         if not chosen:
             why = f"there is no topic {topic}" if topic else "it has committed no offsets"
             raise ClusterError(Code.NOT_FOUND, f"group {name} has nothing to reset", why, f"{again} --topic demo")

@@ -5,7 +5,7 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -20,6 +20,10 @@ from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.znodes import check_topic_name
 from coordination.exception_groups import leaves
+
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import Status
+
 
 T = TypeVar("T")
 
@@ -79,14 +83,14 @@ def find(bootstrap: str, config_path: str = "") -> Access:
             return Access(_parse(",".join(one if ":" in one else f"{one}:{KAFKA_PORT}" for one in servers)), login)
         except ClusterError as error:
             raise config.error(error.what.replace("--bootstrap", key, 1), key) from None
-    status = opt.client().call("status")
+    status: Status = opt.client().call("status")
     access = Access(_local_addresses(status, secure=login.tls is not None or bool(login.mechanism)), login)
     if config_path:
         screen.say(f'{config_path} names no cluster: using the local cluster "{status["cluster"]}" at {access}')
     return access
 
 
-def _local_addresses(status: dict[str, Any], *, secure: bool) -> list[Address]:
+def _local_addresses(status: "Status", *, secure: bool) -> list[Address]:
     if not secure:
         # Try live brokers first, because a failed first connection delays the command.
         brokers = sorted(status["brokers"], key=lambda broker: broker["state"] != "live")

@@ -1,7 +1,7 @@
 """The commands `kill`, `pause` and `resume`, which send signals to brokers and time the recovery."""
 
-from collections.abc import Mapping
-from typing import Annotated, Any
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -12,7 +12,9 @@ from brokerdemo.durations import format_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.fault_kinds import damage_of, process_name
 
-JSON = Mapping[str, Any]
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import ResumeReply
+    from brokerdemo.observe.fault_report import FaultReport
 
 
 def add(app: typer.Typer) -> None:
@@ -96,10 +98,10 @@ def _inject_and_report(verb: str, within: str, as_json: bool, **args: Any) -> No
     except Interrupted:
         raise Interrupted(still_down_text(verb, args["targets"], args.get("signal"), args.get("for_ms"))) from None
     # The first release's supervisor responds with a single fault or a plain list.
-    faults: list[JSON] = found if isinstance(found, list) else found.get("faults", [found])
+    faults: list[FaultReport] = found if isinstance(found, list) else found.get("faults", [found])
     if as_json:
         # For backward compatibility, the fields of a single fault also appear at the top level.
-        only = faults[0] if len(faults) == 1 else {}
+        only: Mapping[str, Any] = faults[0] if len(faults) == 1 else {}
         answer = {**only, "schema": "brokerdemo.faults/1", "faults": faults}
         screen.emit({**answer, "error": late.to_json()} if late else answer)
     else:
@@ -124,7 +126,7 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
     return f"\nStopped waiting; the fault stays: {', '.join(targets)} is still {state}.   brokerdemo {do}"
 
 
-def show(faults: list[JSON]) -> None:
+def show(faults: Sequence[Mapping[str, Any]]) -> None:
     """Print a waterfall chart for each fault."""
     from brokerdemo.observe import waterfall  # slow to import, and most commands do not need it
 
@@ -138,7 +140,7 @@ def show(faults: list[JSON]) -> None:
 
 def resume(targets: opt.Targets, within: opt.Within = "", as_json: opt.Json = False) -> None:
     """Resume paused brokers with SIGCONT."""
-    found = opt.client().call("resume", targets=targets, within_ms=opt.duration_ms(within, "--within"))
+    found: ResumeReply = opt.client().call("resume", targets=targets, within_ms=opt.duration_ms(within, "--within"))
     if as_json:
         screen.emit(found, schema="brokerdemo.resume/1")
         return

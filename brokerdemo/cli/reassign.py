@@ -85,9 +85,9 @@ def plan(
             raise ClusterError(Code.NOT_FOUND, f"no broker {unknown[0]}", f"brokers: {known}", "brokerdemo status")
         leaving = {where: one.removing_replicas for where, one in (await admin.moving()).items()}
         replicas = {
-            where: tuple(broker for broker in one.replica_nodes if broker not in leaving.get(where, ()))
-            for where, one in partitions.items()
-            if not topic or where[0] in topic
+            (name, number): tuple(b for b in one.replica_nodes if b not in leaving.get((name, number), ()))
+            for (name, number), one in partitions.items()
+            if not topic or name in topic
         }
         chosen = {broker: rack for broker, rack in racks.items() if not wanted or broker in wanted}
         if wanted and (stuck := [where for where, held in replicas.items() if len(held) > len(wanted)]):
@@ -274,11 +274,9 @@ def elect(
             due = [where for where, one in chosen.items() if one.leader_id != one.replica_nodes[0]]
         errors = await admin.elect(due, unclean=unclean) if due else {}
         if rejected := {where: error for where, error in errors.items() if error is not None}:
-            raise _rejection(
-                rejected,
-                "has no leader" if unclean else "keeps its leader",
-                f"brokerdemo topics describe {next(iter(rejected))[0]}",
-            )
+            topic, _ = next(iter(rejected))
+            what = "has no leader" if unclean else "keeps its leader"
+            raise _rejection(rejected, what, f"brokerdemo topics describe {topic}")
         return list(errors)
 
     found = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work)
@@ -307,7 +305,7 @@ def _chosen(words: list[str] | None, known: Collection[TopicPartition]) -> list[
     """Resolve `TOPIC` and `TOPIC/PARTITION` arguments to partitions (default: all). Raise ClusterError if unknown."""
     chosen: list[TopicPartition] = []
     for word in words or ():
-        found = [one for one in known if word in (one[0], partition_name(*one))]
+        found = [(topic, number) for topic, number in known if word in (topic, partition_name(topic, number))]
         if not found:
             raise ClusterError(Code.NOT_FOUND, f"no partition {word} here", "", STATUS)
         chosen += found

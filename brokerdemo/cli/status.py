@@ -1,8 +1,12 @@
-"""The commands `status` and `ps`: the state of the cluster, once, live (`--watch`) or as a health check (`--check`)."""
+"""The commands `status` and `ps`: the state of the cluster, once, live (`--watch`) or as a health check (`--check`).
+
+A cluster started by the first release omits `members`, `faults`, `unsafe`, `prober` and `replica_moves_due` from its
+status, so these fields are read with `get`.
+"""
 
 from collections import defaultdict
-from collections.abc import Mapping
-from typing import Annotated, Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -15,8 +19,16 @@ from brokerdemo.errors import Code
 from brokerdemo.observe.events import some
 from brokerdemo.observe.fault_kinds import lasting_fault
 
-JSON = Mapping[str, Any]
-"""A status response. The first release omits `members`, `faults`, `unsafe`, `prober` and `replica_moves_due`."""
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import (
+        BrokerProcess,
+        BrokerStatus,
+        MemberStatus,
+        PartitionStatus,
+        Status,
+        TopicStatus,
+    )
+
 
 NAMED_MAX = 6
 """The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
@@ -60,14 +72,14 @@ def ps(as_json: opt.Json = False) -> None:
     status(wide=True, as_json=as_json)
 
 
-def bootstrap(brokers: list[JSON]) -> str:
+def bootstrap(brokers: Sequence["BrokerProcess"]) -> str:
     """Return `bootstrap.servers` for a Kafka client: the live brokers, or all brokers if none is live."""
     live = [broker for broker in brokers if broker.get("state") == "live"]
     addresses = [(broker["host"], broker["port"]) for broker in live or brokers]
     return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses)
 
 
-def _show(found: JSON, *, wide: bool, as_json: bool) -> None:
+def _show(found: "Status", *, wide: bool, as_json: bool) -> None:
     if as_json:
         screen.emit({**found, "bootstrap": bootstrap(found["brokers"])})
         return
@@ -104,12 +116,12 @@ def _follow(*, wide: bool, as_json: bool) -> None:
             _show(found, wide=wide, as_json=False)
 
 
-def _partitions(topics: list[JSON]) -> dict[str, JSON]:
+def _partitions(topics: list["TopicStatus"]) -> dict[str, "PartitionStatus"]:
     """Return the partitions of these topics, keyed by `topic/partition`."""
     return {f"{topic['name']}/{one['partition']}": one for topic in topics for one in topic["partitions"]}
 
 
-def _problems(found: JSON) -> list[str]:
+def _problems(found: "Status") -> list[str]:
     """Return the reasons why the cluster is not healthy, one line each."""
     problems = [f"{lasting_fault(fault)} ({fault['fault']})" for fault in found.get("faults", ())]
     problems += [f"broker {one['id']} is {one['state']}" for one in found["brokers"] if one["state"] != "live"]
@@ -140,7 +152,7 @@ def _problems(found: JSON) -> list[str]:
     return problems
 
 
-def _awaited(partition: JSON, live: set[int]) -> tuple[int, ...]:
+def _awaited(partition: "PartitionStatus", live: set[int]) -> tuple[int, ...]:
     """Return the ids of the non-live brokers that an offline partition is waiting for.
 
     Live brokers are left out, because the wait for them ends as soon as they respond.
@@ -148,10 +160,11 @@ def _awaited(partition: JSON, live: set[int]) -> tuple[int, ...]:
     return tuple(sorted(set(partition.get("waiting_for", ())) - live))
 
 
-def waits(found: JSON) -> list[str]:
+def waits(found: "Status") -> list[str]:
     """Describe which offline partitions are waiting for which brokers, and suggest how to stop waiting."""
     live = {broker["id"] for broker in found["brokers"] if broker["state"] == "live"}
-    probed = (found.get("prober") or {}).get("topic")
+    prober = found.get("prober")
+    probed = prober["topic"] if prober else None
     internal = [topic for topic in found.get("internal_topics", ()) if topic["name"] != probed]
     partitions = _partitions([*found["topics"], *internal])
     waiting = defaultdict(list)
@@ -169,11 +182,11 @@ def waits(found: JSON) -> list[str]:
     return lines
 
 
-def _lines(found: JSON, *, wide: bool) -> list[str]:
+def _lines(found: "Status", *, wide: bool) -> list[str]:
     """Format the status as lines. `wide` adds broker columns and the partition table."""
     paint = screen.look().paint
     controller, service, prober = found["controller"], found["coordination"], found.get("prober")
-    states = [broker["state"] for broker in found["brokers"]]
+    states: list[str] = [broker["state"] for broker in found["brokers"]]
     counts = "  ".join(
         paint(f"{states.count(state)} {state}", role if state in states else "dim")
         for state, role in _STATE_ROLE.items()
@@ -211,7 +224,7 @@ def _lines(found: JSON, *, wide: bool) -> list[str]:
     return lines + _moves(found)
 
 
-def _role(member: JSON) -> str:
+def _role(member: "MemberStatus") -> str:
     """Format the role of a coordination ensemble member, or its state if it is not live."""
     if member["state"] != "live":
         return str(member["state"])
@@ -219,7 +232,7 @@ def _role(member: JSON) -> str:
     return f"leader (epoch {member['epoch']})" if role == "leader" else role
 
 
-def _moves(found: JSON) -> list[str]:
+def _moves(found: "Status") -> list[str]:
     """Describe the replica moves that are scheduled or in progress."""
     paint = screen.look().paint
     lines = []
@@ -240,14 +253,16 @@ def _moves(found: JSON) -> list[str]:
     return lines
 
 
-def _repair(found: JSON, broker: int) -> str:
+def _repair(found: "Status", broker: int) -> str:
     """Return the commands that would bring a lost broker back."""
     is_dead = any(one["id"] == broker and one["state"] == "dead" for one in found["brokers"])
     commands = ["brokerdemo heal"] if any(fault["target"] == broker for fault in found.get("faults", ())) else []
-    return ", then ".join(commands + [f"brokerdemo restart {broker}"] * (is_dead or not commands))
+    if is_dead or not commands:
+        commands.append(f"brokerdemo restart {broker}")
+    return ", then ".join(commands)
 
 
-def _broker_lines(brokers: list[JSON], controller: int | None, *, wide: bool) -> list[str]:
+def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide: bool) -> list[str]:
     header = ["ID", "STATE", "ROLE", "LEADS", "FOLLOWS", "PID", "ADDRESS", "UPTIME"]
     if wide:
         header += ["EPOCH", "RACK", "RSS"]

@@ -1,7 +1,7 @@
 """`brokerdemo topics create|list|describe|alter|delete|rebalance`, modelled on Kafka's `kafka-topics`."""
 
-from collections.abc import Collection, Mapping
-from typing import Annotated, Any
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -9,7 +9,17 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
 
-JSON = Mapping[str, Any]
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import (
+        CreatedTopic,
+        DeletedTopic,
+        DescribedTopic,
+        PartitionStatus,
+        RebalanceReply,
+        TopicsReply,
+    )
+
+
 INT16_MAX = (1 << 15) - 1
 
 
@@ -51,7 +61,7 @@ def create(
 
     Waits until every partition has a leader.
     """
-    found = ask(
+    found: CreatedTopic = ask(
         "topics_create",
         bootstrap,
         client_config,
@@ -69,7 +79,7 @@ def create(
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List topics and the health of their partitions."""
-    found = ask("topics_list", bootstrap, client_config)
+    found: TopicsReply = ask("topics_list", bootstrap, client_config)
     if as_json:
         screen.emit(found, schema="brokerdemo.topics/1")
         return
@@ -84,11 +94,11 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
     screen.print_table(("TOPIC", "PARTITIONS", "RF", "UNDER-REPLICATED", "OFFLINE"), rows, right=(1, 2, 3, 4))
 
 
-def _replication_factor(partitions: Collection[JSON]) -> int:
+def _replication_factor(partitions: Collection["PartitionStatus"]) -> int:
     return max((len(one["replicas"]) for one in partitions), default=0)
 
 
-def degraded(partitions: Collection[JSON]) -> tuple[int, int]:
+def degraded(partitions: Collection["PartitionStatus"]) -> tuple[int, int]:
     """Return the number of under-replicated partitions and the number of offline partitions."""
     under = sum(1 for one in partitions if set(one["replicas"]) - set(one["isr"]))
     return under, sum(1 for one in partitions if one["leader"] < 0)
@@ -111,7 +121,7 @@ def describe(
         raise opt.usage(
             f"--format {style!r}: choose from table, kafka and json", "brokerdemo topics describe demo --format kafka"
         )
-    topic = ask("topics_describe", bootstrap, client_config, name=name)
+    topic: DescribedTopic = ask("topics_describe", bootstrap, client_config, name=name)
     if as_json or style == "json":
         screen.emit(topic, schema="brokerdemo.topic/1")
         return
@@ -122,20 +132,22 @@ def describe(
     rows = []
     for one in topic["partitions"]:
         missing = [broker for broker in one["replicas"] if broker not in one["isr"]]
-        trouble = "offline " * (one["leader"] < 0) + (f"not in sync: {screen.ids(missing)}" if missing else "")
+        trouble = "offline " if one["leader"] < 0 else ""
+        if missing:
+            trouble += f"not in sync: {screen.ids(missing)}"
         rows.append((one["partition"], *cells_of(one), trouble))
     screen.print_table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", ""), rows, right=(0, 1, 2))
     for setting in config:
         screen.out(f"config {setting}")
 
 
-def cells_of(partition: JSON) -> tuple[object, ...]:
+def cells_of(partition: "PartitionStatus") -> tuple[object, ...]:
     """Return a partition's table cells: leader, leader epoch, replicas and ISR."""
     leader = partition["leader"] if partition["leader"] >= 0 else "none"
     return leader, partition["leader_epoch"], screen.ids(partition["replicas"]), screen.ids(partition["isr"])
 
 
-def _print_as_kafka(topic: JSON, config: list[str]) -> None:
+def _print_as_kafka(topic: "DescribedTopic", config: list[str]) -> None:
     """Print a topic in the format of `kafka-topics --describe`."""
     name, partitions = f"Topic: {topic['name']}", topic["partitions"]
     rf = f"ReplicationFactor: {_replication_factor(partitions)}"
@@ -199,7 +211,7 @@ def delete(
     if not yes:
         opt.confirm(f"Delete topic {name}?", opt.command("topics", "delete", name, "-y"))
     within_ms = opt.duration_ms(within, "--within") or 30_000
-    found = ask("topics_delete", bootstrap, client_config, name=name, within_ms=within_ms)
+    found: DeletedTopic = ask("topics_delete", bootstrap, client_config, name=name, within_ms=within_ms)
     if as_json:
         screen.emit(found, schema="brokerdemo.topic_deleted/1")
     else:
@@ -212,7 +224,7 @@ def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json
     Moves as few replicas as possible, and waits until the moves are complete.
     """
     within_ms = opt.duration_ms(within, "--within")
-    found = opt.client().call(
+    found: RebalanceReply = opt.client().call(
         "topics_rebalance", lambda answer: screen.say(f"  {answer['step']['detail']}"), within_ms=within_ms
     )
     if as_json:

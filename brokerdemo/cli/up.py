@@ -2,7 +2,7 @@
 
 import os
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -16,6 +16,9 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
+
+if TYPE_CHECKING:
+    from brokerdemo.cluster.replies import UpReply
 
 
 def add(app: typer.Typer) -> None:
@@ -70,22 +73,25 @@ def up(
 
 def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bool) -> int:
     """Start the cluster and, unless detaching, show its events until it stops. Return the exit code."""
-    result: dict[str, Any] = {}
+    result: UpReply | None = None
 
     def announce() -> None:
+        assert result is not None
+        dashboard_url = None
         for warning in result.get("warnings", ()):
             screen.warn(screen.typeable(warning))
         if with_dashboard:
             from brokerdemo.cli import dashboard
 
             try:
-                result["dashboard"] = dashboard.start(wanted.name)
+                dashboard_url = dashboard.start(wanted.name)
             except ClusterError as error:  # the cluster is running even if the dashboard failed
                 screen.warn(f"{error.what}: {error.why}")
         if as_json:
-            screen.emit({**result, "bootstrap": bootstrap(result["brokers"])}, schema="brokerdemo.up/1")
+            link = {} if dashboard_url is None else {"dashboard": dashboard_url}
+            screen.emit({**result, **link, "bootstrap": bootstrap(result["brokers"])}, schema="brokerdemo.up/1")
         else:
-            _print_ready(wanted, result, detach)
+            _print_ready(wanted, result, dashboard_url, detach)
 
     if not detach:
         screen.stop_when_output_ends()
@@ -119,7 +125,7 @@ def _print_step(step: dict[str, Any], as_json: bool) -> None:
     screen.say(f"{screen.paint_err(' ok ', 'good')} {step['name']:<14} {step['detail']:<{detail_w}}{took}")
 
 
-def _print_ready(wanted: UpOptions, result: dict[str, Any], detach: bool) -> None:
+def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None, detach: bool) -> None:
     sets = "a broker that hangs is replaced after this time, and a dead one at once"
     if not wanted.certificates:
         sets = "a broker that hangs or dies is replaced after this time"
@@ -131,7 +137,7 @@ def _print_ready(wanted: UpOptions, result: dict[str, Any], detach: bool) -> Non
     addresses = bootstrap(result["brokers"][:3])
     secure = result["client_settings"]
     rows = {
-        "open": result.get("dashboard"),
+        "open": dashboard_url,
         "watch": f"brokerdemo status --watch{flag}     in the browser: brokerdemo dashboard{flag}",
         "break it": f"brokerdemo kill controller{flag}",
         "connect": f"ZooKeeper {result['connect']}     brokers {addresses}",

@@ -14,7 +14,7 @@ import tty
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli.events import clock_of
@@ -23,6 +23,10 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import Answers, ControlClient, decode
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe import event_line, waterfall
+
+if TYPE_CHECKING:
+    from brokerdemo.observe.event_types import Event
+
 
 # These events are too frequent to show: some occur once per partition. `brokerdemo events` lists them.
 _UNINTERESTING = {
@@ -88,7 +92,7 @@ class _Lines:
         return [decode(line) for line in whole]
 
 
-def _print(event: dict[str, Any], client: ControlClient, as_json: bool) -> None:
+def _print(event: "Event", client: ControlClient, as_json: bool) -> None:
     if as_json:
         screen.emit({"event": event})
     elif event["event"] == "fault_recovered":

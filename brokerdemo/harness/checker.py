@@ -6,15 +6,15 @@ different records. This module adds the checks that need the brokers' events and
 
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
-from brokerdemo.harness.waiting import Event
+from brokerdemo.cluster.replies import Status
 from brokerdemo.kafka import record_batch
+from brokerdemo.observe.event_types import Event, RecordsChecked
 
 SHOWN_MAX = 5
 
 
-def problems_of(found: Mapping[str, Any], status: Mapping[str, Any], events: Iterable[Event]) -> list[str]:
+def problems_of(found: RecordsChecked, status: Status, events: Iterable[Event]) -> list[str]:
     """Return a message for each violated invariant. `found` is the prober's `records_checked` event."""
     problems = [*found.get("problems", ()), *leaders_of_one_epoch(events)]
     if found["unreadable"]:
@@ -23,7 +23,7 @@ def problems_of(found: Mapping[str, Any], status: Mapping[str, Any], events: Ite
     (topic,) = (topic for topic in status["internal_topics"] if topic["name"] == found["topic"])
     for row, end_offset in zip(topic["partitions"], found["end_offsets"], strict=True):
         name = f"{topic['name']}-{row['partition']}"
-        logs = {b: Path(rows[b]["data_dir"]) / name for b in row["isr"] if rows[b].get("data_dir")}
+        logs = {b: Path(data_dir) / name for b in row["isr"] if (data_dir := rows[b].get("data_dir"))}
         if logs:  # an external cluster does not expose its log directories
             problems += differing_replicas(logs, end_offset)
     return problems
@@ -31,17 +31,17 @@ def problems_of(found: Mapping[str, Any], status: Mapping[str, Any], events: Ite
 
 def leaders_of_one_epoch(events: Iterable[Event]) -> list[str]:
     """Return a message for each leader epoch in which two different brokers led the same partition."""
-    leaders: dict[tuple[str, int, int], int] = {}
+    leaders: dict[str, dict[tuple[int, int], int]] = {}  # by topic, then by partition and leader epoch
     found = []
     for event in events:
         if event["event"] == "topic_deleted":
             # A recreated topic starts again at epoch 0.
-            leaders = {key: broker for key, broker in leaders.items() if key[0] != event["topic"]}
+            leaders.pop(event["topic"], None)
         elif event["event"] == "leader_started":
-            key = (event["topic"], event["partition"], event["leader_epoch"])
-            first = leaders.setdefault(key, event["broker"])
+            topic, partition, epoch = event["topic"], event["partition"], event["leader_epoch"]
+            first = leaders.setdefault(topic, {}).setdefault((partition, epoch), event["broker"])
             if first != event["broker"]:
-                found.append(f"{key[0]}/{key[1]}: brokers {first} and {event['broker']} both led at epoch {key[2]}")
+                found.append(f"{topic}/{partition}: brokers {first} and {event['broker']} both led at epoch {epoch}")
     return found
 
 

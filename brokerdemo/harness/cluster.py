@@ -14,12 +14,13 @@ import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import trio
 
 from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.replies import ConfigGetReply, ConfigSetReply, FaultsReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
@@ -30,6 +31,8 @@ from brokerdemo.harness.view import HEAL_WITHIN_MS, Checked, ConfigChange, Fault
 from brokerdemo.harness.waiting import Event, NotInTime, NotRecovered
 from brokerdemo.harness.watch import Watch
 from brokerdemo.kafka.request_faults import Rule
+from brokerdemo.observe import event_types
+from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.fault_kinds import damage_of
 
 Record = Callable[[str, float, str], None]
@@ -451,13 +454,13 @@ class Cluster(ClusterObserver):
                 two brokers led a partition in the same epoch.
             ClusterError: If no load is running.
         """
-        found = await self._ask("check")
-        view, events = await self.refresh(), await self.events(since=0)
+        found: RecordsChecked = await self._ask("check")
+        view, events = await self.refresh(), cast("list[event_types.Event]", await self.events(since=0))
         problems = await trio.to_thread.run_sync(problems_of, found, view.status, events)
         assert not problems, shown(problems)
         return Checked(found["acked"], found["lost"], found["duplicates"], found["unavailable_ms"], found)
 
-    async def last_check(self, since_ns: int, *, within_ms: float) -> Event:
+    async def last_check(self, since_ns: int, *, within_ms: float) -> RecordsChecked:
         """Wait until the prober has no pending writes and has read back its records. Unlike `check`, assert nothing.
 
         Args:
@@ -470,7 +473,7 @@ class Cluster(ClusterObserver):
         Raises:
             ClusterError: If no load is running.
         """
-        found: Event = await self._ask("check", since_ns=since_ns, within_ms=within_ms)
+        found: RecordsChecked = await self._ask("check", since_ns=since_ns, within_ms=within_ms)
         return found
 
     async def mark(self, label: str) -> None:
@@ -497,7 +500,7 @@ class Cluster(ClusterObserver):
 
     async def _inject(self, verb: str, **args: Any) -> tuple[Fault, ...]:
         self._since = await self.now()
-        found = await self._ask(verb, **args)
+        found: FaultsReply = await self._ask(verb, **args)
         return tuple(Fault.of(raw, self._since) for raw in found["faults"])
 
     async def _choose(self, target: int | str) -> int | str:
@@ -527,7 +530,7 @@ class Config:
 
     async def get(self, scope: str = "cluster") -> dict[str, str]:
         """Return the settings that are explicitly set in `scope`, without defaults and inherited values."""
-        found = await self._cluster._ask("config_get", scope=scope)
+        found: ConfigGetReply = await self._cluster._ask("config_get", scope=scope)
         return dict(found.get("config") or {})
 
     async def in_force(self, scope: str, name: str) -> str:
@@ -544,7 +547,7 @@ class Config:
             How long each broker took to apply the change, and the rejected settings.
         """
         cluster = self._cluster
-        found = await cluster._do(
+        found: ConfigSetReply = await cluster._do(
             "config_set", scope=scope, settings=dict(settings), check=False, within_ms=parse_ms(within)
         )
         applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}

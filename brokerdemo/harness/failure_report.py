@@ -125,8 +125,8 @@ def _clients(requests: Iterable[Line]) -> tuple[list[str], list[str]]:
     sent: dict[tuple[str, int, str, int], int] = {}
     rejected: Counter[tuple[str, str, str, str]] = Counter()
     wrote: Counter[tuple[str, str]] = Counter()
-    read: dict[tuple[str, str], list[int]] = {}
-    """For each client and topic: the number of records read, and the lowest offset fetched."""
+    read: Counter[tuple[str, str]] = Counter()
+    first_offsets: dict[tuple[str, str], int] = {}
     for line in requests:
         client, connection = str(line["client_id"]), (line["client"], line["correlation_id"])
         for batch in line.get("batches", ()):
@@ -139,15 +139,16 @@ def _clients(requests: Iterable[Line]) -> tuple[list[str], list[str]]:
                 elif kind == "produced":
                     wrote[client, topic] += sent.get((*connection, topic, partition), 0)
                 elif kind == "fetched":
-                    known = read.setdefault((client, topic), [0, one["offset"]])
-                    known[0] += one.get("next_offset", one["offset"]) - one["offset"] - len(one.get("markers", ()))
-                    known[1] = min(known[1], one["offset"])
+                    offset = one["offset"]
+                    read[client, topic] += one.get("next_offset", offset) - offset - len(one.get("markers", ()))
+                    first_offsets[client, topic] = min(first_offsets.get((client, topic), offset), offset)
     rejections = [
         f"client {client} was rejected {count} times: {api} of {what} got {error}"
         for (client, api, what, error), count in rejected.most_common(20)
     ]
     did = [f"client {client} wrote {_records(count)} to {topic}" for (client, topic), count in wrote.items()]
-    for (client, topic), (count, offset) in read.items():
+    for (client, topic), count in read.items():
+        offset = first_offsets[client, topic]
         skipped = f", and started after {_records(offset)} (auto.offset.reset)" if offset and not count else ""
         did.append(f"client {client} read {_records(count)} of {topic}{skipped}")
     return rejections, did

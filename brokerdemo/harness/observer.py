@@ -8,17 +8,19 @@ polled, because they may depend on a program outside the cluster.
 
 from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import Any
+from typing import Any, cast
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.processes.security_files import read_client_settings
+from brokerdemo.cluster.replies import Status
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import only_here
 from brokerdemo.harness.view import View
 from brokerdemo.harness.waiting import Condition, Event, NotInTime, Waiter, evaluate
 from brokerdemo.observe.events import matches
+from brokerdemo.observe.fault_report import FaultReport
 
 WITHIN = "10s"
 
@@ -37,7 +39,7 @@ class ClusterObserver:
         self._client_settings = client_settings or {}
         self._waiter = Waiter(client, patience_ms)
         self._since = 0  # sequence number of the last event before the latest command; waits start after it
-        self.view = View({})
+        self.view = View(cast("Status", {}))
         """The cached snapshot of the cluster's state. `refresh` updates it."""
 
     # --- state
@@ -121,9 +123,9 @@ class ClusterObserver:
         """Return the broker ids of a partition's in-sync replicas in the cached `view`."""
         return self.view.isr(topic, partition)
 
-    async def timeline(self, fault: str) -> Mapping[str, Any]:
+    async def timeline(self, fault: str) -> FaultReport:
         """Return the `brokerdemo.fault/1` object for a fault id, with the recovery stages completed so far."""
-        found: Mapping[str, Any] = await self._ask("timeline", fault=fault)
+        found: FaultReport = await self._ask("timeline", fault=fault)
         return found
 
     # --- waiting

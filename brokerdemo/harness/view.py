@@ -11,7 +11,10 @@ from typing import Any
 
 import trio
 
+from brokerdemo.cluster.replies import ControllerStatus, PartitionStatus, RejectedSetting, Status
+from brokerdemo.observe.event_types import RecordsChecked
 from brokerdemo.observe.events import some
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import of_fault
 
 JSON = Mapping[str, Any]
@@ -33,11 +36,11 @@ class Fault:
     """The roles that the process had: any of `controller`, `leader`, `follower` and `coordination`."""
     seq: int
     """An event sequence number to pass as `since`: the effects of the fault come after this event."""
-    raw: JSON = field(repr=False)
+    raw: FaultReport = field(repr=False)
     """The supervisor's JSON description of the fault."""
 
     @classmethod
-    def of(cls, raw: JSON, seq: int) -> "Fault":
+    def of(cls, raw: FaultReport, seq: int) -> "Fault":
         """Create a `Fault` from the supervisor's JSON description."""
         return cls(str(raw["fault"]), str(raw["kind"]), raw["target"], tuple(raw.get("roles", ())), seq, raw)
 
@@ -107,13 +110,13 @@ class Recovery:
     """The number of acknowledged records that were lost. None without a load, or while some records are unreadable."""
     duplicates: int | None
     """The number of records that were stored more than once. None in the same cases as `acked_lost`."""
-    raw: JSON = field(repr=False)
+    raw: FaultReport = field(repr=False)
     """The complete `brokerdemo.fault/1` object, as printed by `brokerdemo timeline --json`."""
 
     @classmethod
-    def of(cls, raw: JSON) -> "Recovery":
+    def of(cls, raw: FaultReport) -> "Recovery":
         """Create a `Recovery` from a `brokerdemo.fault/1` object."""
-        stages = raw["stages_ms"]
+        stages, controller = raw["stages_ms"], raw.get("new_controller")
         return cls(
             fault=str(raw["fault"]),
             target=raw["target"],
@@ -122,10 +125,13 @@ class Recovery:
             controller_ms=stages["controller"],
             reassigned_ms=stages["reassigned"],
             serving_ms=stages["serving"],
-            new_controller=(raw.get("new_controller") or {}).get("id"),
+            new_controller=controller["id"] if controller else None,
             first_ack_ms=stages.get("first_ack"),
+            unavailable_ms=raw.get("unavailable_ms"),
+            acked=raw.get("acked"),
+            acked_lost=raw.get("acked_lost"),
+            duplicates=raw.get("duplicates"),
             raw=raw,
-            **{name: raw.get(name) for name in ("unavailable_ms", "acked", "acked_lost", "duplicates")},
         )
 
     def metrics(self) -> dict[str, float]:
@@ -146,7 +152,7 @@ class Checked:
     """The number of records that were stored more than once."""
     unavailable_ms: float
     """The longest time that a write waited for its acknowledgement, in milliseconds."""
-    raw: JSON = field(repr=False)
+    raw: RecordsChecked = field(repr=False)
     """The prober's complete `records_checked` event."""
 
 
@@ -180,7 +186,7 @@ class ConfigChange:
     """The scope that was changed, such as `cluster` or `topic:orders`."""
     applied_ms: Mapping[int, float]
     """For each broker id, the milliseconds from writing the change until the broker applied it."""
-    rejected: tuple[JSON, ...]
+    rejected: tuple[RejectedSetting, ...]
     """The settings that brokers rejected. Each entry has the fields `key`, `value` and `reason`."""
 
     @property
@@ -208,19 +214,25 @@ class View:
     Methods that take a topic or a partition raise `LookupError` if it does not exist.
     """
 
-    status: JSON = field(repr=False)
-    """The complete status object, as printed by `brokerdemo status --json`."""
+    status: Status = field(repr=False)
+    """The complete status object, as printed by `brokerdemo status --json`. An external cluster has only the
+    fields of `ExternalStatus`."""
 
     @property
     def controller(self) -> int | None:
         """The broker id of the controller, or None if there is no controller."""
-        found = (self.status.get("controller") or {}).get("id")
-        return None if found is None else int(found)
+        controller = self._controller
+        return controller["id"] if controller else None
 
     @property
     def controller_epoch(self) -> int:
         """The controller epoch, which increases with each controller election. 0 if it is unknown."""
-        return int((self.status.get("controller") or {}).get("epoch") or 0)
+        controller = self._controller
+        return (controller["epoch"] if controller else None) or 0
+
+    @property
+    def _controller(self) -> ControllerStatus | None:
+        return self.status.get("controller")  # None on an external cluster that does not reveal its controller
 
     @property
     def brokers(self) -> tuple[int, ...]:
@@ -238,12 +250,12 @@ class View:
         Raises:
             LookupError: If the broker does not exist.
         """
-        rows: dict[int, JSON] = {row["id"]: row for row in self.status.get("brokers", ())}
+        rows = {row["id"]: row for row in self.status.get("brokers", ())}
         if broker in rows:
             return rows[broker]
         raise LookupError(f"there is no broker {broker}: the cluster has {self.brokers}")
 
-    def topic(self, name: str) -> dict[int, JSON]:
+    def topic(self, name: str) -> dict[int, PartitionStatus]:
         """Return a topic's partitions by number, each with fields such as `leader`, `replicas` and `isr`."""
         for topic in (*self.status.get("topics", ()), *self.status.get("internal_topics", ())):
             if topic["name"] == name:
@@ -254,7 +266,7 @@ class View:
     def leader(self, topic: str, partition: int) -> int | None:
         """Return the broker id of a partition's leader, or None if the partition is offline."""
         leader = self.topic(topic)[partition]["leader"]
-        return None if leader is None or leader < 0 else int(leader)
+        return None if leader < 0 else leader
 
     def leader_epoch(self, topic: str, partition: int) -> int:
         """Return a partition's leader epoch."""
@@ -268,7 +280,7 @@ class View:
         """Return the broker ids of a partition's assigned replicas. The first is the preferred leader."""
         return tuple(self.topic(topic)[partition]["replicas"])
 
-    def partitions(self, *, internal: bool = False) -> Iterator[tuple[str, JSON]]:
+    def partitions(self, *, internal: bool = False) -> Iterator[tuple[str, PartitionStatus]]:
         """Yield the name (`topic/partition`) and the status entry of each partition.
 
         Args:
@@ -309,6 +321,5 @@ class View:
         """Describe ongoing reassignments, and new brokers still waiting for replicas. Return an empty list if none."""
         moving = [name for name, row in self.partitions() if row.get("adding")]
         due = [one["broker"] for one in self.status.get("replica_moves_due", ()) if one["reason"] == "broker_joined"]
-        return [f"the replicas of {some(moving)} to have moved"] * bool(moving) + [
-            f"broker {broker} to get its share of the replicas" for broker in due
-        ]
+        missing = [f"the replicas of {some(moving)} to have moved"] if moving else []
+        return missing + [f"broker {broker} to get its share of the replicas" for broker in due]

@@ -16,8 +16,10 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.durations import format_ms
 from brokerdemo.harness.view import View
 from brokerdemo.observe import event_line, waterfall
+from brokerdemo.observe.fault_report import FaultReport
 
 Event = Mapping[str, Any]
+"""An event as tests see it. It is loosely typed, because tests select events by name and may emit their own."""
 Condition = Callable[[View], object] | Callable[[], object]
 
 EVENTS_SHOWN = 10
@@ -46,13 +48,13 @@ class NotInTime(AssertionError):
 class NotRecovered(AssertionError):
     """Raised when `recovered` times out. This `AssertionError` shows the stages that were completed."""
 
-    def __init__(self, why: str, raw: Mapping[str, Any]) -> None:
+    def __init__(self, why: str, raw: FaultReport) -> None:
         self.raw = raw
         """The `brokerdemo.fault/1` object at the time of the timeout."""
         super().__init__(why + "\n" + "\n".join(drawn(raw)))
 
 
-def drawn(fault: Mapping[str, Any]) -> list[str]:
+def drawn(fault: FaultReport) -> list[str]:
     """Render a fault's waterfall chart without the suggested commands, which need a cluster that is still running."""
     lines = waterfall.render(fault, width=100)
     return list(takewhile(lambda line: not line.startswith("  next: "), lines))

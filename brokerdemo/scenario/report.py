@@ -16,11 +16,12 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 from xml.etree import ElementTree
 
 import brokerdemo
 from brokerdemo.errors import ClusterError
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import Value
 from brokerdemo.observe.visible_text import visible_lines
 from brokerdemo.scenario.declare import Scenario
@@ -65,7 +66,7 @@ class Run:
     seed: int
     samples: dict[str, list[Sample]] = field(default_factory=dict)
     missing: dict[str, list[NoValue]] = field(default_factory=dict)
-    faults: list[Mapping[str, Any]] = field(default_factory=list)
+    faults: list[FaultReport] = field(default_factory=list)
     trouble: Trouble | None = None
     up_ms: float = 0.0
     story_ms: float = 0.0
@@ -221,38 +222,47 @@ def junit(*results: Result) -> str:
     return f'<?xml version="1.0" encoding="utf-8"?>\n{visible_lines(ElementTree.tostring(root, encoding="unicode"))}\n'
 
 
+class _Case(NamedTuple):
+    """A JUnit test case. `tag` is `failure`, `error`, or empty if the case passed."""
+
+    name: str
+    tag: str
+    text: str
+    seconds: float
+
+
 def _test_suite(result: Result) -> ElementTree.Element:
     """Return a suite with one test case for the scenario's function and one for each threshold."""
-    cases: list[tuple[str, str, str, float]] = []
+    cases: list[_Case] = []
     took_s = sum(run.story_ms for run in result.runs) / 1000
     story = next((run.trouble for run in result.runs if run.trouble), None)
     if story is None and result.trouble and result.trouble.kind == "could_not_run":
         story = result.trouble
     tag = "" if story is None else "error" if story.kind == "could_not_run" else "failure"
-    cases.append(("story", tag, story.message if story else "", took_s))
+    cases.append(_Case("story", tag, story.message if story else "", took_s))
     for verdict in result.verdicts:
         text = f"{_value(verdict.value)} (n={verdict.n}) does not meet {verdict.threshold.expr}"
         name = f"{verdict.threshold.metric} {verdict.threshold.expr}"
         cases.append(
-            (name, "" if verdict.passed else "failure", text + (f"; {verdict.note}" if verdict.note else ""), 0.0)
+            _Case(name, "" if verdict.passed else "failure", text + (f"; {verdict.note}" if verdict.note else ""), 0.0)
         )
     suite = ElementTree.Element(
         "testsuite",
         name=f"brokerdemo.{result.scenario.name}",
         tests=str(len(cases)),
-        failures=str(sum(1 for case in cases if case[1] == "failure")),
-        errors=str(sum(1 for case in cases if case[1] == "error")),
+        failures=str(sum(1 for case in cases if case.tag == "failure")),
+        errors=str(sum(1 for case in cases if case.tag == "error")),
         time=f"{took_s:.3f}",
     )
     properties = ElementTree.SubElement(suite, "properties")
     for key, value in {"seed": result.seed, "repeat": result.repeat, **result.environment}.items():
         ElementTree.SubElement(properties, "property", name=str(key), value=str(value))
     for name, tag, text, seconds in cases:
-        case = ElementTree.SubElement(
+        element = ElementTree.SubElement(
             suite, "testcase", classname=f"brokerdemo.{result.scenario.name}", name=name, time=f"{seconds:.3f}"
         )
         if tag:
-            ElementTree.SubElement(case, tag, message=text.splitlines()[0] if text else "").text = text
+            ElementTree.SubElement(element, tag, message=text.splitlines()[0] if text else "").text = text
     return suite
 
 

@@ -35,6 +35,7 @@ from brokerdemo.harness.evidence_folder import keep_logs
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.harness.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.scenario.declare import Scenario, why_impossible
 from brokerdemo.scenario.report import Result, Run, Trouble, environment_of, html, junit
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
@@ -232,7 +233,7 @@ async def _measure(one: Run, cluster: Cluster, since: int, since_ns: int, before
     one.faults += [await cluster.timeline(event["fault"]) for event in story if event["event"] == "fault_injected"]
 
 
-async def _final_timeline(cluster: Cluster, fault: str) -> dict[str, Any]:
+async def _final_timeline(cluster: Cluster, fault: str) -> FaultReport:
     """Return a fault's timeline, after waiting briefly for the prober's final check if that is still pending."""
     since = await cluster.now()
     found = await cluster.timeline(fault)
@@ -240,7 +241,7 @@ async def _final_timeline(cluster: Cluster, fault: str) -> dict[str, Any]:
         with suppress(NotInTime):
             await cluster.event("records_checked", fault=fault, since=since, within="2s")
         found = await cluster.timeline(fault)
-    return dict(found)
+    return found
 
 
 @contextmanager
