@@ -14,6 +14,7 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.dashboard.recording import Recording, page_with
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.evidence_folder import folder_for, keep_logs
 from brokerdemo.harness.request_log_tail import RequestLogTail
@@ -22,7 +23,7 @@ from brokerdemo.harness.waiting import drawn
 from brokerdemo.harness.watch import WatchStart, follow
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.judge.advice import advise, portability_warnings
-from brokerdemo.judge.records import NS_PER_S, RETRY_NS, Line
+from brokerdemo.judge.records import RETRY_NS, Line
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.observe import sequence_diagram
