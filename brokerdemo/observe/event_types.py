@@ -538,6 +538,8 @@ class IsrChanged(Attributable):
     leader: NotRequired[int]
     broker: NotRequired[int]
     """The broker that wrote the change."""
+    controller_epoch: NotRequired[int]
+    """Present if the controller wrote the change."""
 
 
 class GroupResumed(Attributable):
@@ -691,6 +693,7 @@ class PartitionOffline(FromController):
     partition: int
     isr: NotRequired[list[int]]
     leader_epoch: NotRequired[int]
+    controller_epoch: NotRequired[int]
 
 
 class TopicDeleted(FromController):

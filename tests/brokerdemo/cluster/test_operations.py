@@ -23,6 +23,7 @@ from tests.brokerdemo.cluster.conftest import (
     restored,
     states,
 )
+from tests.brokerdemo.observe.json_types import EVENT_TYPES, has_type
 
 IMMEDIATE_LEADER_RETURN = {"leader.imbalance.check.interval.seconds": "0"}
 """Returns leadership to a restarted broker at once, so that the next test need not wait for it."""
@@ -355,3 +356,16 @@ def test_a_broker_without_metadata_closes_client_connections(cluster: Cluster) -
         assert connection.recv(4096) == b""
     cluster.call("heal")
     cluster.call("restart", targets=2)
+
+
+# --- events
+
+
+def test_events_have_their_declared_types(cluster: Cluster) -> None:
+    """This runs last, so that it also sees the events of all other tests in this module."""
+    cluster.call("load", rate_per_s=20)
+    cluster.call("kill", targets="controller")
+    cluster.call("load", rate_per_s=0)
+    events = [line["event"] for line in read_events(cluster, 0)]
+    assert {"broker_lost", "assignment_written", "records_checked"} <= {event["event"] for event in events}
+    assert [event for event in events if not has_type(event, EVENT_TYPES[event["event"]])] == []

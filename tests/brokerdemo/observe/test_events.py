@@ -1,14 +1,14 @@
 """Tests for validating, matching and formatting events, and for the consistency of the catalogue of fault kinds."""
 
-from typing import Any
+from typing import Any, is_typeddict
 
 import pytest
 
 from brokerdemo.cluster.control_socket.client import VERBS
 from brokerdemo.cluster.processes.zygote import FAULTS
-from brokerdemo.observe import event_line
-from brokerdemo.observe.events import matches, problems, text
-from brokerdemo.observe.fault_kinds import KINDS, fill, kind_of, lasting_fault
+from brokerdemo.observe import event_line, event_types
+from brokerdemo.observe.events import CATALOGUE, matches, problems, text
+from brokerdemo.observe.fault_kinds import DETAILS, KINDS, fill, kind_of, lasting_fault
 
 LOST = {"event": "broker_lost", "t_ns": 1, "source": "broker 2", "broker": 3, "by": "certificate"}
 
@@ -17,6 +17,13 @@ def test_an_event_is_checked_against_the_catalogue() -> None:
     assert problems({**LOST, "colour": "blue"}) == []
     assert problems({"event": "nonsense", "source": "x"}) == ["no field 't_ns'", "unknown event 'nonsense'"]
     assert problems({**LOST, "by": "magic"}) != []
+
+
+def test_every_event_type_is_in_the_catalogue() -> None:
+    classes = [value for value in vars(event_types).values() if is_typeddict(value)]
+    assert {event_types.name_of(cls) for cls in classes if "event" in cls.__annotations__} == CATALOGUE.keys()
+    assert CATALOGUE["broker_fenced"].fields == ("broker", "reason")
+    assert set(DETAILS) == event_types.FaultDetails.__annotations__.keys()
 
 
 def test_text_leaves_out_the_common_fields() -> None:
