@@ -166,8 +166,8 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
 
     async def master() -> None:
         try:
-            found = znodes.Master.decode((await zk.get(znodes.MASTER))[0])
-            state.controller = Leadership(found.broker, found.controller_epoch)
+            elected = znodes.Master.decode((await zk.get(znodes.MASTER))[0])
+            state.controller = Leadership(elected.broker, elected.controller_epoch)
         except coordination.NoNodeError:
             pass
         except znodes.ZnodeValueError as error:
@@ -262,12 +262,12 @@ class StateFromEvents:
 
     def state(self) -> ClusterState:
         """Return the tracked state. A partition's replicas are taken to be the brokers that lead or follow it."""
-        found = ClusterState(read_ns=time.monotonic_ns(), controller=self.controller)
+        tracked = ClusterState(read_ns=time.monotonic_ns(), controller=self.controller)
         for key, (leader, epoch) in self._roles.items():
             isr = (leader, *sorted(self._following.get(key, set()) - {leader}))
-            found.partitions[key] = Partition(isr, leader, epoch, isr)
-        found.topics = sorted({topic for topic, _ in self._roles})
-        return found
+            tracked.partitions[key] = Partition(isr, leader, epoch, isr)
+        tracked.topics = sorted({topic for topic, _ in self._roles})
+        return tracked
 
 
 class RejectedSettings:
@@ -307,7 +307,7 @@ class RejectedSettings:
 
     def now(self, unreadable: Container[str] | None) -> list[RejectedSetting]:
         """Return the current rejections. `unreadable` has the paths of the invalid znodes, or is None if unknown."""
-        found = [
+        current = [
             event
             for (_broker, znode), keys in self._by.items()
             for event in keys.values()
@@ -315,5 +315,5 @@ class RejectedSettings:
         ]
         return [
             {"broker": e["broker"], "znode": e["znode"], "key": e["key"], "value": e["value"], "reason": e["reason"]}
-            for e in found
+            for e in current
         ]

@@ -175,8 +175,8 @@ class ClusterContext:
         host = LOOPBACK if self.options.host in ANY_HOST else self.options.host
         brokers = [b for b in self.brokers.by_id.values() if b.alive and not b.paused]
         async with admin.connected([(host, b.port) for b in brokers]) as client:
-            found = {name: await client.coordinator(name) for name in names}
-        return {name: broker for name, broker in found.items() if broker is not None}
+            coordinators = {name: await client.coordinator(name) for name in names}
+        return {name: broker for name, broker in coordinators.items() if broker is not None}
 
     async def stop(
         self,

@@ -212,8 +212,8 @@ class RemoteBrokers:
 
     async def _master(self, zk: coordination.Client) -> None:
         async with zk.watch_data(znodes.MASTER) as changes:
-            async for found in changes:
-                master = _decoded(znodes.Master.decode, found)
+            async for znode in changes:
+                master = _decoded(znodes.Master.decode, znode)
                 if master is None:
                     continue
                 self._controller = master.broker
@@ -279,8 +279,8 @@ class RemoteBrokers:
     async def _partition(self, zk: coordination.Client, topic: str, number: int) -> None:
         reported: tuple[int, int] | None = None
         async with zk.watch_data(znodes.state_path(topic, number)) as changes:
-            async for found in changes:
-                state = _decoded(znodes.PartitionState.decode, found)
+            async for znode in changes:
+                state = _decoded(znodes.PartitionState.decode, znode)
                 if state is None or (state.leader, state.leader_epoch) == reported:
                     continue
                 first, reported = reported is None, (state.leader, state.leader_epoch)
@@ -310,11 +310,11 @@ class RemoteBrokers:
                     )
 
 
-def _decoded(decode: Callable[[bytes], _T], found: tuple[bytes, coordination.Stat] | None) -> _T | None:
+def _decoded(decode: Callable[[bytes], _T], znode: tuple[bytes, coordination.Stat] | None) -> _T | None:
     """Decode a znode's value. Return None if the znode is missing or invalid; `status` reports invalid znodes."""
-    if found is None:
+    if znode is None:
         return None
-    value, _stat = found
+    value, _stat = znode
     try:
         return decode(value)
     except znodes.ZnodeValueError:

@@ -180,7 +180,7 @@ class FaultInjector:
     def _is_explained(self, child: Child) -> bool:
         """Return True if a command or a recorded fault accounts for this process's exit."""
         its = (fault for fault in self._registry.all.values() if fault.injected.get("pid") == child.pid)
-        return child.expected_end or child.told_to_go or any(fault.ends_the_process for fault in its)
+        return child.expected_end or child.asked_to_stop or any(fault.ends_the_process for fault in its)
 
     # --- recovery
 

@@ -118,13 +118,13 @@ class FaultRegistry:
 
     def get(self, name: str) -> FaultTimeline:
         """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
-        found = self.last if name == "last" else self.all.get(name)
-        if found is None:
+        fault = self.last if name == "last" else self.all.get(name)
+        if fault is None:
             known = ", ".join(list(self.all)[-8:]) or "none so far"
             raise ClusterError(
                 Code.NOT_FOUND, f"no fault {name!r}", f"faults of this cluster: {known}", "brokerdemo kill random"
             )
-        return found
+        return fault
 
     def timeline(self, name: str, events_after: Callable[[int], Iterable[Event]], now_ns: int) -> FaultReport:
         """Return a fault's report together with its events. `events_after` returns the events after a given `seq`."""
@@ -137,14 +137,14 @@ class FaultRegistry:
 
     def present_json(self, now_ns: int) -> list[ActiveFault]:
         """Return the active network and disk faults in the format of `status`."""
-        found = []
+        active = []
         for event in self.present.values():
             fields = ActiveFault(fault=event["fault"], kind=event["kind"], target=event["target"])
             fields = {**fields, **details_of(event)}
             if "for_ms" in event:
                 fields["left_ms"] = max(0, event["for_ms"] - (now_ns - event["t_ns"]) // NS_PER_MS)
-            found.append(fields)
-        return found
+            active.append(fields)
+        return active
 
 
 def describe(target: Target, targets: Sequence[Target], state: ClusterState, *, has_prober: bool) -> TargetRoles:

@@ -116,7 +116,7 @@ class Startup:
         brokers = [context.new_broker(broker_id) for broker_id in options.ids]
         await self._connect()
         controller = await self._start_brokers(brokers, since)
-        topics = await self._make_topics(since)
+        topics = await self._create_topics(since)
         if self._secure:
             addresses = [f"{self._address}:{broker.options['secure_port']}" for broker in brokers]
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
@@ -262,9 +262,9 @@ class Startup:
             return self._context.from_events.controller
         # The controller may be a broker of another host, so its znode is read.
         async with self._context.coordination.client("up") as zk, zk.watch_data(znodes.MASTER) as changes:
-            async for found in changes:
-                if found is not None:
-                    master = znodes.Master.decode(found[0])
+            async for znode in changes:
+                if znode is not None:
+                    master = znodes.Master.decode(znode[0])
                     return Leadership(master.broker, master.controller_epoch)
         raise AssertionError("a watch has no end")
 
@@ -282,7 +282,7 @@ class Startup:
             if not self._context.brokers.stopping:
                 print(f"the prober was not started: {first_leaf(group)}", file=sys.stderr, flush=True)
 
-    async def _make_topics(self, since: int) -> list[InitialTopic]:
+    async def _create_topics(self, since: int) -> list[InitialTopic]:
         wanted = self._options.initial_topics
         existed = set()
         for topic in wanted:

@@ -314,10 +314,10 @@ def already_running(place: StateDir) -> ClusterError:
 def read_cluster_json(place: StateDir) -> dict[str, Any]:
     """Return the contents of cluster.json, or an empty dict if the file is missing or corrupt."""
     try:
-        found = json.loads(place.cluster_json.read_text())
+        content = json.loads(place.cluster_json.read_text())
     except (OSError, ValueError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return content if isinstance(content, dict) else {}
 
 
 def write_cluster_json(place: StateDir, content: dict[str, Any]) -> None:

@@ -88,25 +88,25 @@ class Candidates:
 
     def valid(self) -> list[str]:
         """Return every target that currently selects a process, for error messages and shell completion."""
-        found = [str(broker) for broker in self.brokers]
+        names = [str(broker) for broker in self.brokers]
         if self.controller is not None:
-            found.append("controller")
+            names.append("controller")
         if self.live:
-            found.append("random")
+            names.append("random")
         if self.leaders:
-            found.append("leader")
+            names.append("leader")
         for (topic, partition), leader in sorted(self.leaders.items()):
             if topic in OWN_TOPICS:
                 continue
             if leader >= 0:
-                found.append(f"leader:{topic}/{partition}")
+                names.append(f"leader:{topic}/{partition}")
             if self.followers.get((topic, partition)):
-                found.append(f"follower:{topic}/{partition}")
+                names.append(f"follower:{topic}/{partition}")
         if self.coordination:
-            found.append(COORDINATION)
+            names.append(COORDINATION)
         if len(self.coordination) > 1:
-            found += ["coordination-leader", "coordination-follower", *self.coordination]
-        return [*found, "all"]
+            names += ["coordination-leader", "coordination-follower", *self.coordination]
+        return [*names, "all"]
 
 
 class UnknownTargetError(ClusterError):
@@ -153,14 +153,14 @@ def _part(piece: str) -> Part:
         return Part(_WORDS[piece])
     if piece.startswith(_COORDINATOR) and piece != _COORDINATOR:
         return Part("coordinator", name=piece.removeprefix(_COORDINATOR))
-    if found := _MEMBER.fullmatch(piece):
-        return Part("coordination", ids=(int(found[1]),))
-    if found := _PARTITION.fullmatch(piece):
-        kind, topic, number = found.groups()
+    if parsed := _MEMBER.fullmatch(piece):
+        return Part("coordination", ids=(int(parsed[1]),))
+    if parsed := _PARTITION.fullmatch(piece):
+        kind, topic, number = parsed.groups()
         return Part("leader" if kind == "leader" else "follower", topic=topic, partition=int(number))
-    if found := _RANGE.fullmatch(piece):
-        low = int(found[1])
-        high = int(found[2]) if found[2] else low
+    if parsed := _RANGE.fullmatch(piece):
+        low = int(parsed[1])
+        high = int(parsed[2]) if parsed[2] else low
         if high >= low and high - low <= 10_000:
             return Part("ids", ids=tuple(range(low, high + 1)))
     raise _unreadable(piece)
@@ -184,18 +184,18 @@ def resolve(parts: Sequence[Part], view: Candidates, rng: Chooser) -> list[Targe
     """Return the processes that the parsed parts select, in order and without duplicates."""
     excluded = [target for part in parts if part.excluded for target in _resolve_part(part, view, rng, ())]
     others = replace(view, brokers=tuple(broker for broker in view.brokers if broker not in excluded))
-    found: list[Target] = []
+    selected: list[Target] = []
     for part in parts:
         if part.excluded:
             continue
         # A part that chooses a broker chooses among those that are not excluded.
         choice = part.kind in ("random", "follower") or (part.kind == "leader" and not part.topic)
-        named = _resolve_part(part, others if choice else view, rng, found)
+        named = _resolve_part(part, others if choice else view, rng, selected)
         left = [target for target in named if target not in excluded]
         if not left:
             raise UnknownTargetError(f"{', '.join(map(str, named))} is excluded, and nothing is left", view.valid())
-        found += [target for target in left if target not in found]
-    return found
+        selected += [target for target in left if target not in selected]
+    return selected
 
 
 def brokers_among(targets: Iterable[Target]) -> list[int]:
@@ -232,11 +232,11 @@ def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Ta
         case "coordinator":
             if part.name not in view.coordinators:
                 raise UnknownTargetError(f"there is no group or transactional id {part.name}", view.valid())
-            return (_here(view.coordinators[part.name], view),)
+            return (_local_broker(view.coordinators[part.name], view),)
         case "controller":
             if view.controller is None:
                 raise VacantRoleError("there is no controller now", view.valid())
-            return (_here(view.controller, view),)
+            return (_local_broker(view.controller, view),)
         case "random":
             # Skip brokers that are already selected, so that `random,random` is two brokers.
             left = [broker for broker in view.brokers if broker in view.live and broker not in taken]
@@ -264,17 +264,17 @@ def _of_partition(part: Part, view: Candidates) -> Sequence[Target]:
         leader = view.leaders[key]
         if leader < 0:
             raise VacantRoleError(f"partition {name} has no leader now", view.valid())
-        found: Sequence[int] = (leader,)
+        chosen: Sequence[int] = (leader,)
     else:
         followers = [broker for broker in view.followers.get(key, ()) if broker in view.brokers]
         # Prefer live followers: the ISR may still contain a broker that has just died.
-        found = sorted(followers, key=lambda broker: broker not in view.live)[:1]
-        if not found:
+        chosen = sorted(followers, key=lambda broker: broker not in view.live)[:1]
+        if not chosen:
             raise UnknownTargetError(f"partition {name} has no live follower now", view.valid())
-    return (_here(found[0], view),)
+    return (_local_broker(chosen[0], view),)
 
 
-def _here(broker: int, view: Candidates) -> int:
+def _local_broker(broker: int, view: Candidates) -> int:
     if broker not in view.brokers:
         raise UnknownTargetError(f"broker {broker} runs on another host", view.valid())
     if broker in view.dead:

@@ -33,40 +33,40 @@ class TopicSpec:
     @classmethod
     def parse(cls, text: str) -> "TopicSpec":
         """Parse `orders`, `orders:6` or `orders:6:3`. Raise a usage error for anything else."""
-        found = re.fullmatch(r"([A-Za-z0-9._-]{1,249})(?::(\d{1,30}))?(?::(\d{1,30}))?", text)
-        if not found or found[1] in (".", "..") or int(found[2] or 1) == 0 or int(found[3] or 1) == 0:
+        parsed = re.fullmatch(r"([A-Za-z0-9._-]{1,249})(?::(\d{1,30}))?(?::(\d{1,30}))?", text)
+        if not parsed or parsed[1] in (".", "..") or int(parsed[2] or 1) == 0 or int(parsed[3] or 1) == 0:
             raise ClusterError(
                 Code.USAGE,
                 f"{text!r} is not a topic",
                 "a topic is NAME:PARTITIONS:REPLICATION-FACTOR",
                 "brokerdemo up --topic orders:6:3",
             )
-        return cls(name=found[1], partitions=int(found[2] or 6), rf=int(found[3] or 3))
+        return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3))
 
 
 def parse_load(text: str) -> int:
     """Parse a write rate such as `200/s`, `200` or `0`. Raise a usage error for anything else."""
-    found = re.fullmatch(r"(\d{1,6})(/s)?", text.strip())
-    if not found or int(found[1]) > LOAD_PER_S_MAX:
+    parsed = re.fullmatch(r"(\d{1,6})(/s)?", text.strip())
+    if not parsed or int(parsed[1]) > LOAD_PER_S_MAX:
         raise ClusterError(
             Code.USAGE,
             f"{text!r} is not a load",
             f"expected writes per second, at most {LOAD_PER_S_MAX}",
             "--load 200/s",
         )
-    return int(found[1])
+    return int(parsed[1])
 
 
 def parse_broker_ids(text: str) -> tuple[int, ...]:
     """Parse a list of broker ids such as `3`, `1-5` or `1,3-4`. Raise a usage error for anything else."""
     ids: list[int] = []
     for piece in text.split(","):
-        found = re.fullmatch(r"\s*(\d{1,6})(?:-(\d{1,6}))?\s*", piece)
-        if not found or int(found[2] or found[1]) < int(found[1]):
+        parsed = re.fullmatch(r"\s*(\d{1,6})(?:-(\d{1,6}))?\s*", piece)
+        if not parsed or int(parsed[2] or parsed[1]) < int(parsed[1]):
             raise ClusterError(
                 Code.USAGE, f"{piece!r} is not a broker id or a range of them", "", "brokerdemo up --broker-ids 1-3"
             )
-        ids += range(int(found[1]), int(found[2] or found[1]) + 1)
+        ids += range(int(parsed[1]), int(parsed[2] or parsed[1]) + 1)
         if len(ids) > BROKERS_MAX:
             break  # `UpOptions` reports that there are too many
     return tuple(ids)
@@ -110,7 +110,7 @@ def _option(
     return field(default=default, repr=not secret, metadata={"option": option})
 
 
-def _whole(text: str) -> int:
+def _integer(text: str) -> int:
     if not text.strip().isdecimal():
         raise ValueError(f"{text!r} is not a whole number")
     if len(text) > 1000:  # `int` has its own limit, but its message is meant for programmers
@@ -118,14 +118,14 @@ def _whole(text: str) -> int:
     return int(text)
 
 
-def _truth(text: str) -> bool:
+def _boolean(text: str) -> bool:
     if text.lower() not in ("true", "false", "1", "0", "yes", "no"):
         raise ValueError(f"{text!r} is neither true nor false")
     return text.lower() in ("true", "1", "yes")
 
 
 def _port(text: str) -> int:
-    return 0 if text == "auto" else _whole(text)
+    return 0 if text == "auto" else _integer(text)
 
 
 def _unsafe(text: str) -> str:
@@ -165,16 +165,16 @@ class UpOptions:
     * `topics=None` creates `demo` with 6 partitions and up to 3 replicas. An empty tuple creates no topic.
     """
 
-    brokers: int = _option(5, _whole, "brokers", "N", "Number of brokers (default: DEFAULT).", short="-n")
+    brokers: int = _option(5, _integer, "brokers", "N", "Number of brokers (default: DEFAULT).", short="-n")
     name: str = _option(state_dir.DEFAULT_NAME, str, "name", "NAME", "Name of the cluster (default: DEFAULT).")
     connect: str | None = _option(
         None, _addresses, "connect", "HOST:PORT,...", "Use an existing ZooKeeper ensemble instead of starting one."
     )
     coordination: int = _option(
-        1, _whole, "coordination", "N", "Number of coordination servers: 1, 3, 5 or 7 (default: DEFAULT)."
+        1, _integer, "coordination", "N", "Number of coordination servers: 1, 3, 5 or 7 (default: DEFAULT)."
     )
     observers: int = _option(
-        0, _whole, "observers", "N", "Number of additional, non-voting coordination servers (default: DEFAULT)."
+        0, _integer, "observers", "N", "Number of additional, non-voting coordination servers (default: DEFAULT)."
     )
     topics: tuple[TopicSpec, ...] | None = _option(
         None,
@@ -209,10 +209,10 @@ class UpOptions:
     data: str | None = _option(
         None, _directory, "data", "DIR", "Store the data in this directory, and keep it after the cluster stops."
     )
-    seed: int | None = _option(None, _whole, "seed", "N", "Seed for the target 'random', to make runs repeatable.")
+    seed: int | None = _option(None, _integer, "seed", "N", "Seed for the target 'random', to make runs repeatable.")
     certificates: bool = _option(
         True,
-        _truth,
+        _boolean,
         "certificates",
         "",
         "Death certificates end a crashed broker's session at once. "
@@ -226,7 +226,7 @@ class UpOptions:
     advertise: str | None = _option(
         None, str, "advertise", "HOST", "Host name to advertise to clients (default: the listen address)."
     )
-    tls: bool = _option(False, _truth, "tls", "", "Add a TLS listener to each broker, with a generated certificate.")
+    tls: bool = _option(False, _boolean, "tls", "", "Add a TLS listener to each broker, with a generated certificate.")
     sasl: str = _option(
         "",
         str,
@@ -250,7 +250,9 @@ class UpOptions:
         "Maximum time to wait for the cluster to be ready (default: DEFAULT).",
         text="30s",
     )
-    certifies: bool = _option(False, _truth, "log-requests", "", "Log client requests, which 'brokerdemo watch' needs.")
+    certifies: bool = _option(
+        False, _boolean, "log-requests", "", "Log client requests, which 'brokerdemo watch' needs."
+    )
     """Whether brokers log client requests so that clients can be judged. It does not affect the responses."""
     coordination_port: int | None = None
     controller: int | None = None
@@ -261,10 +263,10 @@ class UpOptions:
     """Whether to stop the cluster and delete its files as soon as the lock taken by `state_dir.own` is released."""
 
     def __post_init__(self) -> None:
-        for mistake in self._mistakes():
+        for mistake in self._errors():
             raise ClusterError(Code.USAGE, *mistake)
 
-    def _mistakes(self) -> Iterator[tuple[str, str, str]]:
+    def _errors(self) -> Iterator[tuple[str, str, str]]:
         """Yield the problem, the reason and a suggestion for each invalid option."""
         count = self.brokers if self.broker_ids is None else len(self.broker_ids)
         if not 1 <= count <= BROKERS_MAX:

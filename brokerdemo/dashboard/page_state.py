@@ -275,8 +275,8 @@ class PageState:
                 self._on_topic_deleted(event)
 
     def _known(self, name: str) -> Values:
-        found: Values = self.values.get(f"partition {name}", _NEW_PARTITION)
-        return found
+        partition: Values = self.values.get(f"partition {name}", _NEW_PARTITION)
+        return partition
 
     def _partition(self, name: str, **fields: Any) -> None:
         topic, _, number = name.rpartition("/")
@@ -313,8 +313,8 @@ class PageState:
 
     def _on_replica_moves_finished(self, event: ReplicaMovesFinished) -> None:
         for name in () if self._knows_replicas else event["partitions"]:
-            if found := self.values.get(f"partition {name}"):
-                self._partition(name, replicas=sorted(found["isr"]))  # the old replicas were removed
+            if partition := self.values.get(f"partition {name}"):
+                self._partition(name, replicas=sorted(partition["isr"]))  # the old replicas were removed
 
     def _on_topic_deleted(self, event: TopicDeleted) -> None:
         topic = event["topic"]

@@ -221,10 +221,10 @@ def questions(report: FaultReport, before: Mapping[str, Any]) -> list[dict[str, 
     Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
     the actual outcome `was`. `before` is the page's state before the fault.
     """
-    found = [_who_leads(report, before) or _who_notices(report), _how_long(report)]
+    quiz = [_who_leads(report, before) or _who_notices(report), _how_long(report)]
     if report["conditions"] and report["conditions"].get("writes_per_s"):
-        found.append(_how_many(report))
-    return found
+        quiz.append(_how_many(report))
+    return quiz
 
 
 def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any] | None:

@@ -89,8 +89,8 @@ class _Vote(NamedTuple):
 
 def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Event]) -> list[dict[str, Any]]:
     """Return the steps of a fault's replay, given the page's state `before` the fault and the events since then."""
-    state, story, at_s, last_ms = PageState(before), _Story(fault, before), 0.0, 0.0
-    found: list[dict[str, Any]] = []
+    state, story, at_s, last_ms = PageState(before), _Captions(fault, before), 0.0, 0.0
+    replay: list[dict[str, Any]] = []
     for t_ns, event in _in_order(events, fault.t0_ns):
         caption, changes, ms = story.caption_of(event), state.apply(event), fault.ms(t_ns)
         if caption is None and not changes:
@@ -98,7 +98,7 @@ def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Even
         at_s += min((ms - last_ms) * SLOWER / 1000, WAIT_MAX_S)
         last_ms = ms
         title, detail, stands_s = caption or ("", "", 0.0)
-        found.append(
+        replay.append(
             {
                 "ms": round(ms, 1),
                 "at_s": round(at_s, 3),
@@ -111,12 +111,12 @@ def steps(fault: FaultTimeline, before: Mapping[str, Any], events: Iterable[Even
             }
         )
         at_s += stands_s
-    return found
+    return replay
 
 
 def opening(fault: FaultTimeline, before: Mapping[str, Any]) -> str:
     """Return the first caption of a replay, such as `Broker 2 is killed.` It does not reveal the outcome."""
-    caption = _Story(fault, before).caption_of(fault.injected)
+    caption = _Captions(fault, before).caption_of(fault.injected)
     return caption.title if caption else ""
 
 
@@ -144,7 +144,7 @@ def _in_order(events: Iterable[Event], t0_ns: int) -> Iterator[tuple[int, Event]
     return ((happened_ns(event), event) for event in order)
 
 
-class _Story:
+class _Captions:
     """Chooses the caption for each event in a fault's replay. It must see the events in order."""
 
     def __init__(self, fault: FaultTimeline, before: Mapping[str, Any]) -> None:

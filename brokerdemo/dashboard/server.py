@@ -111,7 +111,7 @@ class Feed:
         self.client = AsyncControlClient(self.place.socket_path)
         self.recording = Recording()
         self._viewers: set[Viewer] = set()
-        self._somebody_looks = trio.Event()
+        self._has_viewers = trio.Event()
 
     @contextmanager
     def viewer(self) -> Iterator[Viewer]:
@@ -119,13 +119,13 @@ class Feed:
         viewer = Viewer()
         viewer.notify(values=self._values())
         self._viewers.add(viewer)
-        self._somebody_looks.set()
+        self._has_viewers.set()
         try:
             yield viewer
         finally:
             self._viewers.discard(viewer)
             if not self._viewers:
-                self._somebody_looks = trio.Event()
+                self._has_viewers = trio.Event()
 
     def _values(self) -> dict[str, Any]:
         values = self.recording.values
@@ -178,7 +178,7 @@ class Feed:
     async def _count_acks(self) -> None:
         """Poll the prober's recent acknowledgements and send them to the viewers, while any page is open."""
         while True:
-            await self._somebody_looks.wait()
+            await self._has_viewers.wait()
             since_ns = time.monotonic_ns() - ACKS_WINDOW_NS
             partitions: list[list[Ack]] = []
             with suppress(ClusterError):
@@ -330,10 +330,10 @@ def take_link(place: state_dir.StateDir, port: int | None) -> Link:
 
 def _known_link(fd: int) -> dict[str, Any]:
     try:
-        found = json.loads(os.pread(fd, 4096, 0))
+        content = json.loads(os.pread(fd, 4096, 0))
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return content if isinstance(content, dict) else {}
 
 
 def _listen(port: int | None, usual: int) -> socket.socket:

@@ -78,7 +78,7 @@ class Administration(AdminClient):
         request = create_topic_request(name, partitions, rf, config)
 
         async def ask() -> bool:
-            (created,) = (await self._of_controller(CREATE_TOPICS, request)).topics
+            (created,) = (await self._request_controller(CREATE_TOPICS, request)).topics
             if created.error_code == ErrorCode.TOPIC_ALREADY_EXISTS:
                 return False
             _check(created, f"topic {name} cannot be created")
@@ -93,7 +93,7 @@ class Administration(AdminClient):
         request = delete_topics_request(names)
 
         async def ask() -> None:
-            for deleted in (await self._of_controller(DELETE_TOPICS, request)).responses:
+            for deleted in (await self._request_controller(DELETE_TOPICS, request)).responses:
                 if deleted.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                     _check(deleted, f"topic {deleted.name} cannot be deleted")
 
@@ -104,7 +104,7 @@ class Administration(AdminClient):
                     return
                 await trio.sleep(POLL_S)
 
-    async def _of_controller(self, api: Any, request: object) -> Any:
+    async def _request_controller(self, api: Any, request: object) -> Any:
         """Send a request to the controller. A ZooKeeper-based cluster requires that; with KRaft any broker would do."""
         metadata, _ = await self.cluster()
         return await (await self._connections.to_broker(metadata.controller_id)).request(api, request)
@@ -121,18 +121,18 @@ class Administration(AdminClient):
         asked = DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=None)
 
         async def ask() -> dict[str, str]:
-            connection = await self._one_for(scope)
-            (found,) = (await connection.request(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[asked]))).results
-            _check(found, f"the settings of {scope} cannot be read")
+            connection = await self._connection_for(scope)
+            (result,) = (await connection.request(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[asked]))).results
+            _check(result, f"the settings of {scope} cannot be read")
             return {
                 one.name: one.value or ""
-                for one in found.configs
+                for one in result.configs
                 if not one.is_sensitive and (not by_hand or one.config_source in _SET_BY_HAND)
             }
 
         return await self._patiently(ask)
 
-    async def _one_for(self, scope: str) -> Connection:
+    async def _connection_for(self, scope: str) -> Connection:
         """Return a connection for requests about a scope. A broker's settings must be requested from that broker."""
         kind, _, name = scope.partition(":")
         return await (self._connections.to_broker(int(name)) if kind == "broker" else self._connections.to_any())
@@ -142,7 +142,7 @@ class Administration(AdminClient):
         request = change_settings_request(scope, settings)
 
         async def ask() -> None:
-            connection = await self._one_for(scope)
+            connection = await self._connection_for(scope)
             (changed,) = (await connection.request(INCREMENTAL_ALTER_CONFIGS, request)).responses
             _check(changed, f"the settings of {scope} cannot be changed")
 

@@ -103,15 +103,15 @@ class ExternalOptions:
 
 def parse_bootstrap(text: str) -> list[tuple[str, int]]:
     """Parse the value of `--bootstrap` into hosts and ports. Raise a usage error that names an invalid address."""
-    found = []
+    addresses = []
     for address in text.split(","):
         host, _, port = address.strip().rpartition(":")
         if not host or not re.fullmatch(r"\d{1,5}", port) or int(port) > PORT_MAX:
             raise ClusterError(
                 Code.USAGE, f"--bootstrap: {address!r} is not HOST:PORT", "", "--bootstrap host1:9092,host2:9092"
             )
-        found.append((host.strip("[]"), int(port)))
-    return found
+        addresses.append((host.strip("[]"), int(port)))
+    return addresses
 
 
 def only_here(what: str) -> ClusterError:

@@ -70,7 +70,7 @@ class ExternalCluster:
         self._load = trio.CancelScope()
         self._leaders: dict[Key, int] = {}
         """The leader of each partition at the start of the run."""
-        self._made: set[str] = set()
+        self._created: set[str] = set()
         self._settings: dict[str, dict[str, str]] = {}
         """The original settings of each scope that was changed during the run."""
         self._leaving = trio.Lock()
@@ -127,10 +127,10 @@ class ExternalCluster:
             for broker in sorted(self._metadata.addresses.keys() - self._metadata.live | self._metadata.away):
                 nursery.start_soon(attempt, f"broker {broker} is dead", partial(self._restart_one, broker))
         for scope, settings in self._settings.items():
-            if scope.partition(":")[2] in self._made:
+            if scope.partition(":")[2] in self._created:
                 continue  # these settings are deleted with their topic
             await attempt(f"the settings of {scope}", partial(self._admin.restore_settings, scope, settings))
-        await attempt("the topics of the run", partial(self._admin.delete_topics, self._made))
+        await attempt("the topics of the run", partial(self._admin.delete_topics, self._created))
         await attempt("leaders", self._restore_leaders)
         return problems
 
@@ -209,10 +209,10 @@ class ExternalCluster:
     async def pause(self, request: Request) -> FaultsReply:
         self._options.need("pause", "resume")
         brokers = await self._find_live(request)
-        found = await self._inject("pause", brokers)
+        reply = await self._inject("pause", brokers)
         if for_ms := request.whole("for_ms"):
             self._nursery.start_soon(self._resume_after, brokers, for_ms / 1000)
-        return found
+        return reply
 
     async def _inject(self, kind: str, brokers: list[int]) -> FaultsReply:
         """Record a fault for each broker, and run the user's `kill` or `pause` command for all of them concurrently."""
@@ -312,7 +312,7 @@ class ExternalCluster:
             brokers = len(self._metadata.live)
             # By default, Apache Kafka acknowledges a record that only one replica has.
             config = {"min.insync.replicas": str(min(2, brokers))}
-            await self._make_topic(PROBER_TOPIC, brokers, min(3, brokers), config)
+            await self._ensure_topic(PROBER_TOPIC, brokers, min(3, brokers), config)
             since = self.log.last_seq
             await self._nursery.start(self._probe, brokers, rate_per_s)
             async for record in self.log.follow(since):
@@ -357,15 +357,15 @@ class ExternalCluster:
 
     async def create_topic(self, request: Request) -> JSON:
         name, partitions, rf = request.text("name"), request.whole("partitions", 6), request.whole("rf", 3)
-        if not await self._make_topic(name, partitions, rf, request.mapping("configs")):
+        if not await self._ensure_topic(name, partitions, rf, request.mapping("configs")):
             raise ClusterError(Code.CONFLICT, f"topic {name} exists already", "", "choose another name")
         return {"topic": name}
 
-    async def _make_topic(self, name: str, partitions: int, rf: int, config: dict[str, str]) -> bool:
+    async def _ensure_topic(self, name: str, partitions: int, rf: int, config: dict[str, str]) -> bool:
         """Create a topic unless it exists, and wait until every partition has a leader. Return True if it is new."""
         made = await self._admin.create_topic(name, partitions, rf, config)
         if made:  # never delete a topic that existed before the run
-            self._made.add(name)
+            self._created.add(name)
 
         def is_led() -> bool:
             its = [p for (topic, _number), p in self._metadata.state.partitions.items() if topic == name]
@@ -376,10 +376,10 @@ class ExternalCluster:
 
     async def delete_topic(self, request: Request) -> JSON:
         name = request.text("name")
-        if name not in self._made:
+        if name not in self._created:
             raise only_here(f"the deletion of {name}, a topic that existed before the run")
         await self._admin.delete_topics([name])
-        self._made.discard(name)
+        self._created.discard(name)
         return {"deleted": name}
 
     async def config_get(self, request: Request) -> JSON:

@@ -55,8 +55,8 @@ class StateFromMetadata:
         self.addresses |= {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         present = {broker.node_id for broker in response.brokers}
         for topic in response.topics:
-            for found in topic.partitions:
-                self._partition(topic.name or "", found, emit)
+            for partition in topic.partitions:
+                self._partition(topic.name or "", partition, emit)
         self.state.topics = sorted(topic.name or "" for topic in response.topics)
         for name, number in list(self.state.partitions):
             if name not in self.state.topics:
@@ -99,16 +99,18 @@ class StateFromMetadata:
             self.live.discard(broker)
             emit({"event": "broker_lost", "broker": broker, "by": "unknown"})
 
-    def _partition(self, topic: str, found: MetadataResponsePartition, emit: Callable[[Event], None]) -> None:
-        key = topic, found.partition_index
+    def _partition(self, topic: str, reported: MetadataResponsePartition, emit: Callable[[Event], None]) -> None:
+        key = topic, reported.partition_index
         before = self.state.partitions.get(key)
-        if before is not None and found.leader_epoch < before.leader_epoch:
+        if before is not None and reported.leader_epoch < before.leader_epoch:
             return
-        now = Partition(tuple(found.replica_nodes), found.leader_id, found.leader_epoch, tuple(found.isr_nodes))
+        now = Partition(
+            tuple(reported.replica_nodes), reported.leader_id, reported.leader_epoch, tuple(reported.isr_nodes)
+        )
         if now == before:
             return
         self.state.partitions[key] = now
-        number = found.partition_index
+        number = reported.partition_index
         if before is not None and before.leader != now.leader and before.leader in self.away:
             self._lost(before.leader, emit)
         if before is not None:
@@ -231,9 +233,9 @@ class Observer:
                 answer = await connection.request(DESCRIBE_QUORUM, METADATA_LOG)
                 if answer.error_code or answer.topics[0].partitions[0].error_code:
                     return
-                (found,) = answer.topics[0].partitions
-                self.voters = frozenset(voter.replica_id for voter in found.current_voters)
-                controller, epoch = found.leader_id, found.leader_epoch
+                (quorum,) = answer.topics[0].partitions
+                self.voters = frozenset(voter.replica_id for voter in quorum.current_voters)
+                controller, epoch = quorum.leader_id, quorum.leader_epoch
             else:
                 controller = (await connection.request(METADATA, MetadataRequest(topics=[]))).controller_id
                 epoch = -1

@@ -66,16 +66,16 @@ def problems(event: Mapping[str, Any]) -> list[str]:
     from brokerdemo.observe.event_types import LOST_BY
 
     name = event.get("event")
-    found = [f"no field {field!r}" for field in EVERY if field not in event]
+    messages = [f"no field {field!r}" for field in EVERY if field not in event]
     if not isinstance(event.get("t_ns", 0), int):
-        found.append("t_ns is not a whole number of nanoseconds")
+        messages.append("t_ns is not a whole number of nanoseconds")
     kind = _catalogue().get(name) if isinstance(name, str) else None
     if kind is None:
-        return [*found, f"unknown event {name!r}"]
-    found += [f"{name}: no field {field!r}" for field in kind.fields if field not in event]
+        return [*messages, f"unknown event {name!r}"]
+    messages += [f"{name}: no field {field!r}" for field in kind.fields if field not in event]
     if name == "broker_lost" and event.get("by") not in LOST_BY:
-        found.append(f"broker_lost: by {event.get('by')!r} is none of {', '.join(LOST_BY)}")
-    return found
+        messages.append(f"broker_lost: by {event.get('by')!r} is none of {', '.join(LOST_BY)}")
+    return messages
 
 
 def matches(event: Mapping[str, Any], pattern: Mapping[str, Any]) -> bool:

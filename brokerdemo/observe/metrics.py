@@ -80,7 +80,7 @@ def of_fault(report: JSON) -> dict[str, Value]:
         begin_ms, end_ms = stages[begin], stages[end]
         return why if begin_ms is None or end_ms is None else float(end_ms - begin_ms)
 
-    found: dict[str, Value] = {
+    values: dict[str, Value] = {
         "detect_ms": why if stages["detected"] is None else stages["detected"],
         "elect_ms": between("detected", "controller"),
         "reassign_ms": between("controller", "reassigned"),
@@ -88,9 +88,9 @@ def of_fault(report: JSON) -> dict[str, Value]:
         "recovery_ms": why if stages["serving"] is None else stages["serving"],
     }
     first_ack_ms, waited_ms = stages.get("first_ack"), fault.get("unavailable_ms")
-    found["first_ack_ms"] = _no_first_ack(fault, why) if first_ack_ms is None else first_ack_ms
-    found["unavailable_ms"] = _no_wait(fault, why) if waited_ms is None else waited_ms
-    return found
+    values["first_ack_ms"] = _no_first_ack(fault, why) if first_ack_ms is None else first_ack_ms
+    values["unavailable_ms"] = _no_wait(fault, why) if waited_ms is None else waited_ms
+    return values
 
 
 def _no_first_ack(fault: "FaultReport", why: str) -> str:

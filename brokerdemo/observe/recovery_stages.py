@@ -28,18 +28,18 @@ def timeline_of(injected: FaultInjected) -> FaultTimeline:
 
 def faults_in(events: Iterable[JSON]) -> dict[str, FaultTimeline]:
     """Return the timelines of all faults in a recorded event log, by fault id."""
-    found: dict[str, FaultTimeline] = {}
+    timelines: dict[str, FaultTimeline] = {}
     unfinished: dict[str, FaultTimeline] = {}
     for event in sorted(cast("Iterable[Event]", events), key=lambda event: event.get("seq", 0)):
         for timeline in unfinished.values():
             timeline.feed(event)
         # Once a fault is over and another has begun, feed it only its own events. That keeps the total time linear.
-        if (own := event.get("fault", "")) in found and own not in unfinished:
-            found[own].feed(event)
+        if (own := event.get("fault", "")) in timelines and own not in unfinished:
+            timelines[own].feed(event)
         if event["event"] == "fault_injected":
             unfinished = {name: timeline for name, timeline in unfinished.items() if not timeline.over}
-            found[event["fault"]] = unfinished[event["fault"]] = timeline_of(event)
-    return found
+            timelines[event["fault"]] = unfinished[event["fault"]] = timeline_of(event)
+    return timelines
 
 
 class ServerRecovery(FaultTimeline):
@@ -122,11 +122,11 @@ class BrokerRecovery(FaultTimeline):
 
     def _ignores(self, event: Event) -> bool:
         """Also ignore events from brokers that this fault killed."""
-        if event["event"] == "assignment_written" and self._says_goodbye and event["t_ns"] >= self.t0_ns:
+        if event["event"] == "assignment_written" and self._shuts_down and event["t_ns"] >= self.t0_ns:
             return False  # a controller that was asked to stop chooses the new leaders itself
-        if event["event"] in _FROM_BROKERS and (speaker := _speaker(event)) in self._gone:
+        if event["event"] in _FROM_BROKERS and (speaker := _emitting_broker(event)) in self._gone:
             if event["event"] == "leader_started" and speaker == self.target:
-                self._led_as_well(event)
+                self._add_led_partition(event)
             return True
         if super()._ignores(event):
             return True
@@ -134,7 +134,7 @@ class BrokerRecovery(FaultTimeline):
             self._gone.discard(event.get("broker", -1))  # the broker is back, so its events count again
         return False
 
-    def _led_as_well(self, event: LeaderStarted) -> None:
+    def _add_led_partition(self, event: LeaderStarted) -> None:
         """Add a partition that the target led, although the supervisor did not know that when it injected the fault.
 
         Events after the fault count only for a kill: a broker that is cut off or slow may really have become leader
@@ -242,27 +242,27 @@ class BrokerRecovery(FaultTimeline):
                 return self._at["written"], self._at["written"]
             seen = [self._at[what] for what in ("certificate", "vacant", "lost") if what in self._at]
             return min(seen, default=None), elected
-        if lost is not None and self._says_goodbye and not self._unwritten:
+        if lost is not None and self._shuts_down and not self._unwritten:
             lost = min(lost, self._at.get("written", lost))  # it handed over its partitions before it left
         return lost, lost
 
     def _handed_over(self) -> bool:
-        is_written = self._controller_hit and self._says_goodbye and bool(self._led) and not self._unwritten
+        is_written = self._controller_hit and self._shuts_down and bool(self._led) and not self._unwritten
         return is_written and self._at["written"] < self._at.get("elected", 0)
 
     def missing(self) -> list[str]:
         stages = self.stages_ns()
-        found = [stage.upper() for stage in STAGES if stages[stage] is None]
+        pending = [stage.upper() for stage in STAGES if stages[stage] is None]
         if self._unserved and stages["controller"] is not None:
-            found.append("a leader for " + ", ".join(sorted(self._unserved)))
+            pending.append("a leader for " + ", ".join(sorted(self._unserved)))
         if self._clients.unacked and not self._unserved:
-            found.append("an acknowledged write to " + ", ".join(sorted(self._clients.unacked)))
-        return found
+            pending.append("an acknowledged write to " + ", ".join(sorted(self._clients.unacked)))
+        return pending
 
     def _detected_by(self) -> str:
         if self._lost_by not in (None, "unknown", "bounced"):
             return str(self._lost_by)
-        return "certificate" if "certificate" in self._at else "goodbye" if self._says_goodbye else "session_timeout"
+        return "certificate" if "certificate" in self._at else "goodbye" if self._shuts_down else "session_timeout"
 
     def _notes(self) -> Iterable[str]:
         if self._harmless:
@@ -283,11 +283,11 @@ class BrokerRecovery(FaultTimeline):
         if "exit" in self.injected and (reason := self.injected["exit"]["reason"]):
             yield f"it stopped itself, because its disk failed: {reason}"
         elif self.injected["kind"] == "exit":
-            how = "stopped" if self._says_goodbye else "ended"
+            how = "stopped" if self._shuts_down else "ended"
             yield f"{how} from outside: times count from when that was seen"
 
 
-def _speaker(event: Event) -> int:
+def _emitting_broker(event: Event) -> int:
     """Return the id of the broker that emitted an event, or -1. For `broker_lost` that is not the field `broker`."""
     source = str(event.get("source", ""))
     if source.startswith("broker "):

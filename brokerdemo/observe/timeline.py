@@ -183,13 +183,13 @@ class FaultTimeline(ABC):
         return round((t_ns - self.t0_ns) / NS_PER_MS, 3)
 
     @property
-    def _says_goodbye(self) -> bool:
+    def _shuts_down(self) -> bool:
         """True if the target performs a controlled shutdown, handing over its leaderships before it exits."""
         return self.injected.get("signal") in GRACEFUL or kind_of(self.injected).ends_process
 
     @property
     def ends_the_process(self) -> bool:
-        return self.injected.get("signal") == "KILL" or self.injected["kind"] == "exit" or self._says_goodbye
+        return self.injected.get("signal") == "KILL" or self.injected["kind"] == "exit" or self._shuts_down
 
     @property
     def recovered(self) -> bool:

@@ -143,7 +143,7 @@ class Prober:
         self._passes = 0
         self._last = CheckResult()
         """The result of the latest read-back pass."""
-        self._found: list[tuple[int, CheckResult]] = []
+        self._findings: list[tuple[int, CheckResult]] = []
         """The end time and the findings of each read-back pass that found a problem."""
 
     async def run(self) -> None:
@@ -235,33 +235,33 @@ class Prober:
                 nursery.cancel_scope.cancel()
             if self._last.problems:
                 news = replace(self._last, acked=self._last.lost, unreadable=0)
-                self._found.append((time.monotonic_ns(), news))
+                self._findings.append((time.monotonic_ns(), news))
 
     def _emit_checked(self, since_ns: int, waits: _Waits, check_fields: _About) -> None:
         now_ns = time.monotonic_ns()
-        found = CheckResult(acked=self._last.acked - self._last.lost, unreadable=self._last.unreadable)
-        for found_ns, news in self._found:
+        total = CheckResult(acked=self._last.acked - self._last.lost, unreadable=self._last.unreadable)
+        for found_ns, news in self._findings:
             if found_ns >= since_ns:
-                found.add(news)
+                total.add(news)
         fields: RecordsChecked = {
             "event": "records_checked",
             "t_ns": now_ns,
             "source": CLIENT_ID,
             "topic": self._producer.topic,
-            "acked": found.acked,
-            "lost": found.lost,
-            "unreadable": found.unreadable,
-            "duplicates": found.duplicates,
-            "reordered": found.reordered,
-            "changed": found.changed,
+            "acked": total.acked,
+            "lost": total.lost,
+            "unreadable": total.unreadable,
+            "duplicates": total.duplicates,
+            "reordered": total.reordered,
+            "changed": total.changed,
             "unavailable_ms": waits["unavailable_ms"],
             "waiting_ms": waits["waiting_ms"],
             "end_offsets": [history.end_offset for history in self._producer.histories],
             "acks": self._producer.acks(since_ns or now_ns, now_ns),
             "prober_ns": self._began_ns,
         }
-        if found.problems:
-            fields["problems"] = found.problems
+        if total.problems:
+            fields["problems"] = total.problems
         self._send(RecordsChecked({**fields, **check_fields}))
 
 
@@ -307,20 +307,20 @@ class _PartitionReader:
                 if self._reading is None:
                     start = await self._log_start(connection)
                     self._reading = None if start is None else Reading(self._producer.histories[self._partition], start)
-                    going_on = start is not None
+                    progressed = start is not None
                 else:
-                    going_on = await self._fetch(connection, self._reading)
+                    progressed = await self._fetch(connection, self._reading)
             except ConnectionEnded:
-                going_on = False
-            if not going_on:
+                progressed = False
+            if not progressed:
                 await trio.sleep(RETRY_S)
 
     async def _log_start(self, connection: Connection) -> int | None:
         asked = ListOffsetsPartition(partition_index=self._partition, timestamp=EARLIEST)
         topics = [ListOffsetsTopic(name=self._producer.topic, partitions=[asked])]
         response = await connection.request(LIST_OFFSETS, ListOffsetsRequest(topics=topics))
-        found = response.topics[0].partitions[0]
-        return found.offset if found.error_code == ErrorCode.NONE else None
+        result = response.topics[0].partitions[0]
+        return result.offset if result.error_code == ErrorCode.NONE else None
 
     async def _fetch(self, connection: Connection, reading: Reading) -> bool:
         asked = FetchPartition(
@@ -333,8 +333,8 @@ class _PartitionReader:
             topics=[FetchTopic(topic=self._producer.topic, partitions=[asked])],
         )
         response = await connection.request(FETCH, request, FETCH_BY_NAME)
-        found: Iterable[PartitionData] = (p for topic in response.responses for p in topic.partitions)
-        for partition in found:
+        partitions: Iterable[PartitionData] = (p for topic in response.responses for p in topic.partitions)
+        for partition in partitions:
             if partition.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                 # Retention has deleted the offset, or the new leader's log is shorter: restart from the beginning.
                 self._reading = None

@@ -167,11 +167,11 @@ class ScheduledProducer(Producer):
 
         If a partition has a pending write, its list ends with an entry of 0 records for that write.
         """
-        found = [history.acks(since_ns) for history in self.histories]
-        for acks, partition in zip(found, self._partitions, strict=True):
+        by_partition = [history.acks(since_ns) for history in self.histories]
+        for acks, partition in zip(by_partition, self._partitions, strict=True):
             if (due_ns := partition.waiting_since_ns) is not None:
                 acks.append((round((due_ns - since_ns) / 1e6, 1), round((now_ns - since_ns) / 1e6, 1), 0))
-        return found
+        return by_partition
 
     def take(self, now_ns: int) -> list[Action]:
         watching = any(until_ns > now_ns for until_ns in self._watched.values())

@@ -90,10 +90,10 @@ def encode(message: dict[str, Any]) -> bytes:
 
 def decode(line: bytes) -> dict[str, Any]:
     """Decode one line. Raise ValueError if it is not a JSON object."""
-    found = json.loads(line)
-    if not isinstance(found, dict):
-        raise ValueError(f"a JSON object was expected, not {type(found).__name__}")
-    return found
+    message = json.loads(line)
+    if not isinstance(message, dict):
+        raise ValueError(f"a JSON object was expected, not {type(message).__name__}")
+    return message
 
 
 def _request(verb: str, arguments: dict[str, Any]) -> bytes:
@@ -107,7 +107,7 @@ def _unwrap(answer: dict[str, Any]) -> Any:
     raise ClusterError.from_json(error if isinstance(error, dict) else {})
 
 
-def _too_old(error: ClusterError, started_by: str) -> ClusterError:
+def _explain_old_supervisor(error: ClusterError, started_by: str) -> ClusterError:
     """Return a clearer error if a supervisor of another version rejected the request as unknown; otherwise `error`."""
     unknown = error.what.startswith("unknown verb") or " takes no " in error.what
     if error.code != Code.USAGE or not unknown or not started_by or started_by == brokerdemo.__version__:
@@ -244,7 +244,7 @@ class Answers:
                 try:
                     self._result = _unwrap(answer)
                 except ClusterError as error:
-                    raise _too_old(error, self._started_by) from None
+                    raise _explain_old_supervisor(error, self._started_by) from None
                 return
             yield answer
 

@@ -94,21 +94,21 @@ class Request:
     @overload
     def whole(self, name: str, default: None = None, *, least: int = ..., most: int = ...) -> int | None: ...
     def whole(self, name: str, default: int | None = None, *, least: int = 0, most: int = 1 << 53) -> int | None:
-        found: int | None = self._read(name, (int,), default, "a whole number")
-        if found is not None and not least <= found <= most:
+        value: int | None = self._read(name, (int,), default, "a whole number")
+        if value is not None and not least <= value <= most:
             show = format_ms if name.endswith("_ms") else "{:,}".format
             raise ClusterError(
                 Code.USAGE,
-                f"{_IN_WORDS.get(name, name)} is out of bounds: {show(found)}",
+                f"{_IN_WORDS.get(name, name)} is out of bounds: {show(value)}",
                 f"it may be {show(least)} to {show(most)}",
             )
-        return found
+        return value
 
     def ms(self, name: str, default: float = WITHIN_MS) -> float:
-        found = self._read(name, (int, float), default, "a number of milliseconds")
-        if found < 0:
-            raise _usage(f"{self.verb}: {name}={found} is negative")
-        return float(found)
+        value = self._read(name, (int, float), default, "a number of milliseconds")
+        if value < 0:
+            raise _usage(f"{self.verb}: {name}={value} is negative")
+        return float(value)
 
     def mapping(self, name: str, *, required: bool = False) -> dict[str, Any]:
         return dict(self._read(name, (dict,), _REQUIRED if required else {}, "a JSON object"))
@@ -119,8 +119,8 @@ class Request:
 
     def targets(self, name: str = "targets") -> list[str | int]:
         """Return an argument that is a target expression or a list of them, as a list."""
-        found = self._arguments.get(name)
-        listed: list[Any] = found if isinstance(found, list) else [found]
+        value = self._arguments.get(name)
+        listed: list[Any] = value if isinstance(value, list) else [value]
         if not listed or not all(isinstance(one, str | int) and not isinstance(one, bool) for one in listed):
             raise _usage(f"{self.verb} needs {name}: an expression like controller,3, or a list of them")
         return listed
@@ -252,13 +252,13 @@ def _usage(what: str, why: str = "") -> ClusterError:
 def _parse(line: bytes) -> tuple[str, dict[str, Any]]:
     """Parse and validate a request line, and return its verb and its arguments."""
     try:
-        found = client.decode(line)
+        arguments = client.decode(line)
     except (ValueError, RecursionError) as error:
         raise _usage("the request is not a JSON object", str(error)[:200]) from None
-    verb = found.pop("verb", None)
+    verb = arguments.pop("verb", None)
     if not isinstance(verb, str) or verb not in client.VERBS:
         raise _usage(f"unknown verb {verb!r}", f"verbs: {', '.join(client.VERBS)}")
     known = client.VERBS[verb]
-    if unknown := found.keys() - {*known}:
+    if unknown := arguments.keys() - {*known}:
         raise _usage(f"{verb} takes no {', '.join(sorted(unknown))}", f"it takes {', '.join(known) or 'nothing'}")
-    return verb, found
+    return verb, arguments

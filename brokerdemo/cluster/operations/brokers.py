@@ -74,15 +74,15 @@ async def wait_back(
 async def wait_registered(log: EventLog, brokers: Iterable[LocalBroker], since: int) -> dict[int, int]:
     """Wait until newly started brokers have registered, and return when each did. Raise ClusterError if one exits."""
     by_id = {broker.broker_id: broker for broker in brokers}
-    found: dict[int, int] = {}
+    registered_ns: dict[int, int] = {}
 
     def on_back(event: Returned) -> None:
         if event["event"] == "process_exited":
             raise start_failed(by_id[event["broker"]], event)
-        found[event["broker"]] = event["t_ns"]
+        registered_ns[event["broker"]] = event["t_ns"]
 
     await wait_back(log, by_id.values(), since, on_back)
-    return found
+    return registered_ns
 
 
 # --- restart

@@ -34,7 +34,7 @@ async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -
         if not rate_per_s:
             await context.prober.stop()
             return
-        partitions = await (_make_topic(context) if topic == TOPIC else _partitions_of(context, topic))
+        partitions = await (_ensure_topic(context) if topic == TOPIC else _partitions_of(context, topic))
         if context.prober.child is None:
             context.nursery.start_soon(_spread_leaders, context)
         await context.prober.start(topic, partitions, rate_per_s, context.nursery)
@@ -42,7 +42,7 @@ async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -
         context.write_cluster_json()
 
 
-async def _make_topic(context: ClusterContext) -> int:
+async def _ensure_topic(context: ClusterContext) -> int:
     brokers = len(context.brokers.by_id)
     since = context.log.last_seq
     try:

@@ -19,8 +19,7 @@ from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.replies import AppliedSetting, ConfigGetReply, ConfigSetReply, RejectedSetting, SettingValue
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe.events import JSON
-from brokerdemo.observe.events import some
+from brokerdemo.observe.events import JSON, some
 from brokerdemo.settings.definitions import BROKER_RACK, SESSION_TIMEOUT_MS, SETTINGS
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Rejected, Setting, Settings, Value, as_text
@@ -183,8 +182,8 @@ async def config_watch(context: ClusterContext, request: Request) -> JSON:
     scope = request.text("scope", CLUSTER)
     znode = znode_of(scope)
     async with context.coordination.client("config watch") as zk, zk.watch_data(znode) as changes:
-        async for found in changes:
-            value, stat = found or (b"", None)
+        async for change in changes:
+            value, stat = change or (b"", None)
             try:
                 config = dict(znodes.Config.decode(value, znode).config) if value else {}
                 fields: dict[str, Any] = {"config": config, "version": None if stat is None else stat.version}

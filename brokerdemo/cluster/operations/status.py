@@ -34,7 +34,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
     state = as_served(context, state, fresh)
     controller, last, prober = state.controller, context.fault_registry.last, context.prober.running
     servers = {server.name: _coordination(server) for server in context.coordination_servers}
-    found: Status = {
+    reply: Status = {
         "schema": STATUS_SCHEMA,
         "cluster": context.options.name,
         "uptime_ms": context.uptime_ms(),
@@ -73,10 +73,10 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
     }
     if context.options.hides_faults:
-        found["faults"] = []
-        for broker in found["brokers"]:
+        reply["faults"] = []
+        for broker in reply["brokers"]:
             broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
-    return found
+    return reply
 
 
 def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[ScheduledMove]:
@@ -97,7 +97,7 @@ def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[Sch
 def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[BrokerStatus]:
     local, remote = context.brokers.by_id, context.remote_brokers.seen
     options, users = context.options, state.users()
-    found = []
+    entries = []
     for broker_id in sorted(local.keys() | state.workers.keys() | remote.keys()):
         broker, registration = local.get(broker_id), state.workers.get(broker_id)
         worker = registration.worker if registration else remote.get(broker_id)
@@ -120,8 +120,8 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
         if child is not None:
             entry["uptime_ms"] = round((time.monotonic_ns() - child.started_ns) / 1e6, 1)
             entry["rss_mib"] = _mib(child.pid)
-        found.append(entry)
-    return found
+        entries.append(entry)
+    return entries
 
 
 def as_served(context: ClusterContext, state: ClusterState, fresh: bool) -> ClusterState:
@@ -131,7 +131,7 @@ def as_served(context: ClusterContext, state: ClusterState, fresh: bool) -> Clus
         broker: state_of(local.get(broker), broker in state.workers if fresh else None)
         for broker in {partition.leader for partition in state.partitions.values()}
     }
-    return state.led_only_by({broker for broker, found in states.items() if found in ("live", "paused")})
+    return state.led_only_by({broker for broker, broker_state in states.items() if broker_state in ("live", "paused")})
 
 
 def _coordination(server: CoordinationServer) -> MemberStatus:
@@ -163,5 +163,5 @@ def state_of(broker: LocalBroker | None, registered: bool | None) -> BrokerState
 
 
 def _mib(pid: int) -> float | None:
-    found = rss_bytes(pid)
-    return None if found is None else round(found / 2**20, 1)
+    size = rss_bytes(pid)
+    return None if size is None else round(size / 2**20, 1)

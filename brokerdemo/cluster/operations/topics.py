@@ -95,8 +95,8 @@ async def wait_led(context: ClusterContext, name: str, partitions: int, since: i
                 context.coordination.client("topics create") as zk,
                 zk.watch_data(znodes.state_path(name, number)) as changes,
             ):
-                async for found in changes:
-                    leader = znodes.PartitionState.decode(found[0]).leader if found else znodes.NO_LEADER
+                async for znode in changes:
+                    leader = znodes.PartitionState.decode(znode[0]).leader if znode else znodes.NO_LEADER
                     if leader >= 0 and leader not in context.brokers.by_id:
                         note_leader(number)
                         return

@@ -41,14 +41,14 @@ class _Run:
         """The id and password of the broker's session; None once the supervisor has begun to close that session."""
         self.closing = False
         """True if the supervisor is closing the broker's session, or has closed it."""
-        self.says_goodbye = False
+        self.shuts_down = False
         """True if the broker has begun a controlled shutdown, in which it closes its own session."""
         self.loss_reported = False
         """True once a controller has reported `broker_lost` for this incarnation."""
 
     def lost_by(self) -> LostBy:
         """Return what ended this incarnation's session, as far as the supervisor knows."""
-        if self.child.told_to_go or self.says_goodbye:
+        if self.child.asked_to_stop or self.shuts_down:
             return "goodbye"
         return "certificate" if self.closing else "session_timeout"
 
@@ -183,7 +183,7 @@ class LocalBroker(Process):
         done_ns = time.monotonic_ns()
         if outcome is not coordination.CloseOutcome.CLOSED:
             run.closing = False
-            if run.child.told_to_go:
+            if run.child.asked_to_stop:
                 return  # the broker has closed its session itself, as it does after SIGTERM
         self._brokers.log.emit(
             {
@@ -228,7 +228,7 @@ class LocalBroker(Process):
             print(f"{self.name} sent {len(line)} bytes that are not an event", file=sys.stderr)
             return
         event["source"] = self.name
-        run.says_goodbye |= event["event"] == "broker_stopping"
+        run.shuts_down |= event["event"] == "broker_stopping"
         if run is self._run:
             self._note_membership(event)
         self._brokers.add_cause_of_loss(event)

@@ -38,7 +38,7 @@ class Child:
         self.code: int | None = None
         self.stopped = False
         """True while the process is paused by SIGSTOP."""
-        self.told_to_go = False
+        self.asked_to_stop = False
         """True once SIGTERM or SIGINT was sent, so the process may shut down gracefully."""
         self.doomed = False
         """True once a terminating signal was sent, even if the process has not exited yet."""
@@ -66,7 +66,7 @@ class Child:
         elif signum in (signal.SIGCONT, signal.SIGKILL):
             self.stopped = False
         if signum in (signal.SIGTERM, signal.SIGINT):
-            self.told_to_go = True
+            self.asked_to_stop = True
         if signum in (signal.SIGTERM, signal.SIGINT, signal.SIGKILL):
             self.doomed = True
         return True
@@ -191,13 +191,13 @@ class MessageSocket:
     def messages(self) -> list[tuple[dict[str, Any], list[int]]]:
         """Remove the complete messages from the buffer and return them, each with its file descriptors."""
         *lines, self._buffer = self._buffer.split(b"\n")
-        found = []
+        messages = []
         for line in lines:
             message = json.loads(line)
             count = message["fds"]
-            found.append((message, self._fds[:count]))
+            messages.append((message, self._fds[:count]))
             del self._fds[:count]
-        return found
+        return messages
 
 
 class ForkServer:

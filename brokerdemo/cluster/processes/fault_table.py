@@ -51,7 +51,7 @@ def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequenc
             for link, missing in (((fault["target"], peer), IN), ((peer, fault["target"]), OUT)):
                 if fault["direction"] != missing:
                     delays[link] = max(delay, delays.get(link, _NONE))
-    found: dict[Target, list[dict[str, Any]]] = {}
+    rows: dict[Target, list[dict[str, Any]]] = {}
     for process, peer in {pair for a, b in delays for pair in ((a, b), (b, a))}:
         (send_s, jitter_s), (receive_s, _) = delays.get((process, peer), _NONE), delays.get((peer, process), _NONE)
         if process == CLIENTS:
@@ -63,8 +63,8 @@ def network_rows(faults: Iterable[FaultInjected], ports: Mapping[Target, Sequenc
             send_s += receive_s  # external clients cannot delay requests, so delay the response by both
         names = [network.CLIENTS] if peer == CLIENTS else [network.source(peer), *ports.get(peer, ())]
         link_faults = {"peers": names, "send_s": send_s, "receive_s": receive_s, "jitter_s": jitter_s}
-        found.setdefault(PROBER if process == CLIENTS else process, []).append(link_faults)
-    return dict(found)
+        rows.setdefault(PROBER if process == CLIENTS else process, []).append(link_faults)
+    return dict(rows)
 
 
 class _Process:
@@ -98,7 +98,9 @@ class FaultTable:
         if (before := self._processes.get(name)) is not None:
             before.telling.cancel()
         process = self._processes[name] = _Process()
-        self._nursery.start_soon(self._tell, name, process, trio.SocketStream(trio.socket.from_stdlib_socket(ours)))
+        self._nursery.start_soon(
+            self._send_tables, name, process, trio.SocketStream(trio.socket.from_stdlib_socket(ours))
+        )
         return theirs
 
     def forked(self, name: Target, running: Callable[[], bool]) -> None:
@@ -120,7 +122,7 @@ class FaultTable:
                 await self._changed.park()
         return [name for name, process in self._processes.items() if not process.has(number)]
 
-    async def _tell(self, name: Target, process: _Process, stream: trio.SocketStream) -> None:
+    async def _send_tables(self, name: Target, process: _Process, stream: trio.SocketStream) -> None:
         """Send a process the latest table each time it has confirmed the previous one.
 
         A paused process therefore skips the intermediate tables.

@@ -131,8 +131,8 @@ class ProberProcess(Process):
                 while self._answers[number] is None and self.alive:
                     await self._answered.park()
         finally:
-            found = self._answers.pop(number)
-        return found or []
+            acks = self._answers.pop(number)
+        return acks or []
 
     def _ask(self, request: dict[str, Any]) -> None:
         if self._socket is not None and self.alive:
