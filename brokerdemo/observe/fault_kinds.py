@@ -147,7 +147,7 @@ def details_of(fault: JSON) -> "FaultDetails":
 
 
 def damage_of(*, lose_disk: bool, power_cut: bool) -> str | None:
-    """Return the `damage` of a kill with these options. A lost disk includes all that a power cut takes."""
+    """Return the `damage` field for a kill with these options. A lost disk takes precedence over a power cut."""
     return LOSE_DISK if lose_disk else POWER_CUT if power_cut else None
 
 

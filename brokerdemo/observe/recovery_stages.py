@@ -121,7 +121,7 @@ class BrokerRecovery(FaultTimeline):
         self._lost_by: LostBy | None = None
 
     def _ignores(self, event: Event) -> bool:
-        """Also ignore events from brokers that this fault killed."""
+        """Return True for an event from before the fault, or from a broker that the fault has killed."""
         if event["event"] == "assignment_written" and self._shuts_down and event["t_ns"] >= self.t0_ns:
             return False  # a controller that was asked to stop chooses the new leaders itself
         if event["event"] in _FROM_BROKERS and (speaker := _emitting_broker(event)) in self._gone:

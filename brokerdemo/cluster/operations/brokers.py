@@ -298,7 +298,7 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
 
 
 async def _forget_data_directories(context: ClusterContext, ids: list[int]) -> None:
-    """Delete the znodes that let new topics place replicas on these brokers while they are down."""
+    """Delete the data directory znodes of removed brokers, so that new topics no longer place replicas on them."""
     with suppress(ClusterError), trio.move_on_after(FORGET_WITHIN_S):  # the brokers are removed in any case
         async with context.coordination.client("remove") as zk:
             for broker_id in ids:

@@ -25,7 +25,7 @@ from coordination.faults import sockets as network
 CLIENTS: Final = "clients"
 PROBER: Final = "prober"
 EVERY_PROCESS: Final = "*"
-"""The key of a row for all processes, including those that are added later."""
+"""The key of a fault table row that applies to every process, including processes started later."""
 BOTH, OUT, IN = "both", "out", "in"
 """The directions of a network fault, seen from its target."""
 
