@@ -263,7 +263,7 @@ def test_a_log_that_was_truncated_since_the_last_verdict_is_parsed_again(clients
     assert clients.findings().gone == []
     clients.segments["invoices"].clear()
     clients.write("invoices", "b")
-    assert offsets(clients.findings().gone) == [0]
+    assert (offsets(clients.findings().gone), clients.settings) == ([0], ["acks=all"])
 
 
 def test_a_counter_that_agreed_with_the_identifier_until_a_restart_fails_nobody(clients):
