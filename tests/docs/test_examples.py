@@ -21,7 +21,7 @@ PAGES = {path.name: path.read_text() for path in (ROOT / "README.md", *ROOT.glob
 TEST_PAGES = ("testing.md", "faults.md", "security.md", "explore.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
-    "README.md": next(ROOT.glob("tests/brokerdemo/*/test_plugin.py")),
+    "README.md": "tests/brokerdemo/pytest_plugin/test_plugin.py",
     "certify.md": "tests/brokerdemo/certify/test_certify.py",
     "discovery.md": "tests/coordination/recipes/test_docs.py",
     "recipes.md": "tests/coordination/recipes/test_docs.py",
