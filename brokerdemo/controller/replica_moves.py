@@ -150,6 +150,8 @@ class ReplicaMoves:
             requested = _requested(view, topics)
             if isinstance(requested, Moves):
                 # An operator's request has priority. Automatic moves that are still needed follow in the next plan.
+                # A new broker that gets replicas this way needs no rebalance, which could refill a drained broker.
+                self._joined -= {broker for replicas in requested.targets.values() for broker in replicas}
                 return requested, facts
             facts.append(_rejected(requested))
         if not moves.moves:

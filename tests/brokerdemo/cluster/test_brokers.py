@@ -11,8 +11,6 @@ from tests.brokerdemo.cluster.conftest import Up
 
 def test_add_then_drain_the_first_ones(up: Up) -> None:
     cluster = up(brokers=2)
-    # The rebalance that follows `add` could move replicas back onto the broker that is being drained.
-    cluster.call("config_set", scope="cluster", settings={"auto.replica.rebalance.enable": "false"})
     (added,) = cluster.call("add")["added"]
     assert added["broker"] == 3
     assert added["pid"] in {pid for pid, _ in cluster.processes().values()}

@@ -237,6 +237,17 @@ def test_brokers_that_join_together_get_their_shares_in_one_plan() -> None:
     assert rest == []
 
 
+def test_a_broker_that_is_drained_onto_a_new_one_stays_empty() -> None:
+    tree, controller, version = cluster(3, HOME)
+    tree.start(4)
+    run_until_idle(tree, controller, version, 0)
+    tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (4, 2, 3), ("t", 1): (2, 3, 4)}).encode())
+    run_until_idle(tree, controller, version, 500)
+    assert tree.catch_up()
+    run_until_idle(tree, controller, version, 2_000)
+    assert [sorted(one.replicas) for one in tree.topic("t").partitions.values()] == [[2, 3, 4]] * 2
+
+
 def test_a_move_ends_although_another_replica_is_away() -> None:
     tree, controller, version = cluster(5, HOME)
     tree.stop(1)
