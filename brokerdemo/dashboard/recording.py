@@ -209,7 +209,7 @@ _DETECTED: Final = {
     "certificate": "the operating system",
     "exit": "the operating system",
     "session_timeout": "the others, when its session ends",
-    "goodbye": "it says so itself",
+    "goodbye": "the broker itself, by closing its session",
     None: "nobody",
 }
 _FEW: Final = 100

@@ -184,7 +184,7 @@ class _Captions:
             case "process_exited":
                 return self._on_process_exited()
             case "disk_failed":
-                return Caption("It notices, and stops.", "Others take over what it leads, before it goes.")
+                return Caption("It notices, and stops.", "Other brokers take over its partitions before it exits.")
             case "broker_fenced":
                 return self._on_broker_fenced()
             case "fault_healed":
@@ -193,7 +193,7 @@ class _Captions:
                 why = "Its session has ended. Nothing that it wants to write counts any more."
                 return Caption("It is rejected.", why)
             case "broker_registered" if self._is_over and self._lost:
-                return Caption("It is back, as an ordinary broker.", "It follows those who lead now.")
+                return Caption("It is back, as an ordinary broker.", "It follows the current leaders.")
             case "records_checked":
                 return self._on_records_checked(event)
         return None
@@ -231,7 +231,7 @@ class _Captions:
                 return Caption(title, f"A quorum follows it. Epoch {event['epoch']} begins.")
             case "coordination_started" if event.get("process", "coordination") == self._target:
                 if in_ensemble:
-                    return Caption(f"{self._who} is back.", "It follows the present leader.")
+                    return Caption(f"{self._who} is back.", "It follows the current leader.")
                 return Caption("It answers again.", "All sessions have survived.")
             case "coordination_resumed" if in_ensemble and self._injected.get("signal") == "KILL":
                 return Caption("Clients are served again.", "All sessions have survived.")
@@ -267,15 +267,15 @@ class _Captions:
         if isinstance(self._target, str):
             return Caption("Its parent sees it end.", "It is started again at once.")
         if self._injected.get("signal") in GRACEFUL or kind_of(self._injected).ends_process:
-            return Caption("It has ended.", "It said goodbye, so nobody had to find out.")
+            return Caption("It has ended.", "It closed its session, so no detection was needed.")
         return Caption("The kernel proves its death.", "A missing heartbeat would only be a guess.")
 
     def _on_broker_fenced(self) -> Caption | None:
         if self._is_over and self._lost:
-            return Caption("It fences itself.", "Its clock shows that it stood still, so it serves nobody.")
+            return Caption("It fences itself.", "Its clock shows that it was paused, so it rejects requests.")
         if self._lost:
             return None
-        return Caption("It fences itself.", "It hears nothing, so it may not lead any more. It serves nothing.")
+        return Caption("It fences itself.", "It may have lost its session, so it rejects requests.")
 
     def _gone(self) -> str:
         master = " and /master" if self._controller == self._target else ""
@@ -351,14 +351,16 @@ class _Captions:
         if self._lost and self._injected.get("signal") == "STOP" and beliefs:
             return Caption(f"{self._who} wakes up.", f"It believes that it still {' and '.join(beliefs)}.")
         survived = "Its session has" if isinstance(self._target, int) else "All sessions have"
-        return Caption(f"{self._who} goes on.", "It is heard again." if self._lost else f"{survived} survived.")
+        return Caption(f"{self._who} goes on.", "It is reachable again." if self._lost else f"{survived} survived.")
 
     def _on_records_checked(self, event: RecordsChecked) -> Caption:
         acked, lost = event["acked"], event["lost"]
         if lost:
             return Caption(f"{lost} of {acked} acknowledged records are lost.", "")
         if unreadable := event["unreadable"]:
-            return Caption(f"{unreadable} of {acked} records cannot be read now.", "Nobody knows yet if they are lost.")
+            return Caption(
+                f"{unreadable} of {acked} records cannot be read now.", "It is not yet known whether they are lost."
+            )
         return Caption("No acknowledged record is lost.", f"All {acked} were read back.")
 
 

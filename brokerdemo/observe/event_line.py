@@ -142,7 +142,7 @@ def _about_brokers(e: "Event") -> str | None:
         case "broker_fenced":
             return f"broker {e['broker']} fences itself: {e.get('reason', '')}"
         case "broker_unfenced":
-            return f"the registration of broker {e['broker']} has lived on; it serves again"
+            return f"the registration of broker {e['broker']} survived; it serves again"
         case "session_expired":
             return f"the session of broker {e['broker']} has ended, so it is rejected"
         case "session_timeout_changed":

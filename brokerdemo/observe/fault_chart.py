@@ -224,7 +224,7 @@ def _how_detected(fault: FaultReport) -> str:
     return {
         "certificate": "by a death certificate",
         "session_timeout": "by the session timeout" + (f" ({timeout_ms:.0f} ms)" if timeout_ms else ""),
-        "goodbye": "it said goodbye",
+        "goodbye": "it closed its session",
         "exit": "its parent saw it exit",
         None: "not detected",
     }.get(by, f"by {by}")

@@ -164,9 +164,9 @@ def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
     replay = recorded.replay("f5")
     assert sentences(replay)[-4:] == [
         "Broker 5 wakes up. It believes that it still leads demo/3 and is the controller.",
-        "It fences itself. Its clock shows that it stood still, so it serves nobody.",
+        "It fences itself. Its clock shows that it was paused, so it rejects requests.",
         "It is rejected. Its session has ended. Nothing that it wants to write counts any more.",
-        "It is back, as an ordinary broker. It follows those who lead now.",
+        "It is back, as an ordinary broker. It follows the current leaders.",
     ]
 
 
