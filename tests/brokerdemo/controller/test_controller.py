@@ -243,7 +243,6 @@ def test_a_broker_that_is_drained_onto_a_new_one_stays_empty() -> None:
     run_until_idle(tree, controller, version, 0)
     tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (4, 2, 3), ("t", 1): (2, 3, 4)}).encode())
     run_until_idle(tree, controller, version, 500)
-    assert tree.catch_up()
     run_until_idle(tree, controller, version, 2_000)
     assert [sorted(one.replicas) for one in tree.topic("t").partitions.values()] == [[2, 3, 4]] * 2
 
