@@ -62,8 +62,8 @@ def test_errors_name_the_file(text: str, says: str, read: Read) -> None:
 @pytest.mark.parametrize(
     ("line", "says"),
     [
-        ("up -n 99999999999999", "1 to 200 can"),
-        ("up --broker-ids 1-999999,1-999999", "1 to 200 can"),
+        ("up -n 99999999999999", "between 1 and 200"),
+        ("up --broker-ids 1-999999,1-999999", "between 1 and 200"),
         ("up --coordination 3 --observers 1000", "the limit is 90"),
         ("up --topic a:6000:1 --topic b:6000:1", "the limit is 10,000"),
         ("up --tls --base-port 65000", "leaves no room"),
