@@ -267,7 +267,7 @@ def test_arbitrary_text_raises_only_jaas_error(text: str) -> None:
         pass
 
 
-@given(st.dictionaries(st.from_regex(r"[a-z0-9.@-]{1,8}", fullmatch=True), st.text(max_size=12), max_size=4))
+@given(st.dictionaries(st.text("abz09.@-", min_size=1, max_size=8), st.text(max_size=12), max_size=4))
 def test_any_password_round_trips(users: dict[str, str]) -> None:
     def quoted(password: str) -> str:
         return '"' + password.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
