@@ -3,7 +3,7 @@ PYTHON ?= python3
 N ?= 5
 # The number of pytest workers: two more than there are cores, because many tests wait for subprocesses. Each worker
 # collects all tests, so more than eight do not pay off.
-WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(8, (os.cpu_count() or 1) + 1))')
+WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(8, (os.cpu_count() or 1) + 2))')
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/installed
