@@ -99,7 +99,8 @@ def records_were(count: int) -> str:
 def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
     if records:
         names = list(dict.fromkeys(map(str, records[:RECORDS_SHOWN])))
-        yield f"{records_were(len(records))} {what}: {', '.join(names)}{', ...' * (len(records) > RECORDS_SHOWN)}"
+        more = ", ..." if len(records) > RECORDS_SHOWN else ""
+        yield f"{records_were(len(records))} {what}: {', '.join(names)}{more}"
 
 
 class Judge:
