@@ -21,9 +21,10 @@ up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
 	@trap : INT; $(BIN)/brokerdemo up -n $(N) || [ $$? -eq 130 ]  # Ctrl-C is not an error
 
-test: $(STAMP)  ## run the whole suite: unit tests, real processes, and each scenario once
+test: $(STAMP)  ## run the whole suite: unit tests, real processes, and then the scenarios, which assert times
 	@$(COMPILE)
-	$(PYTEST) -n $(WORKERS) --dist worksteal --scenario-repeat 1 tests scenarios
+	$(PYTEST) -n $(WORKERS) --dist worksteal
+	$(PYTEST) scenarios/ -n 2
 
 unit: $(STAMP)  ## test the sans-IO cores only, without their long simulations
 	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
