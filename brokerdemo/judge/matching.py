@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, TypeAlias
 from brokerdemo.kafka.record_batch import Record
 
 WORDS_MAX = 24
-"""How many leading words of a text are matched by position. Later words can only match as "any word"."""
+"""In a plain-text record, only this many leading words can identify the record by their position."""
 FAN_OUT_MAX = 20
 """The most outputs per input that may share an identifier. A more common value is a quantity or a category."""
 KEY_CHARACTERS_SHOWN = 40
