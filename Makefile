@@ -15,7 +15,7 @@ COMPILE := $(BIN)/python -m compileall -q brokerdemo coordination
 # Let pytest cache the bytecode of the tests. Otherwise every worker would compile every file.
 PYTEST := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest
 
-.PHONY: up test unit check format examples bench reference pictures peers dist clean
+.PHONY: up test test-long unit check format examples bench reference pictures peers dist clean
 
 up: $(PRODUCT)  ## run five brokers in the foreground; Ctrl-C stops them
 	@$(COMPILE)
@@ -25,6 +25,10 @@ test: $(STAMP)  ## run the whole suite: unit tests, real processes, and then the
 	@$(COMPILE)
 	$(PYTEST) -n $(WORKERS) --dist worksteal
 	$(PYTEST) scenarios/ -n 2
+
+test-long: $(STAMP)  ## run the checks that are too slow for every commit
+	@$(COMPILE)
+	$(PYTEST) -m long tests/
 
 unit: $(STAMP)  ## test the sans-IO cores only, without their long simulations
 	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
