@@ -31,7 +31,7 @@ LAYERS = {
         "__main__",
     ],
     "brokerdemo": [
-        "durations errors internal_topics version znode_value",
+        "durations errors internal_topics plurals version znode_value",
         "__init__ kafka znodes",
         "client controller coordinator judge migrations observe replication",
         "prober storage",
@@ -150,7 +150,12 @@ def test_brokerdemo_does_not_import_the_internals_of_the_coordination_server() -
 
 
 def test_cores_import_only_cores() -> None:
-    plain_values = ("brokerdemo.durations", "brokerdemo.internal_topics", "coordination.moved_modules")
+    plain_values = (
+        "brokerdemo.durations",
+        "brokerdemo.internal_topics",
+        "brokerdemo.plurals",
+        "coordination.moved_modules",
+    )
     cores = {package for package in LAYER_OF if package in SANS_IO}
     imported = {target for module, target, _ in arrows() if package_of(module) in cores}
     assert [target for target in imported if package_of(target) not in {*cores, *plain_values}] == []
