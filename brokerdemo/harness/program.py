@@ -1,4 +1,7 @@
-"""Runs a user's program in its own process group, so that it can be stopped or killed with all its children."""
+"""Runs a user's program in its own process group, so that it can be stopped or killed with all its children.
+
+The group is also terminated if this process dies.
+"""
 
 import os
 import re
@@ -14,6 +17,7 @@ import trio
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observer import ClusterObserver
+from coordination.tools.process_group import Guard
 
 BOOTSTRAP = "{bootstrap}"
 BOOTSTRAP_VARIABLE = "KAFKA_BOOTSTRAP_SERVERS"
@@ -48,6 +52,7 @@ class Program:
         self._directory = directory
         self._output = output
         self._output_start = 0
+        self._guard = Guard()
         self._process: trio.Process | None = None
         self._group: int | None = None
         """The process group id. Reset to None once the group is empty, because the system may then reuse the id."""
@@ -63,7 +68,7 @@ class Program:
         if self._process is None:
             return False
         code = self._process.poll()
-        return code is None or (code in STOPPED and self._has_processes())
+        return code is None or (self._has_processes() and code in STOPPED)
 
     @property
     def exit_code(self) -> int | None:
@@ -76,7 +81,7 @@ class Program:
         with self._output.open("ab") as output:
             self._output_start = output.tell()
             try:
-                self._process = await trio.lowlevel.open_process(
+                self._process = await self._guard.open_process(
                     self._arguments, env=self._environment, cwd=self._directory, stdin=DEVNULL, stdout=output,
                     stderr=STDOUT, start_new_session=True,
                 )  # fmt: skip
@@ -123,6 +128,7 @@ class Program:
     def _has_processes(self) -> bool:
         if self._group is not None and not _is_alive(self._group):
             self._group = None
+            self._guard.release()
         return self._group is not None
 
 

@@ -1,4 +1,4 @@
-"""Runs a command in its own process group, and terminates the whole group if the command is interrupted."""
+"""Runs a command in its own process group, and terminates the group if this process is interrupted or dies."""
 
 import os
 import signal
@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Any
 
 import trio
 
@@ -18,6 +19,47 @@ _GONE = (ProcessLookupError, PermissionError)
 _GUARD = 'read -r group && { read -r line; kill -s TERM -- "-$group"; sleep 1; kill -s KILL -- "-$group"; }'
 
 
+class Guard:
+    """A process that terminates a process group if this process dies, even by SIGKILL.
+
+    The guard runs in its own session and waits for its standard input to close. It then sends SIGTERM to the group, and
+    SIGKILL a second later.
+    """
+
+    def __init__(self) -> None:
+        self._shell: subprocess.Popen[bytes] | None = None
+
+    async def open_process(self, command: list[str], **options: Any) -> trio.Process:
+        """Start a guarded command. Raise OSError if it cannot be started. This cannot be cancelled.
+
+        `options` are those of `subprocess.Popen`, and must make the command the leader of a new process group.
+        """
+        assert self._shell is None, "a guard has one process group at a time"
+        self._shell = subprocess.Popen(  # noqa: ASYNC220 - `release` must be able to reap it without awaiting
+            ["/bin/sh", "-c", _GUARD],
+            stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
+        )  # fmt: skip
+        assert self._shell.stdin is not None
+        pipe = self._shell.stdin.fileno()
+        with trio.CancelScope(shield=True):
+            try:
+                # The child sends its pid to the guard before exec, so that the command never runs unguarded.
+                process = await trio.lowlevel.open_process(
+                    command, preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid()), **options
+                )
+            except OSError:
+                self.release()
+                raise
+        return process
+
+    def release(self) -> None:
+        """Stop guarding. Call this as soon as the group is empty, because the system may then reuse its id."""
+        if self._shell is not None:
+            with self._shell:  # closes the pipe and reaps the shell
+                self._shell.kill()
+            self._shell = None
+
+
 async def run_group(
     command: list[str], environ: Mapping[str, str], termination_s: float, *, always_end_group: bool = False
 ) -> int:
@@ -26,27 +68,13 @@ async def run_group(
     * The command gets its own process group, to which this process forwards termination signals.
     * After a cancellation or a signal, the remaining processes get SIGTERM, and SIGKILL after `termination_s`. After a
       normal exit they keep running, because the command may have started a service, unless `always_end_group` is set.
-    * A guard process outside the group terminates it if this process dies, even by SIGKILL. It detects a closed pipe.
+    * A `Guard` terminates the group if this process dies.
     * At a terminal, the group runs in the foreground. Ctrl-Z is ignored, because a suspended command could resume after
       it has lost its lock.
     """
     with _at_terminal() as give_terminal:
-        with trio.CancelScope(shield=True):  # so that a started process is always cleaned up
-            guard = await trio.lowlevel.open_process(
-                ["/bin/sh", "-c", _GUARD],
-                stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
-            )  # fmt: skip
-            assert guard.stdin is not None
-            try:
-                # The child sends its pid to the guard before exec, so that the command never runs unguarded.
-                pipe: int = guard.stdin.fileno()  # type: ignore[attr-defined]
-                process = await trio.lowlevel.open_process(
-                    command, env=environ, process_group=0, preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid())
-                )
-            except OSError:
-                guard.kill()
-                await guard.wait()
-                raise
+        guard = Guard()
+        process = await guard.open_process(command, env=environ, process_group=0)
         signals: list[int] = []
         exited_normally = False
         try:
@@ -58,8 +86,7 @@ async def run_group(
             with trio.CancelScope(shield=True):
                 if always_end_group or not exited_normally:
                     await _end_group(process, termination_s)
-                guard.kill()
-                await guard.wait()
+            guard.release()
     return status if status >= 0 else 128 - status
 
 

@@ -1,6 +1,9 @@
 """Tests that `Program` stops and waits for a command's entire process group."""
 
+import os
+import select
 import shlex
+import subprocess
 import sys
 
 import pytest
@@ -42,6 +45,28 @@ async def test_stop_reports_that_it_had_to_kill(tmp_path):
     program = await started(tmp_path, "cd . && {}", 600)
     assert not await program.stop(0.1)
     assert program.exit_code == -9
+
+
+OWNER = """
+import pathlib, trio
+from brokerdemo.harness.program import Program
+
+async def main():
+    program = Program("trap '' TERM; exec > alive; sleep 60 & echo started; wait", "host:1", pathlib.Path("output"))
+    await program.start()
+    await program.wait()
+
+trio.run(main)
+"""
+
+
+def test_program_and_its_children_end_when_their_owner_is_killed(tmp_path):
+    os.mkfifo(tmp_path / "alive")
+    with subprocess.Popen([sys.executable, "-c", OWNER], cwd=tmp_path) as owner, open(tmp_path / "alive") as alive:
+        assert alive.readline() == "started\n"
+        owner.kill()
+        assert select.select([alive], [], [], 20)[0], "a process still has the pipe open"
+        assert alive.read() == ""
 
 
 @pytest.mark.parametrize("command", ["python bob's.py", " "])
