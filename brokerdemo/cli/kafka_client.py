@@ -72,11 +72,12 @@ def find(bootstrap: str, config_path: str = "") -> Access:
     """Return the cluster given by `--bootstrap` or in the `--client-config` file, or else the local cluster."""
     config = ClientConfig.read(config_path)
     login = config.login()
+    key = "" if bootstrap else config.server_key()
+    if config_path and not config.has_security_settings and not config.settings.keys() & SERVER_KEYS:
+        screen.warn(f"{config_path} has no setting that this command uses")
     if bootstrap:
-        if config_path and not config.has_security_settings and not config.settings.keys() & SERVER_KEYS:
-            screen.warn(f"{config_path} has no setting that this command uses")
         return Access(_parse(bootstrap), login)
-    if config_path and (key := config.server_key()):
+    if key:
         # In librdkafka's files the port is optional.
         servers = [_PROTOCOL.sub("", one) for one in re.split(r"[,\s]+", config.settings[key]) if one]
         try:

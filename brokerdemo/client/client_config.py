@@ -56,7 +56,7 @@ class ClientConfig:
             raise self.error(str(error), max(blamed, key=len, default="")) from None
 
     def server_key(self) -> str:
-        """Return the key that holds the bootstrap servers, or "" if the file has only security settings.
+        """Return the key that holds the bootstrap servers, or "" if the file names no cluster.
 
         Raise `ClusterError` if the file seems to be meant for another cluster but does not name it, because the command
         would otherwise act on the local cluster.
@@ -65,8 +65,8 @@ class ClientConfig:
             return named[0]
         for key in filter(_MEANT_AS_SERVERS.search, self.settings):
             raise self.error(f"{key} is empty" if key in SERVER_KEYS else f"{key} must be bootstrap.servers", key)
-        if not self.has_security_settings:
-            raise self.error("it has neither bootstrap.servers nor a security setting, as KEY=VALUE on a line")
+        if any(key.startswith("{") for key in self.settings):
+            raise self.error("it has neither bootstrap.servers nor a security setting as KEY=VALUE; it looks like JSON")
         return ""
 
     def error(self, reason: str, key: str = "") -> ClusterError:

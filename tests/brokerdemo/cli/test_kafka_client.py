@@ -211,7 +211,6 @@ def test_a_file_names_its_cluster_in_any_encoding(line: str, encoding: str, tmp_
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("", "kcat.conf: it has neither bootstrap.servers nor a security setting"),
         ('{"kafka": "prod:9092"}', "kcat.conf: it has neither"),
         ("security.protocol=PLAINTEXT\nbootstrap.server=prod:9092", "kcat.conf:2: bootstrap.server must be"),
         ("security.protocol=PLAINTEXT\nKAFKA_BOOTSTRAP_SERVERS=prod:9092", "kcat.conf:2: KAFKA_BOOTSTRAP_SERVERS must"),
@@ -228,10 +227,13 @@ def test_an_ambiguous_file_never_selects_the_local_cluster(
     assert (ran.code, says in ran.err, fake.requests) == (2, True, []), ran.err
 
 
-def test_a_file_with_security_settings_only_uses_the_local_cluster_and_says_so(
-    tmp_path: Path, fake: Fake, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("text", ["security.protocol=PLAINTEXT", "acks=all", ""])
+def test_a_file_without_an_address_uses_the_local_cluster_and_says_so(
+    text: str, tmp_path: Path, fake: Fake, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    (tmp_path / "client.properties").write_text("security.protocol=PLAINTEXT")
+    (tmp_path / "client.properties").write_text(text)
     screen.set_look()
     assert kafka_client.find("", str(tmp_path / "client.properties")).addresses[0] == ("127.0.0.1", 19092)
-    assert 'using the local cluster "default" at 127.0.0.1:19092' in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert 'using the local cluster "default" at 127.0.0.1:19092' in said
+    assert ("has no setting that this command uses" in said) == ("security" not in text)
