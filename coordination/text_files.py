@@ -177,17 +177,24 @@ class LineSplitter:
     """Splits a stream into lines as its chunks arrive, with bounded memory and without I/O.
 
     Lines are bytes, because records and znode values need not be text. A stream that starts with a UTF-16 or UTF-32 BOM
-    is converted to UTF-8. Any other stream is passed through, minus its line endings and a UTF-8 BOM.
+    is converted to UTF-8. Any other stream is passed through, minus its line endings and a UTF-8 BOM. With `binary`,
+    only the LF that ends each line is removed.
     """
 
-    def __init__(self, name: str = "stdin", *, line_bytes_max: int = LINE_BYTES_MAX) -> None:
+    def __init__(self, name: str = "stdin", *, line_bytes_max: int = LINE_BYTES_MAX, binary: bool = False) -> None:
         self._name = name
         self._line_bytes_max = line_bytes_max
-        self._head: bytes | None = b""  # the first bytes, until it is known whether they are a BOM
+        self._binary = binary
+        self._head = None if binary else b""  # the first bytes, until it is known whether they are a BOM
         self._decoder: codecs.IncrementalDecoder | None = None
         self._unfinished = bytearray()
         self.lines_read = 0
         """The number of lines yielded so far."""
+
+    @property
+    def is_converting(self) -> bool:
+        """True if the stream starts with a UTF-16 or UTF-32 BOM, and is being converted to UTF-8."""
+        return self._decoder is not None
 
     def feed(self, chunk: bytes) -> Iterator[bytes]:
         """Yield the lines that `chunk` completes, without their line endings. An empty chunk ends the stream.
@@ -204,7 +211,8 @@ class LineSplitter:
             self._unfinished.clear()
         self._unfinished += rest
         for line in lines:
-            line = line.removesuffix(b"\r")
+            if not self._binary:
+                line = line.removesuffix(b"\r")
             if len(line) > self._line_bytes_max:
                 raise self._too_long()
             self.lines_read += 1

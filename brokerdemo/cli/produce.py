@@ -64,6 +64,9 @@ def produce(
         ),
     ] = "",
     null: Annotated[bool, typer.Option("-Z", "--null", help="Write empty keys and values as null.")] = False,
+    binary: Annotated[
+        bool, typer.Option("--binary", help="Keep all bytes except the LF between records: no UTF-16 or CRLF handling.")
+    ] = False,
     within: Annotated[str, opt.timeout("no limit")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
@@ -84,7 +87,8 @@ def produce(
         null,
     )
     within_ms = opt.duration_ms(within, "--within")
-    run = _Run(topic, record_of, opt.whole_if_given(partition, "--partition"), delimiter if key is None else "")
+    number = opt.whole_if_given(partition, "--partition")
+    run = _Run(topic, record_of, number, delimiter if key is None else "", binary=binary)
     cluster = kafka_client.find(bootstrap, client_config)
     kafka_client.run(lambda: run.main(cluster, inf if within_ms is None else within_ms / 1000))
     run.finish(as_json=as_json)
@@ -112,11 +116,18 @@ class _Run:
     """The state of one `produce` command. Lines without `expected_delimiter` are counted for a warning."""
 
     def __init__(
-        self, topic: str, record_of: Callable[[bytes, int], Record], partition: int | None, expected_delimiter: str
+        self,
+        topic: str,
+        record_of: Callable[[bytes, int], Record],
+        partition: int | None,
+        expected_delimiter: str,
+        *,
+        binary: bool,
     ) -> None:
         self._topic = topic
         self._record_of = record_of
         self._partition = partition
+        self._binary = binary
         self._partitions = 0
         self._turn = random.randrange(1000)  # start at a random partition, so that many short runs spread evenly
         self._began_ns = time.monotonic_ns()
@@ -156,17 +167,22 @@ class _Run:
 
     async def _read(self, producer: Producer, sending: ProducerLoop) -> None:
         """Feed the lines of stdin to the producer, until EOF or the first invalid line."""
-        splitter, is_first = LineSplitter("stdin", line_bytes_max=LINE_BYTES_MAX), True
+        splitter, is_first = LineSplitter("stdin", line_bytes_max=LINE_BYTES_MAX, binary=self._binary), True
         while True:
             chunk = await trio.to_thread.run_sync(_read_stdin, abandon_on_cancel=True)
-            if is_first and _UTF16_WITHOUT_BOM.match(chunk):
+            if is_first and not self._binary and _UTF16_WITHOUT_BOM.match(chunk):
                 screen.warn("the input looks like UTF-16 without a byte order mark, and is written as it is")
             is_first = False
             lines: list[bytes] = []
+            was_converting = splitter.is_converting
             try:
                 lines.extend(splitter.feed(chunk))  # keeps the lines before an error
             except TextFileError as error:
                 self._input_error = error
+            if splitter.is_converting and not was_converting:
+                screen.warn(
+                    "the input begins with a byte order mark and is converted to UTF-8; --binary keeps its bytes"
+                )
             if lines:
                 self._add(lines, producer)
                 sending.recheck()

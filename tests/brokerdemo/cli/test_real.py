@@ -323,10 +323,13 @@ def test_produce_handles_line_endings_encodings_and_keys(cli: Cli, up: Ran, monk
     ran = produce(b"3:c\nx y\n\n", "-K:")
     assert (ran.code, ran.err) == (0, "warning: 2 lines had no ':' and got no key; the first is line 2\n")
     assert produce(b"d\n", "-K:", "-k", "4").err == "", "-k is the key of lines without one"
-    assert produce("5:é\r\n".encode("utf-16"), "-K:").json["records"] == 1
+    converted = produce("5:é\r\n".encode("utf-16"), "-K:")
+    assert (converted.json["records"], "--binary keeps its bytes" in converted.err) == (1, True)
     endless = produce(b"6:f\n" + b"x" * 1002, "-K:")
     assert (endless.code, "stdin:2: the line is longer than the limit" in endless.err) == (2, True), endless.err
     assert cli("consume typed -e -f %k=%s;").out == "1=a;2=b;3=c;=x y;=;4=d;5=é;6=f;"
+    assert produce(b"\xff\xfe\x01\r\n\x02", "--binary").err == ""
+    assert cli("consume typed -e -f %S;").out.endswith(";4;1;")
     assert cli("topics delete typed -y").code == 0
 
 
