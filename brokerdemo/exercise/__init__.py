@@ -12,3 +12,7 @@
 
 An exercise is a folder below `exercises/`; docs/teaching.md says how to write one.
 """
+
+from coordination.moved_modules import keep_importable
+
+keep_importable(__name__, {"brokerdemo.exercise.referee": "processes"})

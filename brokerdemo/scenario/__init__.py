@@ -41,7 +41,6 @@ keep_importable(
     __name__,
     {
         "brokerdemo.pytest_plugin.plugin": "pytest_plugin",
-        "brokerdemo.pytest_plugin.fixtures": "brokers_fixture",
         "brokerdemo.harness.view": "view",
         "brokerdemo.harness.waiting": "waiting",
         "brokerdemo.harness.checker": "checker",
