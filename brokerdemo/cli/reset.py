@@ -1,5 +1,9 @@
 """The command `reset`: the cleanup that the pytest fixture does between tests, for tests in other languages."""
 
+import os
+import re
+import socket
+import sys
 import time
 from typing import Annotated
 
@@ -9,6 +13,8 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
+
+KAFKA_PORT = 9092
 
 
 def add(app: typer.Typer) -> None:
@@ -25,17 +31,18 @@ def reset(
         bool, typer.Option("--heal-only", help="Only heal; keep topics, records, consumer groups and settings.")
     ] = False,
     yes: Annotated[
-        bool, typer.Option("-y", "--yes", help="Reset even if the cluster has persistent data (up --data).")
+        bool, typer.Option("-y", "--yes", help="Do not ask, and reset even a cluster with persistent data (up --data).")
     ] = False,
     as_json: opt.Json = False,
 ) -> None:
     """Reset the cluster to its initial state.
 
     Heals all faults, restarts dead brokers, and deletes all records, consumer groups and settings. Only the topics
-    that the cluster was started with remain.
+    that the cluster was started with remain. On a terminal, it asks first if you started the cluster by hand.
     """
-    began = time.monotonic()
     place = state_dir.select()
+    if not os.environ.get("BROKERDEMO_CLUSTER") and (bootstrap := os.environ.get("KAFKA_BOOTSTRAP_SERVERS")):
+        _check_is_cluster_of_tests(place, bootstrap)
     started = state_dir.read_cluster_json(place)
     if not heal_only and "topics" not in started:
         what = f"version {started.get('version')} started this cluster and did not record its initial topics"
@@ -47,6 +54,11 @@ def reset(
             "the cluster was started with --data or --connect, or on data that `down --keep-data` had kept",
             "brokerdemo reset --heal-only\nor to delete all records: brokerdemo reset --yes",
         )
+    is_for_tests = started.get("is_temporary") or started.get("started_by_group") == os.getpgrp()
+    if not (heal_only or yes or is_for_tests):
+        question = f'Delete all records, consumer groups and settings of the cluster "{place.name}"?'
+        opt.confirm(question, opt.command(*sys.argv[1:], "--yes"))
+    began = time.monotonic()
     from brokerdemo.harness.shell_fixture import ShellFixture
 
     if heal_only:
@@ -58,3 +70,44 @@ def reset(
         screen.emit({"cluster": place.name, "ms": ms}, schema="brokerdemo.reset/1")
     else:
         screen.say(f'Cluster "{place.name}" was {"healed" if heal_only else "reset"} in {ms:.0f} ms.')
+
+
+def _check_is_cluster_of_tests(place: state_dir.StateDir, bootstrap: str) -> None:
+    """Raise ClusterError (CONFLICT) unless one of the addresses in `bootstrap` belongs to the cluster."""
+    if _has_address(place, bootstrap):
+        return
+    meant = next((name for name in state_dir.running() if _has_address(state_dir.layout(name), bootstrap)), "NAME")
+    raise ClusterError(
+        Code.CONFLICT,
+        f'KAFKA_BOOTSTRAP_SERVERS does not name the cluster "{place.name}", so nothing was reset',
+        f"your tests use {bootstrap}",
+        f"brokerdemo reset --cluster {meant}, or set BROKERDEMO_CLUSTER",
+    )
+
+
+def _has_address(place: state_dir.StateDir, bootstrap: str) -> bool:
+    """Return True if an address in `bootstrap` is a plaintext or secure port of one of the cluster's brokers."""
+    from brokerdemo.cluster.processes.security_files import read_client_settings
+
+    secure = read_client_settings(place.security_dir).get("bootstrap.servers", "")
+    brokers = opt.client(place.name).call("status")["brokers"]
+    own = {(broker["host"], broker["port"]) for broker in brokers} | _addresses(secure)
+    ports = {port for _, port in own}
+    return any((host, port) in own or (port in ports and _is_local(host)) for host, port in _addresses(bootstrap))
+
+
+def _addresses(bootstrap: str) -> set[tuple[str, int]]:
+    """Extract the hosts and ports from a `bootstrap.servers` value, in which the protocol and port are optional."""
+    matches = (re.fullmatch(r"(?:\w+://)?\[?(.+?)\]?(?::(\d{1,5}))?", word) for word in re.split(r"[,\s]+", bootstrap))
+    return {(match[1], int(match[2] or KAFKA_PORT)) for match in matches if match}
+
+
+def _is_local(host: str) -> bool:
+    """Return True if `host` is an address of this machine."""
+    try:
+        family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.bind(address)
+    except (OSError, UnicodeError):
+        return False
+    return True

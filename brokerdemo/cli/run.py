@@ -13,7 +13,7 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.up_settings import Given, read_options, with_up_options
+from brokerdemo.cli.up_settings import Given, Setting, find_settings, parse_settings, with_up_options
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
@@ -83,13 +83,20 @@ def run(
 
 
 def _options(given: Given) -> UpOptions:
-    """Read the `up` options. Name, port and data directory must be unique, so only the command line sets them."""
-    name = given["name"] or f"run-{os.urandom(4).hex()}"
-    options = read_options({**given, "name": name, "base_port": given["base_port"] or "auto"}, {"load": "0"})
+    """Read the `up` options. Those that identify a cluster must not be shared, so only the command line sets them."""
+    settings = find_settings(given, {"load": "0"})
+    connect = settings["connect"]
+    if connect.value and not given["connect"]:
+        screen.warn(f"connect from {connect.origin} is ignored: a temporary cluster has its own coordination server")
+    own = {"name": f"run-{os.urandom(4).hex()}", "base-port": "auto", "data": "", "connect": ""}
+    for name, value in own.items():
+        if settings[name].origin != f"--{name}":
+            settings[name] = Setting(value, "default")
+    options = parse_settings(settings)
     place = state_dir.layout(options.name)
     if state_dir.is_running(place):
         raise state_dir.already_running(place)
     if any(place.state_dir.glob("**/brokers/*/data")):
         what, why = f'an earlier cluster "{place.name}" has left data', f"`run` would delete {place.state_dir}"
         raise ClusterError(Code.CONFLICT, what, why, "choose another --name, or none")
-    return replace(options, data=options.data if given["data"] else None, certifies=True)
+    return replace(options, certifies=True)

@@ -52,12 +52,13 @@ class Setting(NamedTuple):
     origin: str
 
 
-def read_options(given: Given, defaults: Mapping[str, str] | None = None) -> UpOptions:
-    """Return the parsed options for a new cluster. `defaults` overrides the defaults of `up`, by option name.
+def read_options(given: Given) -> UpOptions:
+    """Return the options for a new cluster. Raises ClusterError like `parse_settings`."""
+    return parse_settings(find_settings(given))
 
-    Raises ClusterError for an invalid value, naming the option and where it was set.
-    """
-    settings = find_settings(given, defaults)
+
+def parse_settings(settings: Mapping[str, Setting]) -> UpOptions:
+    """Parse the result of `find_settings`. Raise ClusterError for an invalid value, naming where it was set."""
     values: dict[str, Any] = {}
     for field, option in up_options().items():
         setting = settings[option.name]

@@ -232,6 +232,8 @@ class ClusterContext:
             "processes": processes,
             "data": os.fspath(self.data.root),
             "keeps_data": self.data.is_reused or not self.embedded,
+            "is_temporary": self.options.ends_with_owner,
+            "started_by_group": self.options.process_group,
             "topics": [[topic.name, topic.partitions, topic.rf] for topic in self.options.initial_topics],
             "up_options": up_arguments(self.options, sorted(self.brokers.by_id)),
         }

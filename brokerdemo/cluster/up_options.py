@@ -261,6 +261,8 @@ class UpOptions:
     """Whether `status` shows only the symptoms of faults, as it would for a real cluster (for an exercise)."""
     ends_with_owner: bool = False
     """Whether to stop the cluster and delete its files as soon as the lock taken by `state_dir.own` is released."""
+    process_group: int = field(default_factory=os.getpgrp)
+    """The process group of the command that starts the cluster. The commands of one script share it."""
 
     def __post_init__(self) -> None:
         for mistake in self._errors():

@@ -14,6 +14,7 @@ from subprocess import DEVNULL, STDOUT
 
 import trio
 
+from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observer import ClusterObserver
@@ -133,9 +134,11 @@ class Program:
 
 
 def client_access(cluster: ClusterObserver) -> tuple[str, dict[str, str]]:
-    """Return the bootstrap address for a program, and the environment variables that it needs for TLS and SASL."""
+    """Return the bootstrap address for a program, and its environment variables: the cluster's name, TLS and SASL."""
     settings = cluster.secure_settings
     environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    environment["BROKERDEMO_CLUSTER"] = cluster.place.name  # the program's own commands must not reach another cluster
+    environment["BROKERDEMO_HOME"] = os.fspath(state_dir.home())  # it may change its directory, or $HOME
     if "security.protocol" in settings:
         environment["KAFKA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.CLIENT)
         environment["KAFKA_JAVA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.JAVA_CLIENT)

@@ -53,8 +53,6 @@ class ShellFixture:
             **for_clients,
             "ZOOKEEPER_CONNECT": cluster.zookeeper,
             "COORDINATION_CONNECT": cluster.zookeeper,
-            "BROKERDEMO_CLUSTER": self._place.name,
-            "BROKERDEMO_HOME": os.fspath(state_dir.home()),  # tests may change their directory, or $HOME
         }
         if shutil.which("brokerdemo") is None:  # the virtual environment is not activated
             environment["PATH"] = os.pathsep.join([*os.get_exec_path(), sysconfig.get_path("scripts")])

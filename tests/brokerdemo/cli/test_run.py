@@ -2,15 +2,18 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer
 
 from brokerdemo.cluster import state_dir
-from tests.brokerdemo.cli.conftest import Cli, Ran
+from tests.brokerdemo.cli.conftest import Cli, Ran, environ_of, stop_all_clusters
+from tests.brokerdemo.cli.test_terminal import Terminal
 
 RUN = [sys.executable, "-m", "brokerdemo", "run", "--session-timeout", "8s"]
 
@@ -27,6 +30,14 @@ exit $code
 def project(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", os.defpath)  # as if the virtual environment were not activated
     monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def other_address() -> Iterator[str]:
+    """An address that stands for another cluster. It refuses connections."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"
 
 
 def start_suite(*options: str, script: str = SUITE) -> subprocess.Popen[str]:
@@ -49,13 +60,14 @@ def commit_order(bootstrap: str) -> None:
     consumer.close()
 
 
-def test_a_suite_gets_verdicts_isolation_and_a_report(cli: Cli) -> None:
+def test_a_suite_gets_verdicts_isolation_and_a_report(cli: Cli, other_address: str) -> None:
     def brokerdemo(line: str, code: int = 0) -> Ran:
         ran = cli(line, BROKERDEMO_CLUSTER=name)
         assert ran.code == code, ran.err
         return ran
 
-    Path("brokerdemo.toml").write_text('name = "shared"\nbase-port = 1\ndata = "shared-data"\n')  # for `up` only
+    for_up_only = f'name = "shared"\nbase-port = 1\ndata = "shared-data"\nconnect = "{other_address}"\n'
+    Path("brokerdemo.toml").write_text(for_up_only)
     with start_suite("-n", "3", "--topic", "orders:1:3", "--") as suite:
         name, bootstrap, zookeeper = suite.stdout.readline().split()
 
@@ -132,3 +144,28 @@ def test_mistakes_are_reported_before_a_cluster_starts(cli: Cli) -> None:
     kept.mkdir(parents=True)
     ran = cli("run --name kept -- true")
     assert (ran.code, kept.exists()) == (4, True), ran.err
+
+
+def test_reset_spares_a_cluster_that_the_tests_do_not_use(cli: Cli, home: Path, other_address: str) -> None:
+    def records() -> str:
+        return cli("consume demo --exit").out
+
+    try:
+        assert cli("up -d -n 1 --base-port auto --load 0 --session-timeout 8s").code == 0
+        port = cli("status --json").json["brokers"][0]["port"]
+        assert cli("produce demo", b"mine\n").code == 0
+        refused = cli("reset --yes", KAFKA_BOOTSTRAP_SERVERS=other_address)
+        assert (refused.code, "does not name the cluster" in refused.err) == (4, True), refused.err
+        assert cli("reset --heal-only", KAFKA_BOOTSTRAP_SERVERS=f"PLAINTEXT://localhost:{port}").code == 0
+        assert cli("reset --heal-only --cluster default", KAFKA_BOOTSTRAP_SERVERS=other_address).code == 0
+
+        by_hand = Terminal(["reset"], environ_of(home))
+        by_hand.until('of the cluster "default"? [y/N]')
+        by_hand.type(b"\n")
+        assert (by_hand.exit_code(), records()) == (130, "mine\n")
+
+        with pytest.MonkeyPatch.context() as patch:  # as in the script that started the cluster, run on a terminal
+            patch.setattr("brokerdemo.cli.shared_options.confirm", lambda *_: pytest.fail("reset asked"))
+            assert (cli("reset").code, records()) == (0, "")
+    finally:
+        stop_all_clusters()
