@@ -38,12 +38,6 @@ MEANING: Mapping[Code, str] = {
 EPILOG = "\n".join(
     [
         "\b",
-        "Examples:",
-        "  brokerdemo up -n 5                # start five brokers in the foreground",
-        "  brokerdemo kill controller        # in a second terminal: time a failover",
-        "  brokerdemo scenario run kill_master --repeat 5",
-        "",
-        "\b",
         "Exit codes:",
         *(f"  {code.value:>3}  {meaning}" for code, meaning in MEANING.items()),
         "",
@@ -52,8 +46,15 @@ EPILOG = "\n".join(
         "  BROKERDEMO_CLUSTER      default for --cluster",
         "  BROKERDEMO_HOME         directory for the state and data of all clusters",
         "  NO_COLOR, FORCE_COLOR   disable or force colored output",
+        "",
+        "\b",
+        "Examples:",
+        "  brokerdemo up -n 5                # start five brokers in the foreground",
+        "  brokerdemo kill controller        # in a second terminal: time a failover",
+        "  brokerdemo scenario run kill_master --repeat 5",
     ]
 )
+"""The end of the top-level help. The examples come last, so that they stay on the screen."""
 _SECTIONS = {
     "up": "Cluster",
     "kill": "Fault Injection",
@@ -74,7 +75,7 @@ class _SectionedGroup(TyperGroup):
         title = ""
         for name in COMMANDS:
             title = _SECTIONS.get(name, title)
-            if command := self.commands.get(name):
+            if (command := self.commands.get(name)) and not command.hidden:
                 summary = command.get_short_help_str(formatter.width - width - 6)
                 sections.setdefault(title, []).append((name.ljust(width), summary))
         for title, rows in sections.items():

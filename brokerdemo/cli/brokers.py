@@ -8,7 +8,7 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cli.status import waits
+from brokerdemo.cluster.health import waits
 from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.errors import ClusterError
 
@@ -64,11 +64,11 @@ def restart(
     for one in sorted(found["restarted"], key=lambda one: one.get("broker", 0)):
         name = f"broker {one['broker']}" if "broker" in one else one["process"]
         parts = [f"pid {one['pid']}"] + [
-            f"{label} after {one[key]:.1f} ms"
+            f"{label} after {one[key]:.0f} ms"
             for key, label in (("ready_ms", "answers"), ("registered_ms", "registered"), ("in_sync_ms", "in sync"))
             if one.get(key) is not None
         ]
-        screen.out(f"{screen.look().paint(name, 'strong')} restarted   " + "   ".join(parts))
+        screen.out(f"{screen.look().paint(name, 'strong')} restarted  " + "  ".join(parts))
 
 
 def _wait_for_shares(brokers: set[int], status: "Status") -> None:

@@ -81,13 +81,20 @@ def table_of(settings: Sequence["SettingValue"], width: int) -> list[str]:
     """Format the settings as a table, with each description wrapped in the last column."""
     rows = [(one["name"], one["value"] or "-", one["default"] or "-", one["source"]) for one in settings]
     table = screen.table(("SETTING", "VALUE", "DEFAULT", "FROM"), rows)
+    descriptions = [one["does"] for one in settings]
+    if max(map(len, table)) > width:  # move the defaults into the descriptions
+        table = screen.table(("SETTING", "VALUE", "FROM"), [(name, value, source) for name, value, _, source in rows])
+        descriptions = [
+            does if value == default else f"{does} Default: {default}."
+            for does, (_, value, default, _) in zip(descriptions, rows, strict=True)
+        ]
     left = max(len(line) for line in table) + 2
     paint = screen.look().paint
     lines = [paint(table[0], "dim")]
-    for row, one in zip(table[1:], settings, strict=True):
+    for row, description in zip(table[1:], descriptions, strict=True):
         # On a narrow terminal, the description goes below the row.
         beside = width - left >= 36
-        does = textwrap.wrap(one["does"], width - left if beside else width - 4)
+        does = textwrap.wrap(description, width - left if beside else width - 4)
         lines += [row.ljust(left) + paint(does.pop(0), "dim")] if beside else [row]
         lines += [" " * (left if beside else 4) + paint(line, "dim") for line in does]
     return lines

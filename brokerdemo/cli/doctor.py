@@ -20,6 +20,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, UpOptions
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.plurals import plural
 
 Level = Literal["ok", "warn", "fail"]
 
@@ -62,7 +63,7 @@ def doctor(as_json: opt.Json = False) -> None:
     failed = [check for check in checks if check.level == "fail"]
     if failed:
         names = ", ".join(check.name for check in failed)
-        raise PrintedError(Code.ENVIRONMENT, f"{len(failed)} checks failed: {names}", "", failed[0].do)
+        raise PrintedError(Code.ENVIRONMENT, f"{plural(len(failed), 'check')} failed: {names}", "", failed[0].do)
 
 
 def examine() -> Iterator[Check]:

@@ -111,7 +111,7 @@ def timeline(
     ] = False,
     as_json: opt.Json = False,
 ) -> None:
-    """Show how long each stage of a recovery took."""
+    """Show and explain each stage of a recovery."""
     recorded = _recorded_events()
     found = opt.client().call("timeline", fault=fault) if recorded is None else _recorded_fault(fault, recorded)
     if svg:
@@ -138,7 +138,7 @@ def timeline(
             since = f"{(event['t_ns'] - found['t_ns']) / 1e6:+.1f} ms".rjust(11)
             screen.out(look.paint(event_line.line(event, clock=since), event_line.role_of(event)))
         screen.out()
-    kill.show([found])
+    kill.show([found], explain=True)
 
 
 def _write(name: str, text: str, do: str) -> None:

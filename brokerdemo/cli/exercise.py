@@ -23,6 +23,7 @@ from brokerdemo.exercise import texts
 from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, Progress, class_report
 from brokerdemo.exercise.texts import Exercise
 from brokerdemo.observe import sequence_diagram
+from brokerdemo.plurals import noun_for, plural
 
 WIDTH_MAX = 100
 OUTPUT_LINES_SHOWN = 10
@@ -155,7 +156,7 @@ def _start_cluster(one: Exercise, seed: int) -> None:
     if options is None:
         return
     screen.say()
-    screen.say(f"Starting a cluster with {options.brokers} brokers ...")
+    screen.say(f"Starting a cluster with {plural(options.brokers, 'broker')} ...")
     for _step in launcher.start(options):
         pass
     judge.set_up(one, seed, options.name)
@@ -351,7 +352,8 @@ def two_leaders(
         raise opt.usage(f"--acks {acks!r} is neither 1 nor all", opt.corrected("--acks", acks, "all"))
     with cleaning_up_first("\nStopped."):
         count = experiment.run(state_dir.select(), acks, screen.say)
-    screen.out(f"acks={acks}: {count.lost} of {count.acknowledged} acknowledged records are lost.")
+    are = noun_for(count.lost, "is", "are")
+    screen.out(f"acks={acks}: {count.lost} of {plural(count.acknowledged, 'acknowledged record')} {are} lost.")
 
 
 def prove(

@@ -12,6 +12,7 @@ from brokerdemo.client.consumer import Begin, Place
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
 from brokerdemo.observe.events import partition_name
+from brokerdemo.plurals import plural
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="Consumer group id.", show_default=False)]
 LIST = "brokerdemo groups list"
@@ -88,7 +89,7 @@ def describe(
 
 def _print_group(name: str, group: GroupDescription, partitions: list[dict[str, Any]]) -> None:
     idle = sum(1 for member in group.members if not member.partitions)
-    members = screen.count(len(group.members), "member")
+    members = plural(len(group.members), "member")
     epoch = "" if group.epoch is None else f", epoch {group.epoch}"
     without = f", {idle} without partitions" if idle else ""
     screen.say(f"group {name}: {group.state.lower()}{epoch}, {members}{without}")

@@ -53,7 +53,8 @@ def kill(
 ) -> None:
     """Kill brokers and time the recovery.
 
-    Waits until the affected partitions have new leaders, then shows how long each stage took.
+    Waits until the affected partitions have new leaders, then shows how long each stage took. `timeline` explains the
+    result.
     """
     signal = signal.upper().removeprefix("SIG")
     if signal not in ("KILL", "TERM", "INT", "STOP"):
@@ -126,16 +127,19 @@ def still_down_text(verb: str, targets: list[str], signal: str | None, for_ms: i
     return f"\nStopped waiting; the fault stays: {', '.join(targets)} is still {state}.   brokerdemo {do}"
 
 
-def show(faults: Sequence[Mapping[str, Any]]) -> None:
-    """Print a waterfall chart for each fault."""
-    from brokerdemo.observe import waterfall  # slow to import, and most commands do not need it
+def show(faults: Sequence[Mapping[str, Any]], *, explain: bool = False) -> None:
+    """Print the chart of the slowest recovery, after a line for each other fault. `explain` adds the explanations."""
+    from brokerdemo.observe import fault_chart, waterfall  # slow to import, and most commands do not need them
 
     look = screen.look()
-    for number, fault in enumerate(faults):
-        if number:
-            screen.out()
-        for line in waterfall.render(fault, width=look.width, paint=look.paint, unicode=look.unicode):
-            screen.out(screen.typeable(line))
+    charts = [(fault_chart.chart_of(fault), fault) for fault in faults]
+    *others, (_, slowest) = sorted(charts, key=lambda pair: (not pair[0].recovered, pair[0].total_ms))
+    for chart, _ in others:
+        screen.out(f"{chart.fault}  {chart.headline}: {chart.result}")
+    if others:
+        screen.out()
+    for line in waterfall.render(slowest, width=look.width, paint=look.paint, unicode=look.unicode, brief=not explain):
+        screen.out(screen.typeable(line))
 
 
 def resume(targets: opt.Targets, within: opt.Within = "", as_json: opt.Json = False) -> None:

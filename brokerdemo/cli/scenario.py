@@ -11,6 +11,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
@@ -95,7 +96,7 @@ def _described(one: "Scenario") -> dict[str, object]:
 def _needs(one: "Scenario") -> str:
     topics = ", ".join(f"{t.name} {t.partitions}x{t.rf}" for t in one.topics) or "no topic"
     sure = "" if one.certificates else ", no certificates"
-    return f"{one.brokers} brokers, {topics}, session {one.session_timeout_ms} ms{sure}"
+    return f"{plural(one.brokers, 'broker')}, {topics}, session {one.session_timeout_ms} ms{sure}"
 
 
 def run(

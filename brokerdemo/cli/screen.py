@@ -4,6 +4,7 @@ All text passes through `_print`, which escapes control characters. Until then, 
 noncharacters, which are reserved for internal use, so that they survive the escaping.
 
 NO_COLOR, `--no-color`, TERM=dumb and a stdout that is not a terminal turn colours off; FORCE_COLOR turns them on.
+On a terminal, long lines of text are wrapped between words; in a pipe they stay whole.
 `--ascii` or a locale without UTF-8 keeps the output in ASCII. With `--json` stdout holds one JSON object, or one per
 line for streams.
 
@@ -19,7 +20,7 @@ import re
 import shlex
 import shutil
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TextIO
@@ -27,6 +28,7 @@ from typing import Any, TextIO
 from brokerdemo.cli import COMMANDS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line, visible_lines
+from brokerdemo.plurals import plural
 
 _CODES = {"strong": "1", "dim": "2", "bad": "1;31", "good": "32", "warn": "33", "accent": "36"}
 _COLOURS = {role: chr(0xFDD0 + n) for n, role in enumerate(_CODES)}
@@ -147,9 +149,48 @@ def _print(stream: TextIO, text: str, visible: Callable[[str], str] = visible_li
     _write(stream, "".join(_SEQUENCES.get(part) or visible(part) for part in _COLOUR.split(text)) + "\n")
 
 
+def _print_wrapped(stream: TextIO, text: str) -> None:
+    for line in wrapped(text, look().width) if stream.isatty() else [text]:
+        _print(stream, line)
+
+
+def wrapped(text: str, width: int) -> list[str]:
+    """Split a line between words so that its parts fit into `width` columns. A suggested command is never split.
+
+    A line whose fields are separated by three spaces is split between fields if possible. Continuation lines are
+    indented to the line's second column, if it has columns and the longest word fits there.
+    """
+    plain = _COLOUR.sub("", text)
+    if len(plain) <= width:
+        return [text]
+    columns = [max(2, len(plain) - len(plain.lstrip(" "))), *(gap.end() for gap in re.finditer(r"[^ ] {2,}", plain))]
+    room = min(width // 2, width - max(map(len, plain.split(" "))))
+    indent = " " * max((column for column in columns[:2] if column <= room), default=2)
+    lines = [""]
+    for piece in _pieces(text, width - len(indent)):
+        if lines[-1].strip() and _length(lines[-1] + piece) > width:
+            lines.append(indent + piece.lstrip(" "))
+        else:
+            lines[-1] += piece
+    return lines
+
+
+def _pieces(text: str, width: int) -> Iterator[str]:
+    """Yield the parts of a line that stay together, each with its leading spaces: short fields, commands and words."""
+    for field in re.split(r"(?<=[^ ])(?= {3})", text):
+        if _length(field.lstrip(" ")) <= width:
+            yield field
+        else:
+            yield from re.findall(rf" *(?:[^ ]*brokerdemo (?:{'|'.join(COMMANDS)})\b.*|[^ ]+)", field)
+
+
+def _length(text: str) -> int:
+    return len(_COLOUR.sub("", text))
+
+
 def out(text: str = "") -> None:
-    """Print a line of data on stdout."""
-    document(text, visible_line)
+    """Print a line of text on stdout."""
+    _print_wrapped(sys.stdout, text)
 
 
 def document(text: str, visible: Callable[[str], str] = visible_lines) -> None:
@@ -162,8 +203,9 @@ def redraw(lines: Sequence[str]) -> None:
     # Overwriting line by line avoids the flicker of a cleared screen.
     control("\x1b[H")
     for line in lines:
-        control("\x1b[K")
-        _print(sys.stdout, line)
+        for part in wrapped(line, look().width):
+            control("\x1b[K")
+            _print(sys.stdout, part)
     control("\x1b[J")
 
 
@@ -175,7 +217,7 @@ def control(sequence: str) -> None:
 def say(text: str = "") -> None:
     """Print progress or a hint on stderr, unless `--quiet` is given."""
     if not look().quiet:
-        _print(sys.stderr, typeable(text))
+        _print_wrapped(sys.stderr, typeable(text))
 
 
 def say_step(answer: Mapping[str, Any]) -> None:
@@ -186,7 +228,7 @@ def say_step(answer: Mapping[str, Any]) -> None:
 
 def warn(text: str) -> None:
     """Print a warning on stderr, also with `--quiet`."""
-    _print(sys.stderr, paint_err("warning: ", "warn") + text)
+    _print_wrapped(sys.stderr, paint_err("warning: ", "warn") + text)
 
 
 def fail(error: ClusterError) -> None:
@@ -195,9 +237,9 @@ def fail(error: ClusterError) -> None:
     _stops_with_output = False
     _write(sys.stdout, "")  # flush stdout, so that the error comes last
     what = error.what if error.what.endswith((".", "?", "!")) else f"{error.what}."
-    _print(sys.stderr, f"{paint_err('error:', 'bad')} {visible_line(what)}")
+    _print_wrapped(sys.stderr, f"{paint_err('error:', 'bad')} {visible_line(what)}")
     for line in error.why.splitlines():
-        _print(sys.stderr, typeable(f"  {line}"))
+        _print_wrapped(sys.stderr, typeable(f"  {line}"))
     for number, line in enumerate(error.do.splitlines()):
         _print(sys.stderr, typeable(f"  {'     ' if number else 'try: '}{line}"))
 
@@ -210,7 +252,7 @@ def paint_err(text: str, role: str) -> str:
 def emit(value: Mapping[str, Any], *, schema: str = "") -> None:
     """Print a JSON object on one line. If `schema` is given, it becomes the first field."""
     found = {"schema": schema, **value} if schema else value
-    out(json.dumps(found, separators=(",", ":"), ensure_ascii=not look().unicode))
+    document(json.dumps(found, separators=(",", ":"), ensure_ascii=not look().unicode), visible_line)
 
 
 def ids(found: Iterable[int]) -> str:
@@ -218,15 +260,30 @@ def ids(found: Iterable[int]) -> str:
     return ",".join(map(str, found)) or "-"
 
 
-def count(number: int, noun: str) -> str:
-    """Format a number with a singular or plural noun: `1 record`, `2 records`."""
-    return f"{number} {noun}{'' if number == 1 else 's'}"
+count = plural
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[int] = ()) -> None:
-    """Print a `table` on stdout."""
-    for line in table(header, rows, right=right):
-        out(line)
+    """Print a table on stdout, in several parts if it is too wide."""
+    for number, lines in enumerate(tables(header, rows, right=right)):
+        for line in ["", *lines] if number else lines:
+            out(line)
+
+
+def tables(header: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[int] = ()) -> list[list[str]]:
+    """Format a `table` in as many parts as the terminal's width requires. Each part repeats the first column."""
+    cells = list(rows)
+
+    def part(columns: list[int]) -> list[str]:
+        aligned = [place for place, column in enumerate(columns) if column in right]
+        return table([header[i] for i in columns], ([row[i] for i in columns] for row in cells), right=aligned)
+
+    parts = [[0]]
+    for column in range(1, len(header)):
+        if sys.stdout.isatty() and parts[-1] != [0] and max(map(len, part([*parts[-1], column]))) > look().width:
+            parts.append([0])
+        parts[-1].append(column)
+    return [part(columns) for columns in parts]
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[int] = ()) -> list[str]:

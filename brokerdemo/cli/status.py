@@ -1,10 +1,9 @@
 """The commands `status` and `ps`: the state of the cluster, once, live (`--watch`) or as a health check (`--check`).
 
-A cluster started by the first release omits `members`, `faults`, `unsafe`, `prober` and `replica_moves_due` from its
+A cluster started by the first release omits `members`, `unsafe`, `prober` and `replica_moves_due` from its
 status, so these fields are read with `get`.
 """
 
-from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,25 +12,16 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
-from brokerdemo.cli.topics import cells_of, degraded
+from brokerdemo.cli.topics import cells_of
+from brokerdemo.cluster import health
 from brokerdemo.durations import clock
 from brokerdemo.errors import Code
 from brokerdemo.observe.events import some
-from brokerdemo.observe.fault_kinds import lasting_fault
 
 if TYPE_CHECKING:
-    from brokerdemo.cluster.replies import (
-        BrokerProcess,
-        BrokerStatus,
-        MemberStatus,
-        PartitionStatus,
-        Status,
-        TopicStatus,
-    )
+    from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, MemberStatus, Status
 
 
-NAMED_MAX = 6
-"""The maximum number of partitions listed in a suggested command. Above it, their topics are listed instead."""
 _STATE_ROLE = {"live": "good", "suspect": "warn", "paused": "warn", "dead": "bad"}
 _ALTERNATE_SCREEN, _MAIN_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 
@@ -45,7 +35,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo status --json | jq -r .bootstrap",
         ),
     )(status)
-    app.command("ps", help="Show detailed status (same as `status --wide`).")(ps)
+    app.command("ps", help="Show detailed status (same as `status --wide`).", hidden=True)(ps)
 
 
 def status(
@@ -62,7 +52,7 @@ def status(
         return
     found = opt.client().call("status")
     _show(found, wide=wide, as_json=as_json)
-    if check and (problems := _problems(found)):
+    if check and (problems := health.problems(found) + health.under_replicated(found)):
         raise PrintedError(
             Code.UNHEALTHY, "the cluster is not healthy", "\n".join(problems), "brokerdemo status --wide"
         )
@@ -116,72 +106,6 @@ def _follow(*, wide: bool, as_json: bool) -> None:
             _show(found, wide=wide, as_json=False)
 
 
-def _partitions(topics: list["TopicStatus"]) -> dict[str, "PartitionStatus"]:
-    """Return the partitions of these topics, keyed by `topic/partition`."""
-    return {f"{topic['name']}/{one['partition']}": one for topic in topics for one in topic["partitions"]}
-
-
-def _problems(found: "Status") -> list[str]:
-    """Return the reasons why the cluster is not healthy, one line each."""
-    problems = [f"{lasting_fault(fault)} ({fault['fault']})" for fault in found.get("faults", ())]
-    problems += [f"broker {one['id']} is {one['state']}" for one in found["brokers"] if one["state"] != "live"]
-    members = found["coordination"].get("members", {})
-    problems += [f"{name} is {member['state']}" for name, member in members.items() if member["state"] != "live"]
-    roles = [member.get("role") for member in members.values()]
-    if any(roles) and "leader" not in roles:
-        problems.append("no coordination server leads the others")
-    if found["coordination"]["state"] != "connected":
-        problems.append("the coordination service does not answer, so this is the last known state")
-    if found["controller"]["id"] is None:
-        problems.append("there is no controller")
-    live = {broker["id"] for broker in found["brokers"] if broker["state"] == "live"}
-    problems += waits(found)
-    for name, partition in _partitions(found["topics"]).items():
-        if _awaited(partition, live):
-            continue
-        if partition["leader"] < 0:
-            why = "no other leader was chosen yet" if live & set(partition["isr"]) else "no live replica in sync"
-            problems.append(f"{name} is offline: {why}")
-        elif missing := sorted(set(partition["replicas"]) - set(partition["isr"])):
-            problems.append(f"{name} is under-replicated: {screen.ids(missing)} not in sync")
-    rejected = defaultdict(list)
-    for one in found["config_rejected"]:
-        rejected[f"{one['key']}={one['value']!r} in {one['znode']}: {one['reason']}"].append(one["broker"])
-    for what, ids in rejected.items():
-        problems.append(f"rejected by broker{'s' if len(ids) > 1 else ''} {screen.ids(sorted(ids))}: {what}")
-    return problems
-
-
-def _awaited(partition: "PartitionStatus", live: set[int]) -> tuple[int, ...]:
-    """Return the ids of the non-live brokers that an offline partition is waiting for.
-
-    Live brokers are left out, because the wait for them ends as soon as they respond.
-    """
-    return tuple(sorted(set(partition.get("waiting_for", ())) - live))
-
-
-def waits(found: "Status") -> list[str]:
-    """Describe which offline partitions are waiting for which brokers, and suggest how to stop waiting."""
-    live = {broker["id"] for broker in found["brokers"] if broker["state"] == "live"}
-    prober = found.get("prober")
-    probed = prober["topic"] if prober else None
-    internal = [topic for topic in found.get("internal_topics", ()) if topic["name"] != probed]
-    partitions = _partitions([*found["topics"], *internal])
-    waiting = defaultdict(list)
-    for name, partition in partitions.items():
-        if brokers := _awaited(partition, live):
-            waiting[brokers].append(name)
-    lines = []
-    for brokers, names in waiting.items():
-        who = f"broker{'s' if len(brokers) > 1 else ''} {screen.ids(brokers)}"
-        verb = "is" if len(names) == 1 else "are"
-        lines.append(f"{some(names)} {verb} offline, waiting for {who}, which may have records that no live broker has")
-        if electable := [name for name in names if live & set(partitions[name]["replicas"])]:
-            chosen = electable if len(electable) <= NAMED_MAX else sorted({name.split("/")[0] for name in electable})
-            lines.append(f"  to continue without those records: brokerdemo elect --unclean {' '.join(chosen)}")
-    return lines
-
-
 def _lines(found: "Status", *, wide: bool) -> list[str]:
     """Format the status as lines. `wide` adds broker columns and the partition table."""
     paint = screen.look().paint
@@ -195,8 +119,8 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
     who = f"controller {controller['id']} (epoch {controller['epoch']})"
     if controller["id"] is None:
         who = paint("no controller", "bad")
-    partitions = _partitions(found["topics"])
-    under, offline = degraded(partitions.values())
+    partitions = health.partitions_of(found["topics"])
+    under, offline = health.degraded(partitions.values())
     lines = [
         f"{paint(found['cluster'], 'strong')}   up {clock(found['uptime_ms'])}   {who}   {counts}",
         f"partitions {len(partitions)}   "
@@ -213,13 +137,13 @@ def _lines(found: "Status", *, wide: bool) -> list[str]:
         limited = "" if reached is None else paint(f"   only {reached:g}/s are reached; the rest is skipped", "warn")
         lines.append(f"prober {prober['rate_per_s']:g} writes/s to {prober['topic']}{limited}")
     lines += [paint(f"UNSAFE  {text}", "bad") for text in found.get("unsafe", ())]
-    lines += ["", *_broker_lines(found["brokers"], controller["id"], wide=wide)]
-    partitions |= _partitions(found.get("internal_topics", []))
+    lines += _broker_lines(found["brokers"], controller["id"], wide=wide)
+    partitions |= health.partitions_of(found.get("internal_topics", []))
     if wide and partitions:
         rows = [(name, *cells_of(partition)) for name, partition in partitions.items()]
         head, *rest = screen.table(("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC"), rows, right=(1, 2))
         lines += ["", paint(head, "dim"), *rest]
-    if problems := [text for text in _problems(found) if "under-replicated" not in text]:
+    if problems := health.problems(found):
         lines += ["", *(paint(screen.typeable(f"! {text}"), "warn") for text in problems)]
     return lines + _moves(found)
 
@@ -245,7 +169,7 @@ def _moves(found: "Status") -> list[str]:
             lines.append(f"{moves}, unless it returns: {_repair(found, broker)}")
     moving = [
         f"{name} to {screen.ids(one['adding'])}"
-        for name, one in _partitions(found["topics"]).items()
+        for name, one in health.partitions_of(found["topics"]).items()
         if one.get("adding")
     ]
     if moving:
@@ -276,10 +200,11 @@ def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide
         if wide:
             row += [b["epoch"] or "-", b["rack"] or "-", f"{b['rss_mib']:.0f} MiB" if b.get("rss_mib") else "-"]
         rows.append(row)
-    head, *drawn = screen.table(header, rows, right=(0, 3, 4, 5))
-    paint = screen.look().paint
-    coloured = [
-        line.replace(f"  {b['state']} ", f"  {paint(b['state'], _STATE_ROLE[b['state']])} ", 1)
-        for line, b in zip(drawn, brokers, strict=True)
-    ]
-    return [paint(head, "dim"), *coloured]
+    paint, lines = screen.look().paint, []
+    for head, *drawn in screen.tables(header, rows, right=(0, 3, 4, 5)):
+        lines += ["", paint(head, "dim")]
+        lines += [
+            line.replace(f"  {b['state']} ", f"  {paint(b['state'], _STATE_ROLE[b['state']])} ", 1)
+            for line, b in zip(drawn, brokers, strict=True)
+        ]
+    return lines

@@ -8,6 +8,8 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.config import ask
+from brokerdemo.cluster.health import degraded
+from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import (
@@ -74,7 +76,8 @@ def create(
     if as_json:
         screen.emit(found, schema="brokerdemo.topic/1")
     else:
-        screen.out(f"topic {name}: {partitions} partitions, replication factor {rf}, ready after {found['ms']:.1f} ms")
+        size = plural(int(partitions), "partition")
+        screen.out(f"topic {name}: {size}, replication factor {rf}, ready after {found['ms']:.1f} ms")
 
 
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
@@ -96,12 +99,6 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
 
 def _replication_factor(partitions: Collection["PartitionStatus"]) -> int:
     return max((len(one["replicas"]) for one in partitions), default=0)
-
-
-def degraded(partitions: Collection["PartitionStatus"]) -> tuple[int, int]:
-    """Return the number of under-replicated partitions and the number of offline partitions."""
-    under = sum(1 for one in partitions if set(one["replicas"]) - set(one["isr"]))
-    return under, sum(1 for one in partitions if one["leader"] < 0)
 
 
 def describe(
@@ -196,7 +193,7 @@ def alter(
     for key, value in found.get("settings", {}).items():
         screen.out(f"topic {name}: {key}" + (f"={value}" if value is not None else " unset"))
     if count:
-        screen.out(f"topic {name}: {count} partitions, all with a leader")
+        screen.out(f"topic {name}: {plural(count, 'partition')}, each with a leader")
 
 
 def delete(
@@ -232,5 +229,5 @@ def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json
         return
     for name, replicas in found["partitions"].items():
         screen.out(f"{name}  replicas {screen.ids(replicas)}")
-    moved = f"{screen.count(found['moves'], 'replica')} moved in {found['ms']:.0f} ms"
+    moved = f"{plural(found['moves'], 'replica')} moved in {found['ms']:.0f} ms"
     screen.out(moved if found["partitions"] else "nothing to move: replicas and leaders are spread evenly already")

@@ -16,6 +16,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.observe.events import UNSAFE
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import UpReply
@@ -80,6 +81,8 @@ def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bo
         dashboard_url = None
         for warning in result.get("warnings", ()):
             screen.warn(screen.typeable(warning))
+        if wanted.unsafe:
+            screen.warn(f"--unsafe {wanted.unsafe}: {UNSAFE[wanted.unsafe]}.")
         if with_dashboard:
             from brokerdemo.cli import dashboard
 
@@ -140,7 +143,8 @@ def _print_ready(wanted: UpOptions, result: "UpReply", dashboard_url: str | None
         "open": dashboard_url,
         "watch": f"brokerdemo status --watch{flag}     in the browser: brokerdemo dashboard{flag}",
         "break it": f"brokerdemo kill controller{flag}",
-        "connect": f"ZooKeeper {result['connect']}     brokers {addresses}",
+        "brokers": addresses,
+        "ZooKeeper": result["connect"],
         "secure": secure and f"settings for clients in {secure}",
         "stop": f"brokerdemo down{flag}" if detach else "Ctrl-C (twice: kill)     d: detach, the cluster stays",
     }

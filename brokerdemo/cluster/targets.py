@@ -1,7 +1,7 @@
 """Target expressions such as `controller`, `leader:orders/0`, `1-3` or `random`, which select processes.
 
     target  := ["!"] part ("," ["!"] part)*
-    part    := ID | ID "-" ID | "controller" | "leader" [":" TOPIC "/" N] | "follower:" TOPIC "/" N
+    part    := ID | ID "-" ID | "controller" | "master" | "leader" [":" TOPIC "/" N] | "follower:" TOPIC "/" N
              | "coordinator:" (GROUP | TRANSACTIONAL_ID) | "random" | "coordination" [":" N] | "coordination-leader"
              | "coordination-follower" | "all"
 
@@ -30,6 +30,7 @@ Kind: TypeAlias = Literal[
 ]  # fmt: skip
 _WORDS: dict[str, Kind] = {
     "controller": "controller",
+    "master": "controller",
     "leader": "leader",
     "random": "random",
     "all": "all",

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 from brokerdemo.observe.events import EVERY, JSON, partition_of, some
 from brokerdemo.observe.fault_kinds import kind_of, lasting_fault, process_name
 from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import AssignmentPlanned, ConfigApplied, Event, FaultInjected, RecordsChecked
@@ -103,7 +104,7 @@ def _changed(event: "ConfigApplied") -> str:
 
 def _checked(event: "RecordsChecked") -> str:
     return (
-        f"{event['lost']} of {event['acked']} acknowledged records lost, {event['duplicates']} stored twice"
+        f"{event['lost']} of {plural(event['acked'], 'acknowledged record')} lost, {event['duplicates']} stored twice"
         + (f", {event['unreadable']} cannot be read now" if event["unreadable"] else "")
         + f"; longest wait of a write {event['unavailable_ms']:.0f} ms"
         + (", and one still waits" if event.get("waiting_ms") is not None else "")
@@ -197,7 +198,7 @@ def _about_clients(e: "Event") -> str | None:
         case "writes_refused":
             return f"{partition_of(e)}: {e['error']}"
         case "write_failed":
-            return f"{partition_of(e)}: {e['records']} records, {e['error']}"
+            return f"{partition_of(e)}: {plural(e['records'], 'record')}, {e['error']}"
         case "records_checked":
             return _checked(e)
         case "group_resumed":

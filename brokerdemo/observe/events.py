@@ -115,6 +115,8 @@ def some(names: Iterable[object], most: int = 4) -> str:
 
 
 NO_FENCE: Final = "no-fence"
+UNSAFE: Final = {NO_FENCE: "Leaders that cannot hear the coordination service go on: records can be lost"}
+"""The warning for each value of `up --unsafe`."""
 UNCLEAN_ELECTIONS: Final = "unclean.leader.election.enable"
 
 
@@ -127,8 +129,7 @@ class SafetyOff:
     def listen(self, event: Mapping[str, Any]) -> None:
         match event["event"]:
             case "cluster_starting":
-                fence = "Leaders that cannot hear the coordination service go on: records can be lost"
-                self._by = {NO_FENCE: fence} if event.get("unsafe") == NO_FENCE else {}
+                self._by = {name: text for name, text in UNSAFE.items() if name == event.get("unsafe")}
             case "config_applied" if isinstance(event.get("changed"), Mapping):
                 if UNCLEAN_ELECTIONS not in event["changed"]:
                     return

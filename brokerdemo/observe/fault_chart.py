@@ -15,6 +15,7 @@ from brokerdemo.observe.events import JSON, some
 from brokerdemo.observe.fault_kinds import kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import GRACEFUL, STAGES
+from brokerdemo.plurals import plural
 
 SPENT_ON: Final = {
     "detected": "detection",
@@ -72,13 +73,23 @@ class Chart:
     """True if records were lost, duplicated or unreadable, or if clients are still waiting."""
     remarks: tuple[str, ...]
     degraded: tuple[str, ...]
-    next_commands: tuple[str, ...]
+    repair: tuple[str, ...]
+    """The command that undoes the fault, unless the fault has ended or ends by itself."""
+    is_over: bool
+    """True if the fault has ended without a failover, so there is no next step to suggest."""
+    effects: tuple[str, ...]
+    """The effects on clients in a few words each: offline partitions, the longest wait, and lost records."""
 
     @property
     def result(self) -> str:
         if self.harmless:
             return "nothing to recover from" if self.recovered else "no broker was lost so far"
         return f"recovered in {self.total_ms:.1f} ms" if self.recovered else "not recovered yet"
+
+    @property
+    def outcome(self) -> str:
+        """The result and the effects on clients, in one line."""
+        return "; ".join([self.result, *self.effects])
 
     @property
     def shares(self) -> list[tuple[str, float]]:
@@ -106,7 +117,8 @@ def chart_of(report: JSON) -> Chart:
     recovered, healed = bool(fault.get("recovered")), fault.get("healed_ms") is not None
     kind = kind_of(fault)
     harmless = not total_ms and (recovered or (bool(kind.part) and not healed))
-    is_over = harmless and recovered and (healed or fault.get("kind") != "pause")
+    offline = (fault.get("degraded") or {"offline": 0})["offline"]
+    effects = [plural(offline, "partition") + " offline" if offline else "", _wait(fault), records_of(fault)]
     return Chart(
         fault=str(fault.get("fault", "?")),
         headline=_headline(fault),
@@ -120,7 +132,9 @@ def chart_of(report: JSON) -> Chart:
         hurt=any(fault.get(what) for what in ("acked_lost", "duplicates", "unreadable", "waiting_ms")),
         remarks=(*_remarks(fault, total_ms), *_replica_moves(fault)),
         degraded=tuple(_degraded(fault)),
-        next_commands=() if is_over else tuple(_next(fault)),
+        repair=tuple(_repair(fault)),
+        is_over=harmless and recovered and (healed or fault.get("kind") != "pause"),
+        effects=tuple(filter(None, effects)),
     )
 
 
@@ -142,7 +156,7 @@ def _server_role(fault: FaultReport) -> str:
     if not before:
         return "the coordination server"
     if before["process"] == fault["target"]:
-        return f"leader of the coordination servers, epoch {before['epoch']}"
+        return f"leader of the ensemble, epoch {before['epoch']}"
     return f"a coordination server; {before['process']} leads"
 
 
@@ -199,7 +213,7 @@ def _detail(name: str, fault: FaultReport) -> str:
         case _:
             if fault.get("led") == []:
                 return "it led no partition"
-            return f"{len(moved)} partition{'s' if len(moved) != 1 else ''} led at a new epoch"
+            return f"{plural(len(moved), 'partition')} led at a new epoch"
 
 
 def _unseen(name: str, fault: FaultReport) -> str:
@@ -233,24 +247,30 @@ def _how_detected(fault: FaultReport) -> str:
 def _clients(fault: FaultReport) -> str:
     if fault.get("acked") is None:
         return ""
-    waits = []
-    if (first_ack_ms := fault.get("stages_ms", {}).get("first_ack")) is not None:
-        waits.append(f"first acknowledgement after {first_ack_ms:.0f} ms")
-    if (waited_ms := fault.get("unavailable_ms")) is not None:
-        waits.append(f"longest wait {waited_ms:.0f} ms")
-    elif (waiting_ms := fault.get("waiting_ms")) is not None:
-        waits.append(f"longest wait: still waiting, more than {waiting_ms:.0f} ms")
-    text = "; ".join([*([", ".join(waits)] if waits else []), _records(fault)])
+    first_ack_ms = fault.get("stages_ms", {}).get("first_ack")
+    waits = ["" if first_ack_ms is None else f"first acknowledgement after {first_ack_ms:.0f} ms", _wait(fault)]
+    text = "; ".join(filter(None, [", ".join(filter(None, waits)), records_of(fault)]))
     return text[0].upper() + text[1:]
 
 
-def _records(fault: FaultReport) -> str:
+def _wait(fault: FaultReport) -> str:
+    if (waited_ms := fault.get("unavailable_ms")) is not None:
+        return f"longest wait {waited_ms:.0f} ms"
+    waiting_ms = fault.get("waiting_ms")
+    return "" if waiting_ms is None else f"longest wait: still waiting, more than {waiting_ms:.0f} ms"
+
+
+def records_of(fault: FaultReport) -> str:
+    """Describe what became of the prober's acknowledged records. Return an empty string if they were not checked."""
+    if (acked := fault.get("acked")) is None:
+        return ""
+    records = plural(acked, "acknowledged record")
     if unreadable := fault.get("unreadable"):
         # As in Kafka, the high watermark does not advance while the ISR is smaller than min.insync.replicas.
         until = "before more replicas are in sync" if fault.get("refused") else "now, and may be lost"
-        return f"{unreadable} of {fault['acked']} acknowledged records cannot be read {until}"
+        return f"{unreadable} of {records} cannot be read {until}"
     twice = f", {fault['duplicates']} stored twice" if fault.get("duplicates") else ""
-    return f"{fault.get('acked_lost')} of {fault['acked']} acknowledged records lost{twice}"
+    return f"{fault.get('acked_lost')} of {records} lost{twice}"
 
 
 def _replica_moves(fault: FaultReport) -> Iterable[str]:
@@ -262,7 +282,8 @@ def _replica_moves(fault: FaultReport) -> Iterable[str]:
         end = "they are not in sync yet"
         if moves["finished_ms"] is not None:
             end = f"in sync {moves['finished_ms'] - moves['started_ms']:.0f} ms later"
-        yield f"After {moves['started_ms'] / 1000:.1f} s {moves['moves']} replicas moved to other brokers; {end}."
+        replicas = plural(moves["moves"], "replica")
+        yield f"After {moves['started_ms'] / 1000:.1f} s {replicas} moved to other brokers; {end}."
     elif moves["returned_ms"] is not None:
         yield f"It returned after {moves['returned_ms'] / 1000:.1f} s, so its replicas stay where they were."
     elif moves["due_ms"] is not None:
@@ -300,16 +321,16 @@ def _degraded(fault: FaultReport) -> Iterable[str]:
     state, target = fault.get("degraded"), fault.get("target")
     if not state:
         return
-    of = f" of {state['partitions']}" if state.get("partitions") else ""
+    of = f"of {plural(state['partitions'], 'partition')}" if state.get("partitions") else "partitions"
     returns = f" while broker {target} is away" if isinstance(target, int) else ""
     if state.get("under_replicated"):
-        yield f"{state['under_replicated']}{of} partitions under-replicated{returns}"
+        yield f"{state['under_replicated']} {of} under-replicated{returns}"
     if state.get("offline"):
         why = ": no live replica in sync" if fault.get("offline") else ", without a new leader"
-        yield f"{state['offline']}{of} partitions offline{why}{returns}"
+        yield f"{state['offline']} {of} offline{why}{returns}"
 
 
-def _next(fault: FaultReport) -> Iterable[str]:
+def _repair(fault: FaultReport) -> Iterable[str]:
     target, name = fault.get("target"), str(fault.get("fault", "last"))
     stays = fault.get("healed_ms") is None and "for_ms" not in fault
     if fault.get("kind") == "pause":
@@ -320,4 +341,3 @@ def _next(fault: FaultReport) -> Iterable[str]:
             yield f"brokerdemo heal {name}"
     elif isinstance(target, int):
         yield f"brokerdemo restart {target}"
-    yield f"brokerdemo timeline {name} --svg {name}.svg"

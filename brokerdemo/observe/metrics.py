@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.events import JSON, partition_of
+from brokerdemo.plurals import plural
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import Event, RecordsChecked
@@ -123,7 +124,7 @@ def of_records(events: Iterable[JSON]) -> dict[str, Value]:
     if not last:
         return dict.fromkeys(("acked_lost", "duplicates"), "there was no load")
     if unread := sum(event["unreadable"] for event in last.values()):
-        return dict.fromkeys(("acked_lost", "duplicates"), f"{unread} acknowledged records cannot be read")
+        return dict.fromkeys(("acked_lost", "duplicates"), f"{plural(unread, 'acknowledged record')} cannot be read")
     return {
         "acked_lost": sum(event["lost"] for event in last.values()),
         "duplicates": sum(event["duplicates"] for event in last.values()),

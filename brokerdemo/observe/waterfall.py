@@ -17,15 +17,22 @@ Paint = Callable[[str, str], str]
 """A function that colours a text for a role: good, bad, warn, accent, strong, dim, or empty for none."""
 MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11
+BAR_MIN_W, BAR_MAX_W = 14, 44
 
 _ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "serving": "good", "first_ack": "good"}
 
 
-def render(fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: text, unicode: bool = True) -> list[str]:
-    """Render a fault report as lines of text. They fit into `width` columns, which must be at least 80."""
+def render(
+    fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: text, unicode: bool = True, brief: bool = False
+) -> list[str]:
+    """Render a fault report as lines of text. They fit into `width` columns, which must be at least 80.
+
+    With `brief`, the chart is followed only by the result and the next step, without explanations.
+    """
     chart = chart_of(fault)
     before_bar = STAMP_W + len(MARGIN) + LABEL_W
-    bar_w = max(20, min(44, (max(width, 80) - before_bar - 6) // 2))
+    beside_details = width - before_bar - len(MARGIN) - max(len(stage.detail) for stage in chart.stages)
+    bar_w = max(BAR_MIN_W, min(BAR_MAX_W, (max(width, 80) - before_bar - 6) // 2, beside_details))
     detail_w = max(20, width - (before_bar + bar_w + len(MARGIN)))
 
     def row(stamp: str, label: str, bar: str, detail: str, role: str, detail_role: str, stamp_role: str = "") -> str:
@@ -47,19 +54,26 @@ def render(fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: t
     gap = max(2, min(width, before_bar + bar_w + 40) - len(chart.headline) - len(tag))
     title = paint(chart.headline, "strong") + " " * gap + paint(tag, "dim")
     clients = [paint(line, "bad" if chart.hurt else "good") for line in textwrap.wrap(chart.clients, width)]
+    timeline = f"brokerdemo timeline {chart.fault}"
+    next_step = _next([*chart.repair, timeline if brief else f"{timeline} --svg {chart.fault}.svg"], width)
     if chart.harmless:
         summary = ["   ".join([paint(chart.result, "good"), *chart.remarks])]
         if "strike" in fault:
             summary = textwrap.wrap(" ".join(chart.remarks), width)
-        return [title, *summary, *clients, *_next(chart, width)]
-    signal = paint(_tick(unicode).ljust(bar_w), "bad")
-    return [
+        return [title, *summary, *clients, *(() if chart.is_over else next_step)]
+    drawing = [
         title,
         "",
-        row("0.0 ms", chart.did, signal, chart.process, "dim", ""),
+        row("0.0 ms", chart.did, paint(_tick(unicode).ljust(bar_w), "bad"), chart.process, "dim", ""),
         *map(stage_row, chart.stages),
         paint(" " * before_bar + "0" + f"{chart.total_ms:.1f} ms".rjust(bar_w - 1), "dim"),
         "",
+    ]
+    if brief:
+        role = "good" if chart.recovered and not chart.hurt else "bad"
+        return [*drawing, *(paint(line, role) for line in textwrap.wrap(chart.outcome, width)), *next_step]
+    return [
+        *drawing,
         *_result(chart, width, paint),
         *clients,
         *(
@@ -68,7 +82,7 @@ def render(fault: JSON, *, width: int = 100, paint: Paint = lambda text, role: t
             for line in textwrap.wrap(text, width - len(MARGIN))
         ),
         *(MARGIN + paint("still degraded: ", "warn") + text for text in chart.degraded),
-        *_next(chart, width),
+        *next_step,
     ]
 
 
@@ -88,9 +102,13 @@ def _tick(unicode: bool) -> str:
 
 
 def cut(text: str, width: int, unicode: bool) -> str:
-    """Truncate `text` to `width` characters, ending it with an ellipsis if it was longer."""
+    """Truncate `text` to `width` characters, between words if possible, and end it with an ellipsis."""
+    if len(text) <= width:
+        return text
     mark = "…" if unicode else "..."
-    return text if len(text) <= width else text[: width - len(mark)] + mark
+    room = width - len(mark)
+    space = text.rfind(" ", room // 2, room + 1)
+    return text[: room if space < 0 else space] + mark
 
 
 def _result(chart: Chart, width: int, paint: Paint) -> list[str]:
@@ -101,17 +119,15 @@ def _result(chart: Chart, width: int, paint: Paint) -> list[str]:
     if len(chart.shares) < 2:
         return [result]
     fits = len(chart.result) + 5 + len(spent) <= width
-    return [result + "     " + spent] if fits else [result, MARGIN + spent]
+    return [result + "     " + spent] if fits else [result, MARGIN + spent.replace("   ", "  ")]
 
 
-def _next(chart: Chart, width: int) -> list[str]:
+def _next(commands: list[str], width: int) -> list[str]:
     """Return the suggested next commands, on one line if they fit."""
-    if not chart.next_commands:
-        return []
-    joined = MARGIN + "next: " + "     ".join(chart.next_commands)
+    joined = MARGIN + "next: " + "     ".join(commands)
     if len(joined) <= width:
         return [joined]
-    return [MARGIN + ("      " if n else "next: ") + command for n, command in enumerate(chart.next_commands)]
+    return [MARGIN + ("      " if n else "next: ") + command for n, command in enumerate(commands)]
 
 
 # --- as SVG

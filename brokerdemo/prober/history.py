@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from brokerdemo.kafka.record_batch import BatchHeader
 from brokerdemo.observe.event_types import Ack
+from brokerdemo.plurals import noun_for, plural
 
 PROBLEMS_MAX = 5
 ACKS_MAX = 500
@@ -169,7 +170,8 @@ class Reading:
         offset, count = history._offsets[at], history._counts[at]
         self._verdict.lost += count
         self._verdict.acked += count
-        self._verdict.note(f"{history.name}: {count} acknowledged records at offset {offset} are gone: {why}")
+        records, are = plural(count, "acknowledged record"), noun_for(count, "is", "are")
+        self._verdict.note(f"{history.name}: {records} at offset {offset} {are} gone: {why}")
         history._delete(at, at + 1)
 
     def finish(self) -> CheckResult:

@@ -183,6 +183,11 @@ def test_a_cluster_is_up_even_if_its_dashboard_is_not(cli: Cli, monkeypatch: pyt
     assert "warning: the dashboard did not start: read dashboard.log" in ran.err
 
 
+def test_an_unsafe_cluster_warns_in_the_background_too(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(launcher, "start", lambda options: iter([{"result": {"cluster": "default", "brokers": []}}]))
+    assert "warning: --unsafe no-fence" in cli("up -d --unsafe no-fence --json").err
+
+
 def test_up_starts_many_brokers_in_a_script_without_asking(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     def start(options: Any) -> Any:
         yield {"ok": True, "result": {"brokers": [{"host": "h", "port": port} for port in options.ids]}}
@@ -285,6 +290,12 @@ def test_help_fits_80_columns(command: str, cli: Cli) -> None:
     ran = cli(f"{command} -h", COLUMNS="80")
     assert ran.code == 0
     assert max(map(len, ran.lines)) <= 80
+
+
+def test_help_ends_with_the_examples_and_lists_no_alias(cli: Cli) -> None:
+    ran = cli("--help")
+    assert "  Examples:" in ran.lines[-4:]
+    assert "\n  ps " not in ran.out
 
 
 def test_help_lists_every_exit_code(cli: Cli) -> None:

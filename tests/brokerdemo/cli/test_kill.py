@@ -39,9 +39,25 @@ def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:
     assert out.startswith("SIGKILL -> broker 2 (controller, leads demo/1, demo/4)")
     for said in ("+11.8 ms  DETECTED", "by a death certificate", "broker 3, epoch 1 -> 2", "recovered in 36.0 ms"):
         assert said in out
-    assert "session timeout (1500 ms)" in out  # timings are always shown with the session timeout
-    assert "brokerdemo restart 2" in out
+    assert out.splitlines()[-3:] == [
+        "",
+        "recovered in 36.0 ms; longest wait 38 ms; 0 of 120 acknowledged records lost",
+        "  next: brokerdemo restart 2     brokerdemo timeline f7",
+    ]
     assert max(map(len, out.splitlines())) <= 100
+
+
+def test_timeline_explains_what_kill_leaves_out(fake: Fake, cli: Cli) -> None:
+    assert "session timeout (1500 ms)" in cli("timeline", COLUMNS="100").out
+
+
+def test_kill_of_several_draws_only_the_slowest_recovery(fake: Fake, cli: Cli) -> None:
+    slow = {**FAULT, "fault": "f8", "target": 3, "stages_ms": {**FAULT["stages_ms"], "first_ack": 90.0}}
+    fake.answers["kill"] = lambda request: {"faults": [slow, FAULT]}
+    ran = cli("kill 3 2")
+    assert ran.lines[0] == "f7  SIGKILL -> broker 2 (controller, leads demo/1, demo/4): recovered in 36.0 ms"
+    assert ran.out.count("DETECTED") == 1
+    assert ran.lines[-2].startswith("recovered in 90.0 ms")
 
 
 def test_kill_of_several_has_the_same_shape(fake: Fake, cli: Cli) -> None:

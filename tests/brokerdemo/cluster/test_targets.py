@@ -28,6 +28,7 @@ VIEW = Candidates(
         ("3,1-3", [3, 1, 2]),
         (" 2 , 1", [2, 1]),
         ("controller", [2]),
+        ("master", [2]),
         ("leader", [1]),
         ("leader:demo/1", [2]),
         ("follower:demo/0", [2]),
