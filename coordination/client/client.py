@@ -35,11 +35,13 @@ from coordination.client.watches import TreeWatch, WatchStream
 from coordination.errors import (
     BadArgumentsError,
     ConnectionClosedError,
+    CoordinationError,
     KeeperError,
     NoAuthError,
     NodeExistsError,
     NoNodeError,
     SessionExpiredError,
+    UnimplementedError,
 )
 from coordination.exception_groups import leaves
 from coordination.secret import Secret
@@ -308,9 +310,12 @@ class Client:
         return value or b"", Stat._make(stat)
 
     async def get_many(self, znode_paths: Sequence[str]) -> list[tuple[bytes, Stat] | None]:
-        """Return the value and Stat of each znode, read with one multiRead request (ZooKeeper 3.6 or later).
+        """Return the value and Stat of each znode, read with one multiRead request.
 
         The reply must fit into the server's limit, so read a few hundred small znodes at a time.
+
+        ZooKeeper before 3.6 rejects a multiRead and closes the connection, which interrupts other calls once. For the
+        rest of the session, this method then reads each znode with a request of its own.
 
         Returns:
             One item for each path, in order; None for a znode that does not exist.
@@ -318,8 +323,20 @@ class Client:
         Raises:
             NoAuthError: One of the znodes may not be read.
         """
-        request = MultiRead([self._session.servers.server_path(paths.validate(path)) for path in znode_paths])
-        results = await self._session.until_answered(self._session.submit_request, "/", request)
+        session = self._session
+        request = MultiRead([session.servers.server_path(paths.validate(path)) for path in znode_paths])
+
+        async def multi_read() -> Any:
+            if session.has_multi_read:
+                try:
+                    return await session.submit_request("/", request)
+                except UnimplementedError:
+                    session.has_multi_read = False
+            return None
+
+        results = await session.until_answered(multi_read)
+        if results is None:
+            return await self._get_each(znode_paths)
         items: list[tuple[bytes, Stat] | None] = []
         for path, result in zip(znode_paths, results, strict=True):
             if isinstance(result, NoNodeError):
@@ -329,6 +346,26 @@ class Client:
             else:
                 items.append((result[0] or b"", Stat._make(result[1])))
         return items
+
+    async def _get_each(self, znode_paths: Sequence[str]) -> list[tuple[bytes, Stat] | None]:
+        """Do the work of `get_many` with concurrent single reads."""
+        items: dict[str, tuple[bytes, Stat]] = {}
+        errors: list[CoordinationError] = []
+
+        async def read(path: str) -> None:
+            try:
+                items[path] = await self.get(path)
+            except NoNodeError:
+                pass
+            except CoordinationError as error:
+                errors.append(error)  # raised below, so that it is not wrapped in an exception group
+
+        async with trio.open_nursery() as nursery:
+            for path in znode_paths:
+                nursery.start_soon(read, path)
+        if errors:
+            raise errors[0]
+        return [items.get(path) for path in znode_paths]
 
     async def exists(self, path: str) -> Stat | None:
         """Return a znode's Stat, or None if it does not exist."""

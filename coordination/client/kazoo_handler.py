@@ -25,17 +25,24 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any
 
 import trio
-from kazoo.exceptions import AuthFailedError, ConnectionDropped, ConnectionLoss, SessionExpiredError, SessionMovedError
+from kazoo.exceptions import (
+    AuthFailedError,
+    ConnectionDropped,
+    ConnectionLoss,
+    SessionExpiredError,
+    SessionMovedError,
+    UnimplementedError,
+)
 from kazoo.protocol.connection import WATCH_XID, ConnectionHandler
 from kazoo.protocol.serialization import SASL, Connect, Sync, Watch
 from kazoo.protocol.states import KeeperState
 
+from coordination import errors
 from coordination.auth import sasl
-from coordination.client.kazoo_sockets import BufferedSocket, EncryptedSocket, WakeupTokens
+from coordination.client.kazoo_sockets import BufferedSocket, EncryptedSocket, WakeupSocket
 from coordination.client.watches import WatchTable
 from coordination.faults.sockets import network
 from coordination.secret import Secret
@@ -99,7 +106,9 @@ class KazooHandler:
         self.last_heard_s = time.monotonic()
         self.crash: Exception | None = None
         self.last_failure = ""  # why the last connection attempt failed
+        self.has_requests: Callable[[], bool] = lambda: False  # replaced by `KazooConnection`
         self._tls = tls
+        self._overdue_since_s: float | None = None  # when this thread noticed that the read timeout had passed
         self._end_wait = threading.Event()
         self._finish_by_s: float | None = None
         self._socket: BufferedSocket | None = None
@@ -138,9 +147,9 @@ class KazooHandler:
         thread.start()
         return thread
 
-    def create_socket_pair(self) -> tuple[WakeupTokens, WakeupTokens]:
-        tokens = WakeupTokens()
-        return tokens, tokens
+    def create_socket_pair(self) -> tuple[WakeupSocket, WakeupSocket]:
+        both_ends = WakeupSocket(self.has_requests)
+        return both_ends, both_ends
 
     def create_connection(
         self, address: tuple[str, int], *, timeout: float | None = None, hostname: str = "", **_tls: object
@@ -200,17 +209,31 @@ class KazooHandler:
         ready = self._poll(server, requests, wait_s)
         if server.pending() and server not in ready:
             ready.insert(0, server)
+        self._raise_if_silent(is_busy=bool(ready))
         if ready:
             return ready, [], []
         self._raise_if_finished()
-        silent_s = time.monotonic() - self.last_heard_s
-        if silent_s >= self.session_timeout_s * SILENCE:
-            raise self.timeout_exception(f"nothing heard from the server for {silent_s:.3f} s")
         # kazoo would take an empty list for a missed ping reply. An object that is not one of its sockets just makes it
         # check the clock.
         return [self], [], []
 
-    def _poll(self, server: BufferedSocket, requests: WakeupTokens | None, wait_s: float) -> list[Any]:
+    def _raise_if_silent(self, *, is_busy: bool) -> None:
+        """Raise `ServerSilentError` if the server has not replied within the read timeout.
+
+        A thread that has something to read or send gets one more tick: if this process was paused, the server is not to
+        blame, and a reply is about to arrive.
+        """
+        now_s = time.monotonic()
+        silent_s = now_s - self.last_heard_s
+        if silent_s < self.session_timeout_s * SILENCE:
+            self._overdue_since_s = None
+            return
+        self._overdue_since_s = self._overdue_since_s or now_s
+        if not is_busy or now_s - self._overdue_since_s >= self._bounded(None, True):
+            self._overdue_since_s = None
+            raise self.timeout_exception(f"nothing heard from the server for {silent_s:.3f} s")
+
+    def _poll(self, server: BufferedSocket, requests: WakeupSocket | None, wait_s: float) -> list[Any]:
         """Flush buffered writes, wait up to `wait_s`, and return the sockets that are readable."""
         server.flush(self._bounded(None, False))
         poller = select.poll()
@@ -299,6 +322,7 @@ class KazooConnection(ConnectionHandler):
     ) -> None:
         super().__init__(client, client._conn_retry.copy(), logger=KazooLogger(), sasl_options=sasl)
         self._kazoo_handler = handler
+        handler.has_requests = self._has_requests
         self._callbacks = callbacks
         self._watches = watches
         self._has_authenticated = False
@@ -336,8 +360,6 @@ class KazooConnection(ConnectionHandler):
             if self.client.client_state == KeeperState.CONNECTED_RO:
                 return timeouts  # a read-only server cannot sync, and the program has opted in to stale data
             zxid = self._invoke(self._kazoo_handler.session_timeout_s, Sync("/"), xid=1)
-        except (ConnectionLoss, SessionMovedError) as error:
-            raise ConnectionDropped from error
         finally:
             self.client.last_zxid = seen_zxid
         if (zxid or 0) < seen_zxid:
@@ -347,7 +369,10 @@ class KazooConnection(ConnectionHandler):
         return timeouts
 
     def _invoke(self, timeout: float, request: Any, xid: int | None = None) -> Any:
-        answer = super()._invoke(timeout, request, xid)
+        try:
+            answer = super()._invoke(timeout, request, xid)
+        except (ConnectionLoss, SessionMovedError) as error:
+            raise ConnectionDropped from error  # kazoo would let these end its thread
         self._kazoo_handler.note_answer()
         if isinstance(request, Connect) and answer[0].time_out > 0:
             self._kazoo_handler.session_timeout_s = answer[0].time_out / 1000
@@ -363,21 +388,34 @@ class KazooConnection(ConnectionHandler):
         event = Watch.deserialize(buffer, offset)[0]
         self._callbacks.post(self._watches.fired, event.type, event.path)
 
-    def _send_request(self, read_timeout: float, connect_timeout: float) -> None:
-        # Drop requests whose callers were cancelled before they were sent, so that they are not executed later.
-        queue, wake_ups = self.client._queue, self._read_sock
-        while queue and wake_ups is not None and getattr(queue[0][1], "is_abandoned", False):
+    def _read_response(self, header: Any, buffer: bytes, offset: int) -> Any:
+        if header.err == errors.UnimplementedError.code:
+            # ZooKeeper rejects a request of an unknown type ahead of the replies to earlier requests, and then closes
+            # the connection. kazoo would take that reply for a protocol error, and end the session.
+            for _request, call, xid in list(self.client._pending)[1:]:
+                if xid == header.xid:
+                    call.set_exception(UnimplementedError())
+                    raise ConnectionDropped("the server does not know a request")
+        return super()._read_response(header, buffer, offset)
+
+    def _has_requests(self) -> bool:
+        """Return True if a request is waiting to be sent.
+
+        First drop the requests whose callers were cancelled, so that they are not executed later. kazoo postpones the
+        next ping whenever this returns True.
+        """
+        queue = self.client._queue
+        while queue and getattr(queue[0][1], "is_abandoned", False):
             queue.popleft()
-            with suppress(OSError):
-                wake_ups.recv(1)
-        if queue:
-            super()._send_request(read_timeout, connect_timeout)
+        return bool(queue)
 
     def _authenticate_with_sasl(self, _host: str, timeout: float) -> None:
         """Authenticate with SASL DIGEST-MD5, the mechanism that ZooKeeper offers without Kerberos."""
         user, password = self.sasl_options
         self._submit(SASL(b""), timeout, 1)
-        _, buffer, offset = self._read_header(timeout)
+        header, buffer, offset = self._read_header(timeout)
+        if header.err:
+            raise AuthFailedError
         challenge, _ = SASL.deserialize(buffer, offset)
         try:
             response, proof = sasl.client_response(

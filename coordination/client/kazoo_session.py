@@ -91,6 +91,16 @@ class _Call:
         return trio.lowlevel.Abort.SUCCEEDED
 
 
+class _IgnoredReply:
+    """The future of a request that no task waits for. kazoo needs one to report that the session has ended."""
+
+    def set(self, _value: object) -> None:
+        pass
+
+    def set_exception(self, _error: BaseException) -> None:
+        pass
+
+
 class KazooSession:
     """One ZooKeeper session, backed by one kazoo client and its connection thread."""
 
@@ -111,6 +121,7 @@ class KazooSession:
         self.session_password = Secret(bytes(16))
         self.servers = connect_string.parse(hosts.rstrip("/"))
         self.watches = WatchTable(self._send, self.servers)
+        self.has_multi_read = True  # until a server rejects one
         self._request_bytes_max = jute_maxbuffer
         self._accepted_bytes = FRAME_BYTES_MAX  # the largest request size that servers are known to accept
         self._has_credentials = bool(auth or sasl)
@@ -274,7 +285,7 @@ class KazooSession:
         """Send a request and ignore its reply."""
         if self._over is None:
             encoded = EncodedRequest(request(self.servers.server_path(path), *fields), path, self._request_bytes_max)
-            self.kazoo._call(encoded, None)
+            self.kazoo._call(encoded, _IgnoredReply())
 
     def raise_if_over(self, path: str = "") -> None:
         if self._over is not None:

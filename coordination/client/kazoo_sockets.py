@@ -18,7 +18,6 @@ import socket
 import ssl
 import threading
 import time
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -136,19 +135,22 @@ class EncryptedSocket(BufferedSocket):
         return plaintext
 
 
-class WakeupTokens:
-    """Replaces both ends of kazoo's wake-up socket pair, with one in-memory token per queued request."""
+class WakeupSocket:
+    """Replaces both ends of kazoo's wake-up socket pair. It counts as readable while `has_requests()` is true.
 
-    def __init__(self) -> None:
-        self._tokens: deque[None] = deque()
+    kazoo writes one byte per request and reads one per request sent, but leaves the bytes behind when it empties its
+    queue after a lost connection. This class keeps no such count, so it cannot disagree with the queue.
+    """
+
+    def __init__(self, has_requests: Callable[[], bool]) -> None:
+        self.pending = has_requests
         self._waiting = False
         self._read, self._write = socket.socketpair()
         self._read.setblocking(False)
         self._write.setblocking(False)
 
     def send(self, data: bytes) -> int:
-        """Add a token, and wake the connection thread if it is blocked. Safe to call from any thread."""
-        self._tokens.append(None)
+        """Wake the connection thread if it is blocked. Safe to call from any thread."""
         if self._waiting:
             self._waiting = False
             with suppress(BlockingIOError):  # full, so the thread wakes up anyway
@@ -156,19 +158,12 @@ class WakeupTokens:
         return len(data)
 
     def recv(self, _size: int) -> bytes:
-        try:
-            self._tokens.popleft()
-        except IndexError:
-            raise BlockingIOError from None
         return b"\0"
 
-    def pending(self) -> int:
-        return len(self._tokens)
-
     def about_to_wait(self) -> bool:
-        """Announce that the connection thread is about to block. Return False if a token is already waiting."""
+        """Announce that the connection thread is about to block. Return False if a request is already waiting."""
         self._waiting = True
-        if self._tokens:
+        if self.pending():
             self._waiting = False
             return False
         return True

@@ -4,16 +4,18 @@ import socket
 import struct
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
 import trio
 from kazoo.protocol.connection import PING_XID, WATCH_XID, ConnectionHandler, ReplyHeader
+from kazoo.protocol.states import KeeperState
 
 import coordination
 from coordination.client import kazoo_handler
+from coordination.wire import opcodes
 
 PING = struct.pack(">iii", 8, -2, 11)
 TRIES = 5
@@ -38,6 +40,115 @@ async def serving(handle: Callable[[trio.SocketStream], Awaitable[None]]) -> Asy
 async def grant(stream: trio.SocketStream, timeout_ms: int) -> None:
     await stream.receive_some()
     await stream.send_all(struct.pack(">iiiqi16s?", 37, 0, timeout_ms, 7, 16, b"p" * 16, False))
+
+
+async def requests_on(stream: trio.SocketStream) -> AsyncIterator[tuple[int, int]]:
+    """Yield the xid and the type of each request."""
+    unread = b""
+    async for received in stream:
+        unread += received
+        while len(unread) >= 4 and len(unread) >= (end := 4 + int.from_bytes(unread[:4])):
+            yield struct.unpack_from(">ii", unread, 4)
+            unread = unread[end:]
+
+
+def reply(xid: int, error: int = 0, body: bytes = b"") -> bytes:
+    return struct.pack(">iiqi", 16 + len(body), xid, 0, error) + body
+
+
+async def test_pings_resume_after_a_lost_connection_has_emptied_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    has_dropped, pinged = False, trio.Event()
+
+    async def wait_for_a_ping(stream: trio.SocketStream) -> None:
+        await grant(stream, 600)
+        async for received in stream:
+            if PING in received and has_dropped:
+                pinged.set()
+
+    def drop_before_sending(*_arguments: object) -> None:
+        nonlocal has_dropped
+        monkeypatch.undo()
+        has_dropped = True
+        raise kazoo_handler.ConnectionDropped
+
+    async with serving(wait_for_a_ping) as hosts, coordination.connect(hosts, close_timeout_ms=10) as zk:
+        monkeypatch.setattr(kazoo_handler.KazooConnection, "_submit", drop_before_sending)
+        with pytest.raises(coordination.ConnectionLossError):
+            await zk.set("/queued", b"")
+        with trio.fail_after(10):
+            await pinged.wait()
+
+
+@pytest.mark.parametrize("traffic", ["requests", "watch events"])
+async def test_a_busy_client_leaves_a_server_that_does_not_reply(traffic: str) -> None:
+    async def never_reply(stream: trio.SocketStream) -> None:
+        await grant(stream, 450)
+        while traffic == "watch events":
+            await stream.send_all(reply(WATCH_XID, body=struct.pack(">iii2s", opcodes.EVENT_CREATED, 3, 2, b"/a")))
+            await trio.sleep(0.002)
+        async for _ in stream:
+            pass
+
+    async with serving(never_reply) as hosts, coordination.connect(hosts, close_timeout_ms=10) as zk:
+        with trio.fail_after(10), zk.while_connected():
+            while True:
+                with trio.move_on_after(0.002):
+                    if traffic == "requests":
+                        await zk.exists("/a")
+                    await trio.sleep_forever()
+
+
+async def test_get_many_falls_back_to_single_reads() -> None:
+    """ZooKeeper 3.5 rejects a multiRead ahead of the replies to earlier requests, and closes the connection."""
+    multi_reads, is_holding = 0, trio.Event()
+
+    async def zookeeper_3_5(stream: trio.SocketStream) -> None:
+        nonlocal multi_reads
+        await grant(stream, 30_000)
+        async with aclosing(requests_on(stream)) as requests:
+            async for xid, kind in requests:
+                if kind == opcodes.MULTI_READ:
+                    multi_reads += 1
+                    await stream.send_all(reply(xid, coordination.UnimplementedError.code))
+                    return
+                if multi_reads:
+                    await stream.send_all(reply(xid, body=struct.pack(">i1s68x", 1, b"v")))
+                is_holding.set()
+
+    async with (
+        serving(zookeeper_3_5) as hosts,
+        coordination.connect(hosts, close_timeout_ms=10) as zk,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(zk.get, "/earlier")
+        await is_holding.wait()
+        for _ in range(2):
+            assert [value for value, _stat in await zk.get_many(["/a", "/b"])] == [b"v", b"v"]
+    assert multi_reads == 1
+
+
+async def test_a_watch_can_end_before_trio_has_learned_that_the_session_expired(zk: coordination.Client) -> None:
+    kazoo = zk._session.kazoo
+    try:
+        async with zk.watch_exists("/") as changes:
+            await anext(changes)
+            kazoo._state = KeeperState.EXPIRED_SESSION  # kazoo's thread sets this before it calls its listeners
+    finally:
+        kazoo._state = KeeperState.CONNECTED
+    assert not zk._session.watches
+
+
+async def test_a_server_that_rejects_sasl_at_once_fails_the_authentication() -> None:
+    async def reject(stream: trio.SocketStream) -> None:
+        await grant(stream, 30_000)
+        await stream.receive_some()
+        await stream.send_all(reply(1, coordination.AuthFailedError.code))
+        await stream.receive_some()
+
+    async with serving(reject) as hosts:
+        with pytest.raises(coordination.AuthFailedError):
+            async with coordination.connect(hosts, sasl=("ann", "secret"), close_timeout_ms=10):
+                pass
 
 
 async def test_pings_keep_a_session_alive_and_do_not_flood() -> None:
