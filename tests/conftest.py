@@ -69,13 +69,22 @@ def _plain_environment() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _default_sigint_handler() -> Iterator[None]:
-    """Restore SIGINT. A shell's background job starts with it ignored, and subprocesses would inherit that."""
-    before = signal.getsignal(signal.SIGINT)
-    if before is signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+def _no_inherited_ignored_signals() -> Iterator[None]:
+    """Handle the signals that `nohup` or a shell's background job ignores, because subprocesses would ignore them too.
+
+    A handler is not inherited. This process itself still survives SIGHUP and SIGQUIT.
+    """
+    handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGHUP: _ignore, signal.SIGQUIT: _ignore}
+    ignored = [number for number in handlers if signal.getsignal(number) is signal.SIG_IGN]
+    for number in ignored:
+        signal.signal(number, handlers[number])
     yield
-    signal.signal(signal.SIGINT, before)
+    for number in ignored:
+        signal.signal(number, signal.SIG_IGN)
+
+
+def _ignore(_number: int, _frame: object) -> None:
+    pass
 
 
 @pytest.fixture
