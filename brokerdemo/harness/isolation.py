@@ -21,7 +21,7 @@ from brokerdemo.cluster import cluster_state
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.waiting import NotInTime
-from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
 
 _LATEST = -1
 _WITHIN_S = 20.0
@@ -75,14 +75,17 @@ class Baseline:
         """Delete new topics and groups, recreate deleted topics, and restore the settings.
 
         Unless `keep_records` is set, existing topics are also recreated if they contain records, or if their replicas
-        or leaders have moved. The topic of a running prober is not touched.
+        or leaders have moved. With `keep_records`, transactional ids are kept too, because a long-lived producer cannot
+        recover from losing its id. The topic of a running prober is not touched.
         """
         await cluster.refresh()
         async with coordination.connect(cluster.zookeeper) as zk:
             topics = await _topics(zk)
             spared = {PROBER_TOPIC} if cluster.view.status["prober"] else set()
             unwanted = topics.keys() - self.topics.keys() - spared
-            if not keep_records:
+            if keep_records:
+                unwanted.discard(TRANSACTIONS_TOPIC)
+            else:
                 unwanted |= await self._used(cluster, topics)
             await _delete(zk, unwanted)
             for name in self.topics.keys() - (topics.keys() - unwanted):

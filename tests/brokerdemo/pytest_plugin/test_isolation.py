@@ -118,6 +118,8 @@ def test_each_test_finds_a_fresh_cluster(project: Path) -> None:
 
 
 SERVICE = """
+import functools
+
 import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
@@ -165,6 +167,21 @@ def test_only_the_service_stays(service):
 def test_it_is_the_same_cluster(service, brokers):
     assert brokers is service
     test_only_the_service_stays(service)
+
+
+@functools.cache
+def transactional_producer(bootstrap):
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": "service"})
+    producer.init_transactions(30)
+    return producer
+
+
+@pytest.mark.parametrize("again", range(2))
+def test_a_transactional_id_outlives_the_test_that_first_used_it(service, again):
+    producer = transactional_producer(service.bootstrap)
+    producer.begin_transaction()
+    producer.produce("orders", b"paid")
+    producer.commit_transaction(30)
 """
 
 
