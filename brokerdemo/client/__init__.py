@@ -8,6 +8,7 @@
     admin.py              admin requests
     connection.py         broker connections and API version negotiation
     security_settings.py  TLS and SASL, configured with the properties of Java or librdkafka clients
+    real_time.py          clocks that keep running while a user's test has frozen the `time` module
 
 The first three are sans-IO. The client uses only the Kafka protocol, and knows nothing of the znodes.
 """

@@ -1,10 +1,10 @@
 """The trio loops that drive the sans-IO producer and consumer. Each request runs in its own task."""
 
-import time
 from collections.abc import Callable, Iterator
 
 import trio
 
+from brokerdemo.client import real_time as time
 from brokerdemo.client.connection import ConnectionEnded, Connections
 from brokerdemo.client.consumer import AskOffsets, Consumer, Fetch
 from brokerdemo.client.partitions import AskMetadata

@@ -3,8 +3,8 @@
 The files are in `$BROKERDEMO_HOME/clusters/NAME/`, or under `$XDG_STATE_HOME`. The control socket is in a per-user
 directory in /tmp, and its name includes a hash of the home directory. It cannot be in the state directory, because the
 path of a unix socket is limited to 107 bytes (103 on macOS), which a test's temporary directory exceeds. It does not
-depend on $XDG_RUNTIME_DIR or $TMPDIR, which can differ between the terminals of one user. Both directories have mode
-0700.
+depend on $XDG_RUNTIME_DIR or $TMPDIR, which can differ between the terminals of one user. If /tmp is read-only, the
+socket is in `$BROKERDEMO_HOME/sockets/`. All these directories have mode 0700.
 
 A cluster is running exactly while a supervisor holds its lock (flock). A pid file would not do, because pids are
 reused. If the state directory and its lock were deleted, the cluster counts as running while its control socket accepts
@@ -32,6 +32,7 @@ DEFAULT_NAME = "default"
 SOCKET_PATH_MAX_BYTES = 103  # macOS; Linux has 107
 POLL_S = 0.02
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,40}")
+_pinned: dict[str, "StateDir"] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,11 +153,24 @@ def layout(name: str = DEFAULT_NAME) -> StateDir:
             "it names a directory and a socket",
             "use up to 41 letters, digits, dots, dashes and underscores",
         )
+    if name in _pinned:
+        return _pinned[name]
     base = home()
     mark = hashlib.sha256(os.path.realpath(base).encode()).hexdigest()[:8]
-    path = Path(f"/tmp/brokerdemo-{os.getuid()}/{name}-{mark}.sock")
-    assert len(os.fsencode(path)) <= SOCKET_PATH_MAX_BYTES, path
+    sockets = Path(f"/tmp/brokerdemo-{os.getuid()}")
+    if not os.access(sockets if os.path.lexists(sockets) else sockets.parent, os.W_OK):
+        sockets = base / "sockets"
+    path = sockets / f"{name}-{mark}.sock"
+    if len(os.fsencode(path)) > SOCKET_PATH_MAX_BYTES:
+        what, why = "there is no place for the control socket", f"/tmp cannot be written, and {path} is too long"
+        raise ClusterError(Code.ENVIRONMENT, what, why, "export BROKERDEMO_HOME=DIRECTORY, with a shorter path")
     return StateDir(name, base / "clusters" / name, path)
+
+
+def pin(name: str) -> None:
+    """Make `layout(name)` keep its current result in this process, even if the environment changes."""
+    _pinned.pop(name, None)
+    _pinned[name] = layout(name)
 
 
 def is_running(place: StateDir) -> bool:

@@ -19,7 +19,7 @@ from brokerdemo.errors import ClusterError
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.observer import WITHIN
 from brokerdemo.harness.view import View
-from brokerdemo.harness.waiting import Condition, evaluate
+from brokerdemo.harness.waiting import Condition, evaluate, run_in_real_time
 
 _T = TypeVar("_T")
 
@@ -52,7 +52,7 @@ async def _run(work: Callable[[], Awaitable[_T]]) -> _T:
     # Avoid the default executor: the service under test may occupy all of its threads.
     executor = ThreadPoolExecutor(1, "brokers.aio")
     try:
-        result: _T = await asyncio.get_running_loop().run_in_executor(executor, trio.run, main)
+        result: _T = await asyncio.get_running_loop().run_in_executor(executor, run_in_real_time, main)
     except asyncio.CancelledError:
         token.add_done_callback(cancel)
         raise

@@ -344,7 +344,7 @@ class Cluster(ClusterObserver):
         name: str,
         *,
         partitions: int = 6,
-        rf: int = 3,
+        rf: int | None = None,
         config: Mapping[str, str] | None = None,
         within: str = WITHIN,
     ) -> None:
@@ -353,13 +353,15 @@ class Cluster(ClusterObserver):
         Args:
             name: The topic name.
             partitions: The number of partitions.
-            rf: The replication factor.
+            rf: The replication factor. The default is 3, or the number of brokers if there are fewer.
             config: Topic settings, such as `{"cleanup.policy": "compact"}`.
             within: The timeout.
 
         Raises:
             ClusterError: If the topic already exists, or an argument is invalid.
         """
+        if rf is None:
+            rf = min(3, len((await self.refresh()).brokers))
         await self._do(
             "topics_create",
             name=name, partitions=partitions, rf=rf, configs=dict(config or {}), within_ms=parse_ms(within),
@@ -370,7 +372,7 @@ class Cluster(ClusterObserver):
         name: str,
         *,
         partitions: int = 3,
-        rf: int = 3,
+        rf: int | None = None,
         config: Mapping[str, str] | None = None,
         exact: bool = False,
     ) -> str:
@@ -379,7 +381,7 @@ class Cluster(ClusterObserver):
         Args:
             name: The prefix of the topic name. A random suffix is appended.
             partitions: The number of partitions.
-            rf: The replication factor.
+            rf: The replication factor. The default is 3, or the number of brokers if there are fewer.
             config: Topic settings, such as `{"cleanup.policy": "compact"}`.
             exact: Use `name` without a suffix.
 

@@ -3,11 +3,10 @@
 import shutil
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import replace
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code
@@ -23,19 +22,18 @@ def fresh_cluster(options: UpOptions) -> Iterator[str]:
     """
     place = state_dir.layout(options.name)
     _check_addresses(options)
-    with state_dir.own(place):
-        for _ in launcher.start(replace(options, ends_with_owner=True)):
-            pass
-        try:
+    has_started = False
+    try:
+        with state_dir.own(place):
+            for _ in launcher.start(replace(options, ends_with_owner=True)):
+                pass
+            has_started = True
             yield options.name
-        finally:
-            # Force the shutdown, because the scenario may have left the brokers in any state.
-            with suppress(ClusterError), ControlClient.find(options.name).request("down", force=True) as answers:
-                _ = answers.result
-                answers.wait_closed()
+    finally:
+        if has_started:
+            # The supervisor stops by force as soon as its owner releases the lock, so no request is needed.
             state_dir.wait_released(place)
-            # The logs of a failed run have already been copied.
-            shutil.rmtree(place.state_dir, ignore_errors=True)
+            shutil.rmtree(place.state_dir, ignore_errors=True)  # if the supervisor had died
 
 
 def _check_addresses(options: UpOptions) -> None:

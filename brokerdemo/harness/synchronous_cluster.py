@@ -9,7 +9,6 @@ import gc
 import hashlib
 import inspect
 import random
-import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
@@ -19,6 +18,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
 import trio
 
+from brokerdemo.client import real_time as time
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.durations import parse_ms
@@ -32,7 +32,7 @@ from brokerdemo.harness.isolation import Baseline
 from brokerdemo.harness.observer import WITHIN
 from brokerdemo.harness.request_faults import SelectedRequest
 from brokerdemo.harness.view import ConfigChange
-from brokerdemo.harness.waiting import ASK_AGAIN_S, Condition, NotInTime, wants_view
+from brokerdemo.harness.waiting import ASK_AGAIN_S, Condition, NotInTime, run_in_real_time, wants_view
 from brokerdemo.harness.watch import WatchStart
 from coordination.exception_groups import first_leaf
 
@@ -133,7 +133,7 @@ class Brokers:
         if trio.lowlevel.in_trio_run():
             raise RuntimeError(f"inside a trio test, await brokers.aio.{name}(...) instead")
         try:
-            return trio.run(work)
+            return run_in_real_time(work)
         except (AssertionError, ClusterError) as error:
             # The message is enough; trio's frames would bury the failing line of the test.
             raise error.with_traceback(None) from None
@@ -315,7 +315,7 @@ def _message_of(error: BaseException) -> str:
 
 # --- external clusters
 
-DEFAULT_TOPICS = {"demo": (6, 3)}
+DEFAULT_TOPICS = {"demo": (6, None)}
 
 
 class ExternalBrokers(Brokers):

@@ -8,10 +8,11 @@ import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from itertools import takewhile
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
+from brokerdemo.client import real_time
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.durations import format_ms
 from brokerdemo.harness.view import View
@@ -25,6 +26,28 @@ Condition = Callable[[View], object] | Callable[[], object]
 EVENTS_SHOWN = 10
 ASK_AGAIN_S = 0.1
 """The polling interval for conditions while no event arrives."""
+
+
+_T = TypeVar("_T")
+_Arguments = TypeVarTuple("_Arguments")
+
+
+class _RealClock(trio.abc.Clock):
+    """A trio clock that keeps running while a test has frozen the `time` module."""
+
+    def start_clock(self) -> None:
+        pass
+
+    def current_time(self) -> float:
+        return real_time.monotonic()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - real_time.monotonic()
+
+
+def run_in_real_time(work: Callable[[*_Arguments], Awaitable[_T]], *arguments: *_Arguments) -> _T:
+    """Run an async function like `trio.run`, with timeouts that also expire under a frozen clock."""
+    return trio.run(work, *arguments, clock=_RealClock())
 
 
 class NotInTime(AssertionError):

@@ -10,8 +10,8 @@
 * After each test the cluster is healed and the test's changes are undone. If that fails, the test fails and the next
   test gets a new cluster. With `isolate=False` the cluster is only healed.
 
-Pytest loads this module wherever brokerdemo is installed, so it imports only pytest and the standard library until a
-test uses a fixture. The `Brokers` class is in `brokerdemo.harness.synchronous_cluster`.
+Pytest loads this module wherever brokerdemo is installed, so it imports the harness only when a test uses a
+fixture. The `Brokers` class is in `brokerdemo.harness.synchronous_cluster`.
 """
 
 import inspect
@@ -23,7 +23,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from brokerdemo.cluster import state_dir
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.zookeeper import ZooKeeper, zookeeper_server
+from brokerdemo.pytest_plugin.environment import require_sockets, require_trio, stable_home
 from brokerdemo.pytest_plugin.plugin import KEPT, external_options
 
 if TYPE_CHECKING:
@@ -68,15 +71,16 @@ def brokers_arguments() -> Mapping[str, Any]:
 
 
 @pytest.fixture(scope="session")
-def session_brokers(_broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]) -> "Brokers":
+def session_brokers(_broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]) -> Iterator["Brokers"]:
     """A `Brokers` object for session-scoped fixtures, such as a service that is slow to start.
 
     The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
-    the test are kept, including their records.
+    the test are kept, including their records, and so are all transactional ids.
     """
     found = _cluster_of(None, _broker_clusters, brokers_arguments)
     found.keep()
-    return found
+    with stable_home():
+        yield found
 
 
 @pytest.fixture(autouse=True)
@@ -105,8 +109,8 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator["Clusters"]:
 
 def _cluster_of(marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapping[str, Any]) -> "Brokers":
     """Return the cluster that matches a test's marker. Fail the test with a one-line message if it is invalid."""
-    from brokerdemo.errors import ClusterError
-
+    require_trio()
+    require_sockets(unix=True)
     shape = {**defaults, **(marker.kwargs if marker else {})}
     if marker and marker.args:
         pytest.fail(f"@pytest.mark.brokers takes named arguments: brokers(n={marker.args[0]!r})", pytrace=False)
@@ -114,17 +118,23 @@ def _cluster_of(marker: pytest.Mark | None, clusters: "Clusters", defaults: Mapp
     if wrong := [name for name in shape if name not in known]:
         pytest.fail(f"@pytest.mark.brokers has no argument {wrong[0]!r}; it has {', '.join(known)}", pytrace=False)
     try:
-        return clusters.get(**shape)
+        with stable_home():
+            return clusters.get(**shape)
     except (ClusterError, TypeError, ValueError) as error:
+        if isinstance(error, ClusterError) and error.code == Code.ENVIRONMENT:
+            raise pytest.fail.Exception(str(error), pytrace=False) from None
         given = ", ".join(f"{name}={value!r}" for name, value in shape.items())
         pytest.fail(f"@pytest.mark.brokers({given}): {error}", pytrace=False)
 
 
 def _one_test(found: "Brokers", clusters: "Clusters") -> Iterator["Brokers"]:
     """Yield the cluster to one test, and undo the test's changes afterwards."""
-    found.begin_test()
-    yield found
-    if trouble := clusters.clean_up(found):
+    require_sockets(unix=True)
+    with stable_home():
+        found.begin_test()
+        yield found
+        trouble = clusters.clean_up(found)
+    if trouble:
         pytest.fail(f"the test left the cluster unable to recover:\n{trouble}", pytrace=False)
 
 
@@ -181,17 +191,17 @@ class Clusters:
         Returns:
             The cluster, and an `ExitStack` that stops it when closed.
         """
-        import trio
-
         from brokerdemo.cluster.processes import launcher
         from brokerdemo.cluster.up_options import TopicSpec, UpOptions
         from brokerdemo.durations import parse_ms
         from brokerdemo.harness.fresh_cluster import fresh_cluster
         from brokerdemo.harness.synchronous_cluster import Brokers
+        from brokerdemo.harness.waiting import run_in_real_time
 
         # The pid makes the name unique; the xdist worker name makes logs easier to attribute.
         worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
         name = f"pytest-{worker}-{os.getpid()}-{next(self._numbers)}"
+        state_dir.pin(name)
         specs = None
         if topics is not None:
             specs = tuple(TopicSpec(name=t, partitions=p, rf=rf) for t, (p, rf) in topics.items())
@@ -208,7 +218,7 @@ class Clusters:
                 stack.enter_context(fresh_cluster(options))
             brokers = Brokers(name, seed)
             brokers.isolate = isolate
-            if settings and (rejected := trio.run(brokers.aio.config.set, "cluster", settings).rejected):
+            if settings and (rejected := run_in_real_time(brokers.aio.config.set, "cluster", settings).rejected):
                 raise ValueError(f"{rejected[0]['key']}={rejected[0]['value']}: {rejected[0]['reason']}")
             brokers.steady()  # `up` does not wait for full ISRs
             return brokers, stack.pop_all()
@@ -264,6 +274,7 @@ class ExternalClusters(Clusters):
         from brokerdemo.harness.synchronous_cluster import ExternalBrokers, one_at_a_time
 
         name = f"pytest-external-{os.getpid()}"
+        state_dir.pin(name)
         with one_at_a_time(self._options):
             self._stack.enter_context(supervised(self._options, Needs(), name, seed))
         return ExternalBrokers(name, seed, self._options)
@@ -275,7 +286,7 @@ class ExternalClusters(Clusters):
         """Restore the cluster to its original state. Raise `NotRestored` if that fails."""
         from brokerdemo.harness.synchronous_cluster import one_at_a_time
 
-        with one_at_a_time(self._options):
+        with stable_home(), one_at_a_time(self._options):
             self._stack.close()
 
 
@@ -297,5 +308,6 @@ def zookeeper(_zookeeper_server: ZooKeeper) -> Iterator[ZooKeeper]:
 
     Each test gets its own empty chroot. With `pytest --zookeeper HOSTS`, an existing ensemble is used instead.
     """
+    require_sockets(unix=False)
     with _zookeeper_server.for_test() as own:
         yield own

@@ -1,25 +1,38 @@
-"""The pytest plugin: adds the options, collects `scenarios/` as tests, and adds cluster diagnostics to failed tests.
+"""The pytest plugin's entry point: adds the options, and loads the hooks and fixtures if they can work here.
 
-The fixtures are in `fixtures.py`. Pytest loads both modules wherever brokerdemo is installed, so they import only
-pytest and the standard library until a fixture or a scenario is used.
+Pytest loads the plugin wherever brokerdemo is installed. This module must therefore work with any pytest, and none of
+the plugin's modules imports trio, kazoo or the harness until a fixture or a scenario is used.
 """
 
-from collections.abc import Generator, Iterable
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+import inspect
+import os
+from typing import TYPE_CHECKING
 
 import pytest
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
-    from brokerdemo.scenario.declare import Scenario
 
-pytest_plugins = ["brokerdemo.pytest_plugin.fixtures", "brokerdemo.pytest_plugin.explore_marker"]
 
-KEPT = pytest.StashKey[list[str]]()
-"""The names of the clusters that `--brokers-keep` leaves running."""
-VARIANT = pytest.StashKey[str]()
-"""A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
+def _why_unsupported() -> str:
+    if os.name != "posix":
+        return "brokerdemo needs Linux or macOS\n  try: run the tests in WSL or in a container"
+    if not hasattr(pytest, "StashKey") or "wrapper" not in inspect.signature(pytest.hookimpl).parameters:
+        return "brokerdemo's fixtures need a newer pytest and pluggy\n  try: pip install -U pytest pluggy"
+    return ""
+
+
+UNSUPPORTED = _why_unsupported()
+"""The reason why the fixtures cannot work here, or an empty string."""
+if UNSUPPORTED:
+    pytest_plugins = ["brokerdemo.pytest_plugin.unsupported"]
+else:
+    pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("hooks", "fixtures", "explore_marker")]
+    KEPT = pytest.StashKey[list[str]]()
+    """The names of the clusters that `--brokers-keep` leaves running."""
+    VARIANT = pytest.StashKey[str]()
+    """A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
+
 _MARKER = (
     "brokers(n=5, session_timeout='1500ms', topics={'demo': (6, 3)}, certificates=True, tls=False, sasl='', "
     "settings={'min.insync.replicas': '2'}, isolate=True, host='127.0.0.1', advertise=None): "
@@ -28,7 +41,7 @@ _MARKER = (
 _COMMANDS = ("kill", "restart", "pause", "resume")
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: "pytest.Parser") -> None:
     parser.addini(
         "brokers_isolate", "Restore topics, consumer groups and settings after each test", type="bool", default=True
     )
@@ -72,11 +85,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
             )
 
 
-def pytest_configure(config: pytest.Config) -> None:
+def pytest_configure(config: "pytest.Config") -> None:
     config.addinivalue_line("markers", _MARKER)
 
 
-def external_options(config: pytest.Config, prefix: str) -> "ExternalOptions | None":
+def external_options(config: "pytest.Config", prefix: str) -> "ExternalOptions | None":
     """Return the external cluster given by the `--brokers-*` or `--scenario-*` options, or None if there is none."""
     if not (bootstrap := config.getoption(f"--{prefix}-bootstrap")):
         return None
@@ -89,136 +102,3 @@ def external_options(config: pytest.Config, prefix: str) -> "ExternalOptions | N
         return ExternalOptions(bootstrap=bootstrap, client_config=client_config, **commands)
     except ClusterError as error:
         raise pytest.UsageError(str(error)) from None
-
-
-# --- scenarios as tests
-
-
-def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> "ScenarioFile | None":
-    """Collect Python files in folders called `scenarios` that import `brokerdemo.scenario`."""
-    if file_path.suffix != ".py" or file_path.parent.name != "scenarios":
-        return None
-    if b"brokerdemo.scenario" not in file_path.read_bytes():
-        return None
-    from brokerdemo.scenario.declare import is_scenario_file
-
-    return ScenarioFile.from_parent(parent, path=file_path) if is_scenario_file(file_path) else None
-
-
-class ScenarioFile(pytest.File):
-    """Collects each scenario in a file as a test."""
-
-    def collect(self) -> Iterable["ScenarioItem"]:
-        from brokerdemo.errors import ClusterError
-        from brokerdemo.scenario.declare import load_file
-
-        try:
-            found = load_file(self.path)
-        except ClusterError as error:
-            raise self.CollectError(str(error)) from error
-        for scenario in found:
-            yield ScenarioItem.from_parent(self, name=scenario.name, scenario=scenario)
-
-
-class ScenarioItem(pytest.Item):
-    """A pytest item that runs a scenario and evaluates its thresholds."""
-
-    def __init__(self, *, scenario: "Scenario", **kwargs: Any) -> None:
-        super().__init__(**kwargs)
-        self.scenario = scenario
-        # Other plugins inspect the function of every item: pytest-trio needs to see a synchronous one.
-        self.obj = self.runtest
-
-    def runtest(self) -> None:
-        from brokerdemo.scenario import report, runner
-
-        option = self.config.getoption
-        external = external_options(self.config, "scenario") or external_options(self.config, "brokers")
-        options = runner.RunOptions(
-            repeat=option("--scenario-repeat"), seed=option("--scenario-seed"), external=external
-        )
-        result = runner.run(self.scenario, options)
-        for metric, samples in result.samples().items():
-            self.user_properties.append((metric, [sample.value for sample in samples]))
-        self.user_properties.append(("brokerdemo_result", str(result.directory / "result.json")))
-        if result.trouble:
-            text = "\n".join(report.lines(result, lambda text, role: text))
-            raise ScenarioFailed(f"{self.name}: {result.trouble.kind}\n{text}\nresults {result.directory}")
-
-    def repr_failure(self, excinfo: pytest.ExceptionInfo[BaseException], style: Any = None) -> Any:
-        if isinstance(excinfo.value, ScenarioFailed):
-            return str(excinfo.value)  # the report, without a traceback through the runner
-        return super().repr_failure(excinfo, style)
-
-    def reportinfo(self) -> tuple[Path, int, str]:
-        return self.path, 0, f"scenario {self.name}"
-
-
-class ScenarioFailed(Exception):
-    """A scenario did not pass. The message is the scenario's report."""
-
-
-# --- tests on an external cluster
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test up front if its code uses a feature that the external cluster does not support."""
-    if "brokers" in getattr(item, "fixturenames", ()) and (external := external_options(item.config, "brokers")):
-        from brokerdemo.scenario.declare import why_impossible
-
-        if error := why_impossible(getattr(item, "function", None), external):
-            pytest.skip(error.what)
-    return (yield from _impossible_is_skipped(item))
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test that turns out at run time to need a feature that the external cluster does not support."""
-    return (yield from _impossible_is_skipped(item))
-
-
-def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]:
-    try:
-        return (yield)
-    except Exception as error:
-        if item.config.getoption("--brokers-bootstrap"):
-            from brokerdemo.errors import Code, cause
-
-            if (found := cause(error)) is not None and found.code == Code.SCENARIO_BROKEN:
-                pytest.skip(found.what)
-        raise
-
-
-# --- failed tests
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the `brokers` section to the report of a failed test, before its cluster is healed."""
-    report = yield
-    used = getattr(item, "funcargs", None) or {}
-    found = used.get("brokers") or used.get("session_brokers")
-    if not report.failed or call.when == "teardown" or found is None:
-        return report
-    try:
-        text = found.explain(
-            item.nodeid + item.stash.get(VARIANT, ""), item.config.rootpath / item.config.getoption("--brokers-report")
-        )
-    except Exception as error:
-        text = f"the cluster state could not be read: {error!r}"
-    if item.config.getoption("--brokers-keep"):
-        text += f"\n{_how_to_look_at(found.name)}"
-    report.sections.append(("brokers", text))
-    return report
-
-
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    for name in config.stash.get(KEPT, []):
-        terminalreporter.write_line(_how_to_look_at(name))
-
-
-def _how_to_look_at(name: str) -> str:
-    return f"kept: brokerdemo status --cluster {name}; to stop it: brokerdemo down --cluster {name}"
