@@ -5,7 +5,8 @@ with a local replica, the state also tells the broker to lead or follow. Only th
 intermediate one is harmless.
 
 One watch per partition is the fastest way to learn of an election, but costs a task. Beyond `OWN_WATCHES_MAX`
-partitions, a topic gets one recursive watch instead (ZooKeeper 3.6 or later), and a single task reads the changes.
+partitions, a topic gets one recursive watch instead, and a single task reads the changes. ZooKeeper before 3.6 has no
+recursive watches, so there every partition keeps its own.
 
 Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. Kafka's controller pushes this
 state to the brokers; here they read it themselves.
@@ -55,6 +56,8 @@ class MetadataWatch:
         self._topics: dict[str, trio.CancelScope] = {}
         self._states: dict[tuple[str, int], tuple[PartitionState, int]] = {}
         self._own_watches = 0
+        self._has_tree_watches: bool | None = None
+        self._probing = trio.Lock()
         self._changed_states: dict[tuple[str, int], trio.CancelScope] = {}
         """Partitions reported as changed by a recursive watch and not yet read, each with that watch's scope."""
         self._state_changed = trio.Event()
@@ -176,6 +179,9 @@ class MetadataWatch:
         parent = znodes.partitions_path(topic)
         try:
             with scope:
+                if not await self._supports_tree_watches(parent):
+                    await self._watch_each_state(topic)
+                    return
                 async with self._zk.watch_tree(parent) as changes:
                     async for paths in changes:
                         if paths is None:  # anything may have changed
@@ -190,6 +196,24 @@ class MetadataWatch:
                         self._state_changed.set()
         finally:
             scope.cancel()  # discard pending reads, even if it was the topic's scope that was cancelled
+
+    async def _supports_tree_watches(self, path: str) -> bool:
+        """Return whether the server has recursive watches. Ask it only once, because an old server disconnects."""
+        async with self._probing:
+            if self._has_tree_watches is None:
+                try:
+                    async with self._zk.watch_tree(path) as changes:
+                        await anext(changes)
+                    self._has_tree_watches = True
+                except coordination.UnimplementedError:
+                    self._has_tree_watches = False
+            return self._has_tree_watches
+
+    async def _watch_each_state(self, topic: str) -> None:
+        async with trio.open_nursery() as nursery:
+            for number in self._cache.partitions_of(topic):
+                self._own_watches += 1
+                nursery.start_soon(self._watch_state, topic, number, trio.CancelScope())
 
     async def _read_changed_states(self) -> None:
         while True:
