@@ -4,10 +4,13 @@ Kafka counterpart: KafkaApis.handleProduceRequest, DelayedProduce.
 """
 
 from collections.abc import Awaitable
+from contextlib import suppress
 from functools import partial
 
 import trio
 
+import coordination
+from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.replica import FlushWaiter
@@ -32,8 +35,12 @@ from brokerdemo.kafka.record_batch import HEADER_BYTES, Buffer, is_transactional
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.partition import Role
 from brokerdemo.replication.producer_state_manager import ProducerStateManager
+from brokerdemo.znodes import PartitionState, ZnodeValueError
 
 BATCHES_SINCE = 3  # the first Produce version with record batches instead of message sets
+# Fatal errors that depend on the producer's earlier batches, which a replaced leader may lack.
+ERRORS_OF_A_STALE_LOG = (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVALID_TXN_STATE)
+CONFIRM_LEADER_WITHIN_S = 0.5
 
 
 @handles(PRODUCE)
@@ -47,13 +54,13 @@ def produce(apis: KafkaApis, request: Request, pending: PendingResponse) -> Awai
     """
     others_wait = apis.produces.waits(pending.connection)
     if not others_wait and _is_led(apis, request.body) and not apis.verifier.has_doubts(request.body):
-        _Produce(apis, request, pending).run()
-        return None
+        return _Produce(apis, request, pending).run()
 
     async def serve_later() -> None:
         await apis.metadata.until(partial(_is_led, apis, request.body), ELECTION_WAIT_S)
         rejection = await apis.verifier.check(request.body)
-        _Produce(apis, request, pending, rejection).run()
+        if (confirming := _Produce(apis, request, pending, rejection).run()) is not None:
+            await confirming
 
     return apis.produces.serve(pending.connection, serve_later)
 
@@ -76,6 +83,16 @@ def _awaits_election(apis: KafkaApis, topic: str, number: int) -> bool:
     return replica is not None and replica.partition.role is Role.LEADER and len(replica.partition.isr) > 1
 
 
+async def _still_leads(apis: KafkaApis, topic: str, number: int, leader_epoch: int) -> bool:
+    """Return True if the coordination service confirms that the partition is still in this leader epoch."""
+    path, zk = znodes.state_path(topic, number), apis.session
+    if zk is not None:
+        with trio.move_on_after(CONFIRM_LEADER_WITHIN_S), suppress(coordination.CoordinationError, ZnodeValueError):
+            await zk.sync(path)
+            return PartitionState.decode((await zk.get(path))[0], path).leader_epoch == leader_epoch
+    return False
+
+
 class _Produce:
     """A Produce request in progress. If transaction verification failed, `rejection` is the error to return."""
 
@@ -88,12 +105,14 @@ class _Produce:
         self._pending = pending
         self._rejection = rejection
         self._waiting: dict[int, tuple[str, bytes]] = {}  # topic and header of each unacknowledged batch
+        self._doubtful: list[tuple[int, ErrorCode, int]] = []  # index, error and leader epoch; see `_confirm_errors`
         self._timer: Timer | None = None
         self._partitions: list[PartitionProduceResponse] = []
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._response = ProduceResponse(responses=[])
 
-    def run(self) -> None:
+    def run(self) -> Awaitable[None] | None:
+        """Append the batches. If an awaitable is returned, the response depends on it, so run it in a task."""
         for topic in self._body.topic_data:
             answers = [self._append(topic.name, data) for data in topic.partition_data]
             self._response.responses.append(TopicProduceResponse(name=topic.name, partition_responses=answers))
@@ -103,6 +122,22 @@ class _Produce:
             self._body.topic_data = []
         else:
             self._answer()
+        return self._confirm_errors() if self._doubtful else None
+
+    async def _confirm_errors(self) -> None:
+        """Report each doubtful error if this broker still leads, and otherwise the retriable NOT_LEADER_OR_FOLLOWER.
+
+        A broker that is cut off from the coordination service may not know yet that it was replaced, and that the
+        producer has written to its successor.
+        """
+        for number, error, leader_epoch in self._doubtful:
+            if number in self._waiting:
+                answer, (topic, _header) = self._partitions[number], self._waiting[number]
+                if await _still_leads(self._apis, topic, answer.index, leader_epoch):
+                    self._acknowledge(number, error)
+                else:
+                    answer.error_message = None
+                    self._acknowledge(number, ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def _append(self, topic: str, data: PartitionProduceData) -> PartitionProduceResponse:
         answer = PartitionProduceResponse(index=data.index)
@@ -110,11 +145,11 @@ class _Produce:
         self._partitions.append(answer)
         records = data.records or memoryview(b"")
         manager = self._apis.replica_manager
+        replica = manager.replicas.get((topic, data.index))
         try:
             self._check(topic, data)
             if self._has_message_sets:
                 records = to_batch(records)
-            replica = manager.replicas.get((topic, data.index))
             if replica is None:
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
             manager.check_append(replica, self._body.acks)
@@ -132,6 +167,9 @@ class _Produce:
             self._reject(answer, topic, records, failure.code)
             if str(failure) != failure.code.message:
                 answer.error_message = str(failure)
+            if replica is not None and failure.code in ERRORS_OF_A_STALE_LOG and self._rejection is ErrorCode.NONE:
+                self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
+                self._doubtful.append((number, failure.code, replica.partition.leader_epoch))
             return answer
         answer.base_offset, answer.log_start_offset = written.first_offset, log.log_start_offset
         if log.settings.log_append_time:

@@ -47,6 +47,7 @@ def apis_of(manager: ReplicaManager, nursery: trio.Nursery) -> Any:
         replica_manager=manager,
         verifier=verifier,
         produces=InOrder(),
+        timers=Timers(),
         rejected=RejectedBatches(monotonic_ms),
         leader_hint=lambda *_: (None, None),
     )
@@ -135,37 +136,72 @@ def test_a_rejected_batch_may_have_been_acknowledged_as_a_duplicate() -> None:
         rejected.check("t", 0, batch(6), ProducerStateManager())  # no leader has taken it
 
 
-@pytest.mark.parametrize("first", [0, 1])
-async def test_a_producer_retries_a_rejected_batch_and_its_successors(
-    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock, first: int
-) -> None:
-    """The broker's fence is lifted between the second batch and the third."""
-    metadata = MetadataCache()
-    metadata.put_topic("t", b"x" * 16, {0: ReplicaAssignment((1,))})
-    state = PartitionState(1, 0, (1,), 1, {1: 10})
-    metadata.put_state("t", 0, state)
-    manager = ReplicaManager(
-        1, str(tmp_path), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
-    )
-    manager.registered(10)
-    manager.become_leader_or_follower("t", b"x" * 16, 0, ReplicaAssignment((1,)), state, 0)
-    apis = apis_of(manager, nursery)
+class Leader:
+    """Broker 1, which leads the only replica of t/0 in leader epoch 0."""
 
-    async def send(sequence: int, *, may_serve: bool = True) -> int:
-        manager.may_serve = lambda: may_serve
+    def __init__(self, data_dir: Path, nursery: trio.Nursery) -> None:
+        metadata = MetadataCache()
+        metadata.put_topic("t", b"x" * 16, {0: ReplicaAssignment((1,))})
+        state = PartitionState(1, 0, (1,), 1, {1: 10})
+        metadata.put_state("t", 0, state)
+        self.manager = ReplicaManager(
+            1, str(data_dir), Channel(1), metadata, LiveSettings({}, 1), nursery, may_serve=lambda: True
+        )
+        self.manager.registered(10)
+        self.manager.become_leader_or_follower("t", b"x" * 16, 0, ReplicaAssignment((1,)), state, 0)
+        self.apis = apis_of(self.manager, nursery)
+
+    async def send(self, sequence: int, *, may_serve: bool = True) -> int:
+        self.manager.may_serve = lambda: may_serve
         answers: list[ProduceResponse] = []
         pending = SimpleNamespace(connection=None, answer=answers.append)
         data = TopicProduceData(
             name="t", partition_data=[PartitionProduceData(index=0, records=memoryview(batch(sequence)))]
         )
         body = ProduceRequest(acks=1, timeout_ms=1000, topic_data=[data])
-        later = produce(apis, Request(PRODUCE, 9, sequence, "client", body), cast("PendingResponse", pending))
+        later = produce(self.apis, Request(PRODUCE, 9, sequence, "client", body), cast("PendingResponse", pending))
         if later is not None:
             await later
-        return answers[0].responses[0].partition_responses[0].error_code
+        (answer,) = answers
+        return answer.responses[0].partition_responses[0].error_code
 
+
+@pytest.mark.parametrize("first", [0, 1])
+async def test_a_producer_retries_a_rejected_batch_and_its_successors(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock, first: int
+) -> None:
+    """The broker's fence is lifted between the second batch and the third."""
+    send = Leader(tmp_path, nursery).send
     if first:  # the log knows the producer
         assert await send(0) == ErrorCode.NONE
     assert await send(first, may_serve=False) == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert await send(first + 1) == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert [await send(first), await send(first + 1)] == [ErrorCode.NONE, ErrorCode.NONE]
+
+
+@pytest.mark.parametrize(
+    ("stored_epoch", "error"),
+    [
+        (0, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (1, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+        (None, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+    ],
+    ids=["leader", "replaced", "cut off"],
+)
+async def test_only_a_confirmed_leader_reports_a_sequence_gap(
+    tmp_path: Path,
+    nursery: trio.Nursery,
+    autojump_clock: trio.testing.MockClock,
+    stored_epoch: int | None,
+    error: ErrorCode,
+) -> None:
+    async def sync(_path: str) -> None:
+        if stored_epoch is None:
+            await trio.sleep_forever()
+
+    async def get(_path: str) -> tuple[bytes, None]:
+        return PartitionState(1, stored_epoch, (1,), 1).encode(), None
+
+    leader = Leader(tmp_path, nursery)
+    leader.apis.session = SimpleNamespace(sync=sync, get=get)
+    assert [await leader.send(0), await leader.send(2)] == [ErrorCode.NONE, error]

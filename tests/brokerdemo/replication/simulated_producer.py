@@ -8,6 +8,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from brokerdemo.broker.request_handlers.produce import ERRORS_OF_A_STALE_LOG
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import HEADER_BYTES, BatchHeader, Record, build, read_header
 from brokerdemo.replication.leader_epochs import EpochEnd, LeaderEpochs
@@ -104,6 +105,8 @@ class SimulatedProducer:
             self._next += 1
         if self._simulation.healing and self._next == self._new:
             return
+        if any(older not in self._acked for older in range(self._next - IN_FLIGHT_MAX + 1)):
+            return  # a batch that awaits its retry still counts as in flight
         reply = Reply(self._next)
         connection.unread.append(reply)
         connection.replies.append(reply)
@@ -184,7 +187,12 @@ class SimulatedProducer:
             duplicate = node.log.producers.check(read_header(batch))
         except KafkaError as failure:
             self._simulation.log.append(f"{node.broker_id} rejects {reply.sequence}: {failure.code!r}")
-            done(failure.code)
+            is_replaced = partition.leader_epoch != self._simulation.state.leader_epoch
+            done(
+                ErrorCode.NOT_LEADER_OR_FOLLOWER
+                if is_replaced and failure.code in ERRORS_OF_A_STALE_LOG
+                else failure.code
+            )
             return
         if duplicate is None:
             self._simulation.append(node, reply.sequence, done)
