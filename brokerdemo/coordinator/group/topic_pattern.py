@@ -70,6 +70,17 @@ _ASSERTIONS: dict[str, Assertion] = {
 }
 _CONTROLS = dict(zip("afnrtv", "\a\f\n\r\t\v", strict=True))
 _CATEGORIES = r"C[cfos]?|L[lmotu]?|M[cen]?|N[dlo]?|P[cdefios]?|S[ckmo]?|Z[lps]?"
+# The scripts of Unicode 6.0 that have no ASCII character. RE2/J 1.8 knows no later ones.
+_OTHER_SCRIPTS = """
+Arabic Armenian Avestan Balinese Bamum Batak Bengali Bopomofo Brahmi Braille Buginese Buhid Canadian_Aboriginal Carian
+Cham Cherokee Coptic Cuneiform Cypriot Cyrillic Deseret Devanagari Egyptian_Hieroglyphs Ethiopic Georgian Glagolitic
+Gothic Greek Gujarati Gurmukhi Han Hangul Hanunoo Hebrew Hiragana Imperial_Aramaic Inherited Inscriptional_Pahlavi
+Inscriptional_Parthian Javanese Kaithi Kannada Katakana Kayah_Li Kharoshthi Khmer Lao Lepcha Limbu Linear_B Lisu Lycian
+Lydian Malayalam Mandaic Meetei_Mayek Mongolian Myanmar New_Tai_Lue Nko Ogham Ol_Chiki Old_Italic Old_Persian
+Old_South_Arabian Old_Turkic Oriya Osmanya Phags_Pa Phoenician Rejang Runic Samaritan Saurashtra Shavian Sinhala
+Sundanese Syloti_Nagri Syriac Tagalog Tagbanwa Tai_Le Tai_Tham Tai_Viet Tamil Telugu Thaana Thai Tibetan Tifinagh
+Ugaritic Unknown Vai Yi
+"""
 _REPEAT = r"([*+?]|\{(0|[1-9][0-9]{0,7})(?:(,)(0|[1-9][0-9]{0,7})?)?\})\??"
 
 
@@ -81,9 +92,7 @@ def _unicode_class(name: str) -> Characters:
         return frozenset(each for each in _ASCII if unicodedata.category(each).startswith(name))
     if known := {"Any": _ASCII, "Latin": letters, "Common": _ASCII - letters}.get(name):
         return known
-    # Python has no list of scripts, but the names of their letters begin with them.
-    prefix = {"Han": "CJK", "Inherited": "COMBINING"}.get(name, name).upper().replace("_", " ") + " "
-    if name.istitle() and any(unicodedata.name(chr(code), "").startswith(prefix) for code in range(0x20000)):
+    if name in _OTHER_SCRIPTS.split():
         return frozenset()
     raise PatternError(f"{name} is not a Unicode class")
 
