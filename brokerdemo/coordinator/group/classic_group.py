@@ -65,6 +65,7 @@ class ClassicGroup(Group[ClassicMember]):
     leader: str | None = None
     pending: dict[str, int] = field(default_factory=dict)  # issued member ids, with their deadlines to join
     first_joins_until_ms: int = 0  # the end of group.initial.rebalance.delay.ms
+    is_initial_rebalance: bool = False  # the rebalance began in an empty group
     rebalance_deadline_ms: int = NEVER_MS  # for the joins, then for the syncs
 
     @classmethod
@@ -77,7 +78,7 @@ class ClassicGroup(Group[ClassicMember]):
         if group.members:
             group.state = State.STABLE
             if group.leader is None:  # see `take_over`
-                group._prepare_rebalance(now_ms)
+                group.prepare_rebalance(now_ms)
         return group
 
     @classmethod
@@ -95,7 +96,7 @@ class ClassicGroup(Group[ClassicMember]):
             group.state, group.protocol = State.STABLE, group._vote()
         group.writes.append(Write([*removed, *group._changes()], lambda error, now_ms: None))
         if members:
-            group._prepare_rebalance(now_ms)
+            group.prepare_rebalance(now_ms)
         return group
 
     # --- JoinGroup
@@ -131,7 +132,7 @@ class ClassicGroup(Group[ClassicMember]):
         may_change = self.state is State.STABLE and self.leader == member.member_id
         if self.state is State.PREPARING_REBALANCE or changed or may_change:
             self._update(member, asked, now_ms)
-            self._prepare_rebalance(now_ms)
+            self.prepare_rebalance(now_ms)
         else:
             # A retry after a lost response: send the current generation again.
             member.renew_session(now_ms)
@@ -164,7 +165,7 @@ class ClassicGroup(Group[ClassicMember]):
         self.members[member_id] = member
         self.leader = self.leader or member_id
         self._update(member, asked, now_ms)
-        self._prepare_rebalance(now_ms)
+        self.prepare_rebalance(now_ms)
 
     def _update(self, member: ClassicMember, asked: Join, now_ms: int) -> None:
         self._end_waits(member, ErrorCode.REBALANCE_IN_PROGRESS)
@@ -181,7 +182,7 @@ class ClassicGroup(Group[ClassicMember]):
         former.member_id = member_id
         self._update(former, asked, now_ms)
         if self.state is not State.STABLE or self._vote() != self.protocol:
-            self._prepare_rebalance(now_ms)
+            self.prepare_rebalance(now_ms)
             return
         former.join = None
         response = self._joined(former)
@@ -217,12 +218,13 @@ class ClassicGroup(Group[ClassicMember]):
 
     # --- rebalancing
 
-    def _prepare_rebalance(self, now_ms: int) -> None:
+    def prepare_rebalance(self, now_ms: int) -> None:
         """Start a rebalance if none is running. Members must rejoin within the longest of their rebalance timeouts."""
         if self.state is not State.PREPARING_REBALANCE:
             for member in self.members.values():
                 self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
                 member.owes_sync = False
+            self.is_initial_rebalance = self.state is State.EMPTY
             self.state = State.PREPARING_REBALANCE
             longest_ms = max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
             self.rebalance_deadline_ms = now_ms + longest_ms
@@ -232,7 +234,7 @@ class ClassicGroup(Group[ClassicMember]):
     def _all_are_here(self) -> bool:
         return (
             self.state is State.PREPARING_REBALANCE
-            and not self.pending
+            and (self.is_initial_rebalance or not self.pending)  # as in Kafka
             and all(member.join is not None for member in self.members.values())
         )
 
@@ -306,7 +308,7 @@ class ClassicGroup(Group[ClassicMember]):
         if error is not ErrorCode.NONE:
             for member in self.members.values():
                 self._answer_sync(member, error)
-            self._prepare_rebalance(now_ms)
+            self.prepare_rebalance(now_ms)
             return
         self.state = State.STABLE
         for member in self.members.values():
@@ -385,7 +387,7 @@ class ClassicGroup(Group[ClassicMember]):
             del self.members[member.member_id]
         if self.leader not in self.members:
             self.leader = next(iter(self.members), None)
-        self._prepare_rebalance(now_ms)
+        self.prepare_rebalance(now_ms)
 
     def _end_waits(self, member: ClassicMember, error: ErrorCode) -> None:
         if member.join is not None:

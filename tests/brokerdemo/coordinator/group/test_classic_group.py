@@ -63,6 +63,15 @@ def test_a_new_member_has_to_ask_for_its_id_first() -> None:
     assert (members.last("a").error_code, members.last("a").member_id) == (0, rejected.member_id)
 
 
+def test_the_first_rebalance_does_not_wait_for_an_unused_member_id() -> None:
+    members = Members()
+    members.first_joins_wait_ms = 300
+    members.join("crashed", version=4)
+    members.join("a")
+    members.pass_ms(300)
+    assert members.last("a").generation_id == 1
+
+
 def test_an_unused_member_id_delays_a_rebalance_by_at_most_a_session_timeout() -> None:
     members = Members()
     ids = members.stable("a")
