@@ -4,7 +4,6 @@
 """
 
 import uuid
-from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.timers import wall_ms
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment, Topic, Worker, ZnodeValueError
 
@@ -89,8 +89,8 @@ class MetadataCache:
         self.being_created: dict[str, int] = {}
         """The partition counts of the topics that this broker is creating. They count toward the cluster's limit."""
         self.names: dict[bytes, str] = {}
-        self.deleted: deque[str] = deque(maxlen=DELETED_KEPT)
-        """The names of recently deleted topics. Some clients keep using a deleted topic's offsets."""
+        self.deleted_ms: dict[str, int] = {}
+        """When this broker learned of each recent topic deletion. Some clients keep using a deleted topic's offsets."""
         self.removal_listeners: list[Callable[[str, bytes], None]] = []
         """Callbacks that receive the name and id of each deleted topic."""
         self._changed = trio.Event()
@@ -167,7 +167,10 @@ class MetadataCache:
         topic = self.topics.pop(name, None)
         if topic is not None:
             self.names.pop(topic.topic_id, None)
-            self.deleted.append(name)
+            self.deleted_ms.pop(name, None)  # keep the oldest deletion first
+            self.deleted_ms[name] = wall_ms()
+            if len(self.deleted_ms) > DELETED_KEPT:
+                del self.deleted_ms[next(iter(self.deleted_ms))]
             for listener in self.removal_listeners:
                 listener(name, topic.topic_id)
             self.notify()

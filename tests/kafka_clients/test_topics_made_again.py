@@ -117,3 +117,32 @@ def test_consume_with_a_group_resumes_after_the_last_printed_record(brokers: Bro
     command = ["consume", topic, "-b", brokers.bootstrap, "-g", topic, "-c", "4"]
     printed = [run_command(*command).stdout.split() for _ in range(3)]
     assert printed == [[str(number) for number in range(first, first + 4)] for first in (0, 4, 8)]
+
+
+def test_leader_epoch_0_is_rejected_only_until_a_member_of_the_deleted_topic_has_rebalanced(brokers: Brokers) -> None:
+    """sarama sends leader epoch 0 whatever the partition's epoch is."""
+    topic, other = brokers.topic("orders", partitions=1), brokers.topic("other", partitions=1)
+    settings = {"bootstrap.servers": brokers.bootstrap, "group.id": other, "heartbeat.interval.ms": 100, "log_level": 0}
+    member, outsider, assignments = Consumer(settings), group_of(brokers, topic), []
+
+    def wait_for_assignments(count: int) -> None:
+        deadline = time.monotonic() + PATIENCE_S
+        while len(assignments) < count:
+            assert time.monotonic() < deadline
+            member.poll(0.05)
+
+    def commit_in_epoch_0(consumer: Consumer) -> None:
+        consumer.commit(offsets=[TopicPartition(topic, 0, 5, leader_epoch=0)], asynchronous=False)
+
+    member.subscribe([other], on_assign=lambda _consumer, partitions: assignments.append(partitions))
+    wait_for_assignments(1)
+    make_again(brokers, topic, 1)
+    commit_in_epoch_0(outsider)
+    (stored,) = outsider.committed([TopicPartition(topic, 0)], PATIENCE_S)
+    assert (stored.offset, stored.leader_epoch) == (5, None)
+    with pytest.raises(KafkaException, match="UNKNOWN_TOPIC_OR_PART"):
+        commit_in_epoch_0(member)
+    wait_for_assignments(2)
+    commit_in_epoch_0(member)
+    member.close()
+    outsider.close()

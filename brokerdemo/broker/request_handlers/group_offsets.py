@@ -7,6 +7,7 @@ from brokerdemo.broker.connection import PendingResponse, handles
 from brokerdemo.broker.coordinator_runtime import outcome
 from brokerdemo.broker.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
+from brokerdemo.coordinator.group.classic_group import ClassicGroup
 from brokerdemo.coordinator.group.group_metadata_manager import GroupMetadataManager
 from brokerdemo.coordinator.group.records import Key, OffsetKey, OffsetValue
 from brokerdemo.coordinator.transaction import NO_PRODUCER, Producer
@@ -33,6 +34,7 @@ from brokerdemo.kafka.api.group_offsets import (
 )
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
+from brokerdemo.replication.leader_epochs import NO_EPOCH
 
 METADATA_LENGTH_MAX = 4096
 MEMBER_EPOCHS_SINCE = 9  # version of OffsetCommit
@@ -79,9 +81,9 @@ def _doubtful_topics(apis: KafkaApis, body: AnyCommit) -> set[str]:
 
     def is_known(topic: str, number: int, leader_epoch: int) -> bool:
         partition = apis.metadata.partition(topic, number)
-        return (
-            partition is not None and partition.state is not None and 0 <= leader_epoch <= partition.state.leader_epoch
-        )
+        if partition is None or partition.state is None:
+            return False
+        return apis.metadata.topics[topic].first_leader_epoch <= leader_epoch <= partition.state.leader_epoch
 
     return {
         topic.name
@@ -118,16 +120,19 @@ def _commit(
     for topic in body.topics:
         topics.append(OffsetCommitResponseTopic(name=topic.name, partitions=[]))
         for asked in topic.partitions:
-            rejection = error or _offset_error(apis, topic.name, asked)
+            rejection = error or _offset_error(apis, body, topic.name, asked)
             result = OffsetCommitResponsePartition(partition_index=asked.partition_index, error_code=rejection)
             topics[-1].partitions.append(result)
             if rejection is ErrorCode.NONE:
+                known = apis.metadata.topics[topic.name]
+                # A consumer that fetched an epoch from before the topic's first would assume that the log is truncated.
+                epoch = asked.committed_leader_epoch
                 value = OffsetValue(
                     offset=asked.committed_offset,
-                    leader_epoch=asked.committed_leader_epoch,
+                    leader_epoch=NO_EPOCH if 0 <= epoch < known.first_leader_epoch else epoch,
                     metadata=asked.committed_metadata or "",
                     commit_timestamp_ms=now_ms,
-                    topic_id=apis.metadata.topics[topic.name].topic_id,
+                    topic_id=known.topic_id,
                 )
                 offsets.append(
                     (OffsetKey(group=body.group_id, topic=topic.name, partition=asked.partition_index), value)
@@ -165,16 +170,37 @@ def _group_error(apis: KafkaApis, shard: GroupMetadataManager, request: Request)
 
 
 def _offset_error(
-    apis: KafkaApis, name: str, asked: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition
+    apis: KafkaApis, body: AnyCommit, name: str, asked: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition
 ) -> ErrorCode:
     topic = apis.metadata.topics.get(name)
     if topic is None or asked.partition_index not in topic.partitions:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    if 0 <= asked.committed_leader_epoch < topic.first_leader_epoch and name in apis.metadata.deleted:
-        # The offset is from a deleted topic of this name. If none was deleted, the client just always sends epoch 0.
+    epoch, deleted_ms = asked.committed_leader_epoch, apis.metadata.deleted_ms.get(name)
+    is_of_deleted_topic = deleted_ms is not None and 0 <= epoch < topic.first_leader_epoch
+    if is_of_deleted_topic and (epoch > 0 or _may_have_read_deleted_topic(apis, body, name)):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     too_long = len(asked.committed_metadata or "") > METADATA_LENGTH_MAX
     return ErrorCode.OFFSET_METADATA_TOO_LARGE if too_long else ErrorCode.NONE
+
+
+def _may_have_read_deleted_topic(apis: KafkaApis, body: AnyCommit, name: str) -> bool:
+    """Return True if a commit with leader epoch 0 may hold an offset of the deleted topic `name`.
+
+    The epoch alone proves nothing, because some clients, such as sarama, always send 0. Clients of the consumer
+    protocol do not. A member of a classic group is in doubt if its assignment is older than the deletion. That group
+    starts a rebalance, after which its members have fetched their positions again and may commit.
+    """
+    shard = apis.groups.now(body.group_id)
+    if isinstance(shard, ErrorCode) or not body.member_id:
+        return False
+    group = shard.known_group(body.group_id)
+    if not isinstance(group, ClassicGroup):
+        return body.member_id in group.members and group.members[body.member_id].classic is None
+    if group.changed_ms > apis.metadata.deleted_ms[name]:
+        return False
+    group.prepare_rebalance(monotonic_ms())
+    apis.groups.process_outputs(shard, group)
+    return True
 
 
 @handles(OFFSET_FETCH)
