@@ -24,7 +24,7 @@ class ConnectString:
     @property
     def hosts(self) -> str:
         """The comma-separated `host:port` list, without the chroot."""
-        return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in self.addresses)
+        return ",".join(host_and_port(host, port) for host, port in self.addresses)
 
     def server_path(self, path: str) -> str:
         """Convert a client path to a server path by prepending the chroot."""
@@ -37,6 +37,11 @@ class ConnectString:
         if not self.chroot or not paths.is_under(path, self.chroot):
             return path
         return path[len(self.chroot) :] or "/"
+
+
+def host_and_port(host: str, port: int | str) -> str:
+    """Format an address as `host:port`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse(text: str) -> ConnectString:

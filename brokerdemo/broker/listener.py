@@ -25,6 +25,7 @@ from brokerdemo.broker.request_handlers import (  # noqa: F401 - each module add
 )
 from brokerdemo.broker.secure_connection import SecureConnection, Security
 from brokerdemo.kafka.server_connection import ServedApis, ServerConnection
+from coordination.connect_string import host_and_port
 from coordination.faults.sockets import accept, network
 from coordination.ports import check_free
 
@@ -43,7 +44,7 @@ async def bind(host: str, port: int) -> list[socket.socket]:
         check_free(host, port)
         listeners = await trio.open_tcp_listeners(port, host=host, backlog=BACKLOG)
     except OSError as error:
-        raise OSError(error.errno, error.strerror, f"{host}:{port}") from error
+        raise OSError(error.errno, error.strerror, host_and_port(host, port)) from error
     bound = [socket.socket(fileno=listener.socket.detach()) for listener in listeners]
     for listener in bound:
         listener.setblocking(False)

@@ -33,6 +33,7 @@ from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name, some
+from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
 
 OFFLINE_CHECK_S = 1.0
@@ -118,7 +119,7 @@ class Startup:
         controller = await self._start_brokers(brokers, since)
         topics = await self._create_topics(since)
         if self._secure:
-            addresses = [f"{self._address}:{broker.options['secure_port']}" for broker in brokers]
+            addresses = [host_and_port(self._address, broker.options["secure_port"]) for broker in brokers]
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
             await self._step("secure ports", f"{protocol}, {', '.join(addresses)}")
         if context.embedded and (absent := sorted(set(context.data.stored_brokers()) - set(options.ids))):
@@ -271,7 +272,7 @@ class Startup:
     def _addresses(self) -> str:
         known = [m.port for m in self._context.brokers.by_id.values()]
         if known == list(range(known[0], known[0] + len(known))):
-            return f"{self._address}:{ids_text(tuple(known))}"
+            return host_and_port(self._address, ids_text(tuple(known)))
         return f"{self._address}, ports {', '.join(map(str, known))}"
 
     async def _start_load(self) -> None:

@@ -110,7 +110,8 @@ class ControllerView:
     @property
     def is_on_loopback(self) -> bool:
         """True if all brokers listen on loopback addresses. Unsafe settings take effect only on such a cluster."""
-        return all(broker.worker.host.startswith("127.") for broker in self.brokers.values())
+        hosts = (broker.worker.host for broker in self.brokers.values())
+        return all(host.startswith("127.") or host == "::1" for host in hosts)
 
     @property
     def live(self) -> dict[int, int]:

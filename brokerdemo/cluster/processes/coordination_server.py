@@ -24,6 +24,7 @@ from brokerdemo.cluster.processes.host import log_tail
 from brokerdemo.cluster.targets import COORDINATION, Coordination
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
+from coordination.connect_string import host_and_port
 from coordination.ports import check_free
 
 QUORUM_PORTS, ELECTION_PORTS = 100, 200
@@ -96,7 +97,7 @@ class Ensemble:
 
     def connect_without(self, member: Coordination | None) -> str:
         """Return a connect string that lists every member except the given one."""
-        return ",".join(f"{self._host}:{self.port(name)}" for name in self._ports if name != member)
+        return ",".join(host_and_port(self._host, self.port(name)) for name in self._ports if name != member)
 
     def write_config(self, name: Coordination, data_dir: Path) -> Path:
         """Write zoo.cfg and myid of a member into its data directory; return the path of zoo.cfg."""
@@ -112,10 +113,9 @@ class Ensemble:
             "maxClientCnxns": 0,
             "4lw.commands.whitelist": "*",
         }
-        settings |= {
-            f"server.{number}": f"{self._host}:{quorum}:{election}{'' if number <= self._voters else ':observer'}"
-            for number, (_, quorum, election) in enumerate(self._ports.values(), 1)
-        }
+        for number, (_, quorum, election) in enumerate(self._ports.values(), 1):
+            role = "" if number <= self._voters else ":observer"
+            settings[f"server.{number}"] = f"{host_and_port(self._host, quorum)}:{election}{role}"
         (data_dir / "myid").write_text(f"{self.names.index(name) + 1}\n")
         config = data_dir / "zoo.cfg"
         config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
@@ -190,7 +190,7 @@ class CoordinationServer(Process):
         """The connect string of the service for clients on this host."""
         if self._ensemble is not None:
             return self._ensemble.connect
-        return f"{'127.0.0.1' if self._bind in ('0.0.0.0', '::') else self._bind}:{self.port}"
+        return host_and_port("127.0.0.1" if self._bind in ("0.0.0.0", "::") else self._bind, self.port)
 
     def argv(self) -> list[str]:
         """Return the server's arguments. They allow session timeouts from 100 ms to 60 s, for experiments."""

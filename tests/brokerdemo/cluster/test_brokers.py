@@ -1,6 +1,7 @@
 """Tests for adding brokers to a running cluster and removing them."""
 
 import json
+import socket
 
 import pytest
 from kazoo.client import KazooClient
@@ -42,6 +43,17 @@ def test_add_then_drain_the_first_ones(up: Up) -> None:
     client.close()
     port = next(b["port"] for b in status["brokers"] if b["id"] == master["broker"])
     assert (master["host"], master["port"]) == ("127.0.0.1", port)
+
+
+@pytest.mark.parametrize("coordination", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_a_cluster_starts_on_the_ipv6_loopback_address(up: Up, coordination: int) -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    cluster = up(brokers=1, host="::1", coordination=coordination)
+    assert cluster.result["connect"].count("[::1]:") == coordination
+    assert [broker["state"] for broker in cluster.call("status")["brokers"]] == ["live"]
 
 
 def _events(cluster: object) -> list[dict[str, object]]:
