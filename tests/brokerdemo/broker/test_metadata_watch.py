@@ -6,11 +6,14 @@ import coordination
 from brokerdemo.broker import metadata_watch
 from brokerdemo.kafka.errors import ErrorCode
 from coordination.client.watches import TreeWatch
-from tests.brokerdemo.broker.conftest import Client, Cluster
+from tests.brokerdemo.broker.conftest import Cluster
+from tests.brokerdemo.broker.test_administration import Client, client  # noqa: F401 - a fixture
 
 
 async def test_every_partition_keeps_its_own_watch(
-    cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster,
+    client: Client,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     rejected = []
 
