@@ -72,11 +72,10 @@ SANS_IO = (
     "brokerdemo.client.partitions",
     "brokerdemo.client.producer",
     "brokerdemo.judge",
-    "brokerdemo.explore.known_bugs",
+    "brokerdemo.explore.clean_runs",
+    "brokerdemo.explore.outcomes",
     "brokerdemo.explore.points",
-    "brokerdemo.explore.reference",
-    "brokerdemo.explore.trace",
-    "brokerdemo.explore.verdict",
+    "brokerdemo.explore.run",
     "brokerdemo.prober.history",
     "brokerdemo.prober.producer",
 )
@@ -176,7 +175,7 @@ def test_sans_io_packages_do_no_io() -> None:
     wrong = [
         f"{MODULES[module].relative_to(ROOT)}:{line} imports {target}"
         for module in MODULES
-        if module.startswith(SANS_IO)
+        if any(f"{module}.".startswith(f"{core}.") for core in SANS_IO)
         for target, line in imports_of(module)
         if target.split(".")[0] in WORLD
     ]

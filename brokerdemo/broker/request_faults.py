@@ -31,6 +31,7 @@ from brokerdemo.kafka.server_connection import Request
 
 Serve = Callable[[], None]
 """A callback that runs the request's normal handler."""
+_RESPOND_AT_ONCE = (Action.THROTTLE, Action.KILL_LEADER_AHEAD)
 
 
 class _ArmedRule(NamedTuple):
@@ -156,6 +157,8 @@ class _Strike:
             self._serve()
 
     def _strike_response(self, response: Any) -> None:
+        if self._apis.request_log is not None and self._point.action not in _RESPOND_AT_ONCE:
+            self._apis.request_log.withheld(self._request, response)
         if self._point.action is Action.THROTTLE:
             response.throttle_time_ms = self._point.ms
             if isinstance(response, FetchResponse):

@@ -1,8 +1,10 @@
 """Logs every client request and its response as JSON lines. The log is off by default.
 
 `certify`, `explore` and `watch()` base their verdicts on it. Each line is written in one system call before the
-response is sent, so even a killed broker's log contains every response that a client received. A Produce request is
-also logged on arrival, because the broker may die before it responds. Fetches by followers are not logged.
+response is sent, so even a killed broker's log contains every response that a client received. If a fault withholds a
+response, the request's effect is logged all the same. Produce and JoinGroup requests are also logged on arrival,
+because their responses may come late or never. Fetches by followers are not logged. `kafka/request_log_entry.py` has
+the format.
 
 Kafka counterpart: kafka.request.logger.
 """
@@ -53,7 +55,7 @@ KEY_BYTES_LOGGED = 64
 class _LoggedRequest(Request):
     """A request that logs its response just before the response is serialised."""
 
-    log: Callable[[Any], None]
+    log: Callable[..., None]
 
     def frame(self, response: Any) -> list[Chunk]:
         self.log(response)
@@ -76,9 +78,11 @@ class RequestLog:
         fields = {**self._request_fields(request, client), "software": software}
         if request.api is PRODUCE:
             self._write({"t_ns": asked_ns, **fields, "acks": request.body.acks, "batches": _batches(request.body)})
+        elif isinstance(request.body, JoinGroupRequest):
+            self._write({"t_ns": asked_ns, **fields, "session_timeout_ms": request.body.session_timeout_ms})
 
-        def log(response: Any) -> None:
-            answered = _response_fields(self._metadata, request.body, response)
+        def log(response: Any, **more: object) -> None:
+            answered = _response_fields(self._metadata, request.body, response) | more
             if error := getattr(response, "error_code", 0):
                 answered["error"] = int(error)
             self._write({"t_ns": time.monotonic_ns(), "asked_ns": asked_ns, **fields, **answered})
@@ -86,6 +90,11 @@ class RequestLog:
         return _LoggedRequest(
             request.api, request.version, request.correlation_id, request.client_id, request.body, log
         )
+
+    def withheld(self, request: Request, response: Any) -> None:
+        """Log the effect of a request whose response is dropped, replaced or delayed by a fault."""
+        if isinstance(request, _LoggedRequest):
+            request.log(response, withheld=True)
 
     def struck(self, request: Request, client: str, point: Point) -> None:
         """Log that an injected request fault has been triggered by this request."""
@@ -97,6 +106,7 @@ class RequestLog:
             "client": client,
             "client_id": request.client_id,
             "api": request.api.name,
+            "version": request.version,
             "correlation_id": request.correlation_id,
         }
         # EndTxn's `committed` flag is logged as `commits`, because `committed` lists the offsets of a commit.
@@ -122,10 +132,7 @@ def _batches(body: ProduceRequest) -> list[Fields]:
 
 
 def _batch(header: BatchHeader, records: list[Record]) -> Fields:
-    """Describe a batch and its records. A client may put a record into another batch before it sends it again.
-
-    `ids` are hashes of the records with their timestamps, and `contents` are hashes of their keys and values alone.
-    """
+    """Describe a batch and its records with the fields of `request_log_entry.Batch`."""
     contents = [_hash((record.key, record.value)) for record in records]
     return {
         "crc": header.crc,

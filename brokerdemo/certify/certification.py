@@ -4,6 +4,7 @@ The program is started once and keeps running through all faults, as a service d
 restarted for the next fault. At the end it receives SIGTERM.
 """
 
+import json
 import os
 import re
 import time
@@ -39,7 +40,6 @@ from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.harness.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access
 from brokerdemo.harness.program import Program as Program
 from brokerdemo.harness.request_log_reader import RequestLogs
-from brokerdemo.harness.request_log_tail import append
 from brokerdemo.harness.waiting import NotInTime
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
@@ -184,7 +184,12 @@ class _Certification:
 
     @property
     def _may_end(self) -> bool:
-        return self._is_short or self._options.is_script
+        """True if exit code 0 means that the program has done its work: it has neither a group nor unread input."""
+        reads = self._history.reads
+        is_service = any(group.members for group in reads.groups.values()) or (
+            self._options.feed_per_s and reads.topics
+        )
+        return self._is_short or self._options.is_script or not is_service
 
     def _did_nothing(self) -> ClusterError:
         code = self._program.exit_code
@@ -255,7 +260,7 @@ class _Certification:
         partition = batches[0].partition if batches else history.last_read
         assert partition is not None
         coordinator = max((group.coordinator for group in history.groups), default=-1)
-        return Used(partition, coordinator, weakest, tuple(one for one in history.fetched if one[0] != partition[0]))
+        return Used(partition, coordinator, weakest, tuple(one for one in history.positions if one[0] != partition[0]))
 
     async def _inject(self, outcome: Outcome, used: Used) -> None:
         if outcome.fault == KILL_PROGRAM:
@@ -351,7 +356,8 @@ class _Certification:
         else:
             outcome.findings = await self._logs.findings(may_retry=lambda _: runs, runs=runs)
         events = await self._cluster.events(since=since)
-        append(self._directory / "events.ndjson", events)
+        with (self._directory / "events.ndjson").open("a", encoding="utf-8") as file:
+            file.writelines(json.dumps(event) + "\n" for event in events)
         outcome.advice = advise(outcome.findings, history, events)
         outcome.warnings = portability_warnings(history)
         if outcome.not_judged or outcome.fault == STOP_PROGRAM:

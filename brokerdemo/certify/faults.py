@@ -16,7 +16,8 @@ from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.topic_reader import connected
 from brokerdemo.harness.view import Fault as InjectedFault
-from brokerdemo.judge.records import SentBatch, TopicPartition
+from brokerdemo.judge.records import SentBatch
+from brokerdemo.kafka.request_log_entry import TopicPartition
 
 REJECTED_S = 3.0
 WITHIN = "60s"

@@ -5,6 +5,7 @@ from typing import Any
 
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.verdict import Evidence, Verdict
 
 
 @dataclass(slots=True)
@@ -32,16 +33,23 @@ class Outcome:
         return self.findings.lost_records
 
     @property
+    def verdict(self) -> Verdict:
+        return Evidence(
+            is_triggered=not self.skipped, is_finished=not self.missing, is_compared=not self.not_judged,
+            lost=self.lost, has_crashed=bool(self.ended),
+        ).verdict  # fmt: skip
+
+    @property
     def failed(self) -> bool:
-        return bool(self.lost or self.missing or self.ended)
+        return self.verdict is Verdict.FAILED
 
     @property
     def is_judged(self) -> bool:
-        return self.failed or not (self.not_judged or self.skipped)
+        return self.verdict is not Verdict.NOT_JUDGED
 
     @property
     def survived(self) -> bool:
-        return self.is_judged and not self.failed
+        return self.verdict is Verdict.PASSED
 
     def notes(self) -> list[str]:
         """Return lines that describe the failures, or the reason why there is no verdict."""

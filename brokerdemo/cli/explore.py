@@ -14,10 +14,13 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.durations import NS_PER_MS
 from brokerdemo.errors import ClusterError, Code
 
 if TYPE_CHECKING:
-    from brokerdemo.explore.exploration import Exploration, Outcome
+    from brokerdemo.explore.exploration import Exploration
+    from brokerdemo.explore.outcomes import Outcome
+    from brokerdemo.explore.run import Run
     from brokerdemo.kafka.request_faults import Point
 
 BROKERS = 3
@@ -77,7 +80,9 @@ def explore(
     as_json: opt.Json = False,
 ) -> None:
     """Inject a fault at each type of request that your program sends."""
-    from brokerdemo.explore import exploration, report
+    from brokerdemo.explore.clean_runs import CleanRuns
+    from brokerdemo.explore.exploration import Exploration
+    from brokerdemo.explore.run import Plan
     from brokerdemo.explore.runner import Subject
     from brokerdemo.harness.program import parse_command
 
@@ -93,32 +98,50 @@ def explore(
     within_ms = opt.duration_ms(within, "--within")
     if not within_ms:
         raise opt.usage("--within must be greater than 0", "--within 15s")
-    subject = Subject(
-        command=command, topics=topics, feed=templates, records=records, once=once, check=check,
-        within_s=within_ms / 1000,
+    plan = Plan(
+        inputs=templates.records(topics[0].name, topics[0].partitions, records) if records else (),
+        partitions=topics[0].partitions if records else 0,
+        within_ns=within_ms * NS_PER_MS, once=once, has_check=bool(check),
     )  # fmt: skip
     cluster = replace(
         program_options.listeners(host, advertise, tls, sasl),
         brokers=BROKERS, topics=(), base_port=0, certifies=True, session_timeout_ms=SESSION_TIMEOUT_MS,
     )  # fmt: skip
-    options = exploration.ExploreOptions(
-        subject=subject, cluster=cluster, at=tuple(map(_point, at or ())), accept=tuple(map(_pattern, accept or ())),
-        id_field=id_field or None, first=first, strict=strict,
+    exploration = Exploration(
+        subject=Subject(command=command, plan=plan, topics=topics, feed=templates, check=check),
+        clean=CleanRuns(plan, id_field or None), cluster=cluster,
+        directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
+        points=list(dict.fromkeys(map(_point, at or ()))), are_chosen=bool(at), needs_crash=not at,
+        accept=tuple(map(_pattern, accept or ())), first=first, strict=strict,
         jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else min(JOBS_MAX, _cores())),
     )  # fmt: skip
-    if junit:
-        _write(Path(junit), "")  # fail now, and not after the exploration
-    directory = state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
-    display = _Display(as_json=as_json)
+    _explore(exploration, junit, as_json=as_json)
+    raise typer.Exit(program_options.exit_code(exploration.verdict))
+
+
+def _explore(exploration: "Exploration", junit: str, *, as_json: bool) -> None:
+    """Run the exploration, and print and save its result, also if it is interrupted."""
+    from brokerdemo.explore import report
+    from brokerdemo.explore.exploration import explore
+
+    def save_junit(error: str) -> None:
+        if junit:
+            _write(Path(junit), report.junit(exploration, error))
+
+    display, error = _Display(exploration, as_json=as_json), ""
+    save_junit("the exploration did not finish")  # this stays if we are killed, and a bad path fails now
     screen.say("running the program without a fault ...")
-    with cleaning_up_first("\nStopped; the program and its clusters are gone."):
-        result = exploration.explore(options, directory, display.show)
-    _write(directory / "report.html", report.page(result))
-    if junit:
-        _write(Path(junit), report.junit(result))
-    display.finish(result)
-    if result.failures or not result.is_judged:
-        raise typer.Exit(Code.THRESHOLD if result.failures else Code.SCENARIO_BROKEN)
+    try:
+        with cleaning_up_first("\nStopped; the program and its clusters are gone."):
+            explore(exploration, display.show)
+    except BaseException as cause:
+        error = str(cause) if isinstance(cause, ClusterError) else "the exploration did not finish"
+        raise
+    finally:
+        save_junit(error)
+        if exploration.outcomes:
+            _write(exploration.directory / "report.html", report.page(exploration))
+            display.finish()
 
 
 def _cores() -> int:
@@ -158,20 +181,23 @@ def _write(path: Path, text: str) -> None:
 class _Display:
     """Prints each outcome as it arrives, above a progress bar. Only the first failure is shown with a diagram."""
 
-    def __init__(self, *, as_json: bool) -> None:
+    def __init__(self, exploration: "Exploration", *, as_json: bool) -> None:
+        self._exploration = exploration
         self._as_json = as_json
         self._print = screen.say if as_json else screen.out
         self._has_bar = sys.stderr.isatty() and not screen.look().quiet
-        self._has_drawn = False
+        self._has_begun = self._has_drawn = False
 
-    def show(self, exploration: "Exploration", outcome: "Outcome | None") -> None:
+    def show(self, outcome: "Outcome[Run] | None") -> None:
         from brokerdemo.explore import report
         from brokerdemo.observe import sequence_diagram
 
-        look = screen.look()
+        exploration, look = self._exploration, screen.look()
         self._draw_bar("")
         if outcome is None:
-            lines = [*(look.paint(line, "dim") for line in report.introduction(exploration)), ""]
+            changed = ["another clean run has changed the comparison:"] * self._has_begun
+            lines = [*(look.paint(line, "dim") for line in [*changed, *report.introduction(exploration)]), ""]
+            self._has_begun = True
         else:
             below = report.details(outcome)
             if exploration.is_failure(outcome) and not self._has_drawn:
@@ -194,16 +220,13 @@ class _Display:
             sys.stderr.write(f"\r\x1b[K{text}")
             sys.stderr.flush()
 
-    def finish(self, exploration: "Exploration") -> None:
+    def finish(self) -> None:
         from brokerdemo.explore import report
 
+        exploration = self._exploration
         self._draw_bar("")
-        self._print("")
-        self._print(report.summary(exploration))
-        if not exploration.is_judged:
-            self._print(
-                screen.look().paint("not judged: the program never sent the request that the fault targets", "warn")
-            )
-        self._print(f"report   {exploration.directory}/report.html")
+        for line in ("", report.summary(exploration), *report.conclusion(exploration, screen.look().paint)):
+            self._print(line)
+        self._print(f"report     {exploration.directory}/report.html")
         if self._as_json:
             screen.emit(report.as_json(exploration), schema=report.SCHEMA)

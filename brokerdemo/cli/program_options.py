@@ -5,9 +5,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import up_options
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.errors import Code
+from brokerdemo.judge.verdict import Verdict
 
 if TYPE_CHECKING:
     from brokerdemo.harness.feed import Feed
@@ -30,7 +33,10 @@ Host = Annotated[str, _as_in_up("host")]
 Advertise = Annotated[str, _as_in_up("advertise")]
 Tls = Annotated[bool, _as_in_up("tls")]
 Sasl = Annotated[str, _as_in_up("sasl")]
-FeedFrom = Annotated[str, typer.Option("--feed-from", metavar="FILE", help="Feed the lines of FILE; {n} is a counter.")]
+FeedFrom = Annotated[
+    str,
+    typer.Option("--feed-from", metavar="PATH", help="Feed the lines of a file ({n} counts), or a folder's files."),
+]
 KeyDelimiter = Annotated[
     str, typer.Option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at TEXT.")
 ]
@@ -52,4 +58,11 @@ def feed(path: str, key_delimiter: str) -> "Feed":
         raise opt.usage(
             "--key-delimiter describes the lines of a file, and there is none", "--feed-from orders.txt -K :"
         )
-    return Feed.read(Path(path), key_delimiter) if path else Feed()
+    given = Feed.read(Path(path), key_delimiter) if path else Feed()
+    for warning in given.warnings:
+        screen.warn(f"--feed-from {warning}")
+    return given
+
+
+def exit_code(verdict: Verdict) -> Code:
+    return {Verdict.PASSED: Code.OK, Verdict.FAILED: Code.THRESHOLD, Verdict.NOT_JUDGED: Code.SCENARIO_BROKEN}[verdict]

@@ -6,8 +6,9 @@ import typer
 
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.program_options import exit_code
 from brokerdemo.cluster import state_dir
-from brokerdemo.errors import Code
+from brokerdemo.judge.verdict import Verdict
 
 Expect = Annotated[
     list[str] | None,
@@ -53,7 +54,6 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
     Exits with 10 if records were lost, and with 11 if no client wrote or read a record.
     """
     from brokerdemo.harness.shell_fixture import ShellFixture
-    from brokerdemo.harness.watch import FAILED, PASSED
 
     seen = ShellFixture(state_dir.select()).end_watch(_given(expect, id_field, group))
     if as_json:
@@ -61,7 +61,7 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
     else:
         for line in seen.lines():
             screen.out(line)
-    raise typer.Exit({PASSED: Code.OK, FAILED: Code.THRESHOLD}.get(seen.verdict, Code.SCENARIO_BROKEN))
+    raise typer.Exit(exit_code(Verdict(seen.verdict)))
 
 
 def _given(expect: list[str] | None, id_field: str, group: str) -> dict[str, Any]:

@@ -3,10 +3,11 @@
 import math
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cache
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.explore.trace import Trace
+from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.request_faults import (
     KILL_CLIENT_AFTER_MS,
     LEGAL_ERRORS,
@@ -32,31 +33,30 @@ LONG_HOLD_MS: Final = 6000
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
 
 
-def points_of(trace: Trace, *, by_topic: bool = True) -> list[Point]:
-    """Return a point for each fault and each request type in the trace, except combinations impossible in Kafka.
+def points_of(history: ProgramHistory, *, until_ns: int | None = None, by_topic: bool = True) -> list[Point]:
+    """Return a point for each fault and each request type of a clean run, except combinations impossible in Kafka.
 
-    With `by_topic`, a program that writes to several topics gets separate Produce points for each topic.
+    The points target requests before `until_ns` where possible, so that further input follows the fault. With
+    `by_topic`, a program that writes to several topics gets separate Produce points for each topic.
     """
-    return [point for point in dict.fromkeys(_Points(trace, by_topic).all()) if _is_possible(point, trace)]
-
-
-def _is_possible(point: Point, trace: Trace) -> bool:
-    return any(
-        not unmet_condition(
-            point,
-            RequestFacts(point.request, "", acks=line.get("acks"), transactional=bool(line.get("transactional_id"))),
-        )
-        for line in trace.requests(point.request)
-    )
+    points = _Points(history, until_ns, by_topic)
+    return [point for point in dict.fromkeys(points.all()) if points.is_possible(point)]
 
 
 class _Points:
-    def __init__(self, trace: Trace, by_topic: bool) -> None:
-        self._trace = trace
-        self._by_topic = by_topic and len(trace.produces_by_topic) > 1
+    def __init__(self, history: ProgramHistory, until_ns: int | None, by_topic: bool) -> None:
+        self._sent = cache(history.sent)
+        self._until_ns = until_ns
+        topics = sorted({topic for topic, _ in history.writes.partitions})
+        self._topics = topics if by_topic and len(topics) > 1 else [""]
+
+    def is_possible(self, point: Point) -> bool:
+        requests = self._sent(point.request)
+        facts = (RequestFacts(one.api, "", acks=one.acks, transactional=bool(one.transactional_id)) for one in requests)
+        return any(not unmet_condition(point, one) for one in facts)
 
     def all(self) -> Iterator[Point]:
-        waits_for_replicas = all(line["acks"] == -1 for line in self._trace.requests("Produce"))
+        waits_for_replicas = all(entry.acks == -1 for entry in self._sent("Produce"))
         if not waits_for_replicas:
             yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
         yield from self._at("Produce", Action.KILL_CLIENT, ms=self._time_to_commit_ms())
@@ -86,11 +86,13 @@ class _Points:
         # Also try the first request: no offset is committed yet, and a program may alternate two kinds of commit.
         for request, after in (("Produce", False), ("OffsetCommit", True)):
             yield from (replace(one, nth=1) for one in self._at(request, Action.KILL_CLIENT, after=after))
+        if not any(map(self._sent, WRITES)):  # a sink with its own offsets can crash only at a Fetch
+            yield from (replace(one, nth=2) for one in self._at("Fetch", Action.KILL_CLIENT))
         for request in OTHERS:
             for point in self._at(request, Action.DROP, after=True):
                 # The first JoinGroup only obtains a member id. If that response is lost, the group waits a session
                 # timeout.
-                is_second = request == "JoinGroup" and len(self._trace.requests(request)) > 1
+                is_second = request == "JoinGroup" and len(self._sent(request)) > 1
                 yield replace(point, nth=2) if is_second else point
             for error in LEGAL_ERRORS[request].before:
                 if error in COMMON_ERRORS:
@@ -101,23 +103,20 @@ class _Points:
     ) -> Iterator[Point]:
         """Yield the point for a request type, or one point per topic if the program writes to several topics.
 
-        If there are three or more such requests, the fault targets the second, which has a predecessor and a successor.
-        For Fetch it always targets the first, which may return the entire input.
+        The fault targets the second request if that has a successor, so that it has a predecessor too. For Fetch it
+        always targets the first, which may return the entire input.
         """
-        counts = {"": len(self._trace.requests(request))}
-        if request == "Produce" and self._by_topic:
-            counts = dict(sorted(self._trace.produces_by_topic.items()))
-        for topic, count in counts.items():
-            if count:
-                yield Point(request, action, after, 2 if count >= 3 and request != "Fetch" else 1, error, ms, topic)
+        for topic in self._topics if request == "Produce" else [""]:
+            sent = [one for one in self._sent(request) if not topic or any(b.topic == topic for b in one.batches)]
+            early = sent[:-1] if self._until_ns is None else [one for one in sent if one.arrived_ns < self._until_ns]
+            if sent:
+                yield Point(request, action, after, 2 if len(early) > 1 and request != "Fetch" else 1, error, ms, topic)
 
     def _time_to_commit_ms(self) -> int:
         """Return how long to hold a Produce request so that a periodic commit overtakes it, or 0 to use the default."""
-        commits = [line["t_ns"] for line in self._trace.requests("OffsetCommit")]
-        gaps_ns = [
-            min((commit for commit in commits if commit > line["t_ns"]), default=line["t_ns"]) - line["t_ns"]
-            for line in self._trace.requests("Produce")
-        ]
+        commits = [entry.t_ns for entry in self._sent("OffsetCommit")]
+        writes = (entry.t_ns for entry in self._sent("Produce"))
+        gaps_ns = [min((commit for commit in commits if commit > t_ns), default=t_ns) - t_ns for t_ns in writes]
         gap_ms = max(gaps_ns, default=0) / NS_PER_MS
         if gap_ms < KILL_CLIENT_AFTER_MS / 2:
             return 0

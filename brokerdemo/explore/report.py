@@ -6,19 +6,25 @@ from collections.abc import Sequence
 from typing import Any
 from xml.etree import ElementTree
 
-from brokerdemo.explore.exploration import Exploration, Outcome, Status
+from brokerdemo.explore.exploration import Exploration
+from brokerdemo.explore.outcomes import Outcome, Status
+from brokerdemo.explore.run import Run
+from brokerdemo.judge.advice import Advice, advise_on_losses
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.events import some
 from brokerdemo.observe.request_diagram import PROGRAM, request_diagram
 from brokerdemo.observe.sequence_diagram import Kind, Message, Paint, Section
-from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.observe.visible_text import visible_line, visible_lines
 from brokerdemo.observe.waterfall import cut
+from brokerdemo.plurals import plural
 
 SCHEMA = "brokerdemo.exploration/1"
 RECORDS_NAMED = 3
 RECORDS_IN_JSON = 20
-_ROLES = {Status.SURVIVED: "good", Status.FAILED: "bad"}
+NEVER_TRIED = ("a second instance", "SIGTERM", "the order of records", "pairs of faults")
+_ROLES = {"survived": "good", "passed": "good", "FAILED": "bad"}
 
 
 def _plain(text: str, role: str) -> str:
@@ -29,63 +35,79 @@ def introduction(exploration: Exploration) -> list[str]:
     """Return the report's opening lines, which state how each output topic is compared."""
     lines = [
         f"{topic} is compared with the clean runs {method}" if method else f"{topic} varies too much to be judged"
-        for topic, method in exploration.methods.items()
+        for topic, method in exploration.clean.methods.items()
     ]
-    return [*lines, *exploration.notes]
+    return [*map(visible_line, lines), *exploration.notes, *exploration.clean.notes]
 
 
-def row(exploration: Exploration, outcome: Outcome, paint: Paint = _plain) -> str:
+def row(exploration: Exploration, outcome: Outcome[Run], paint: Paint = _plain) -> str:
     """Format a fault point and its outcome as one table row."""
-    width = max(len(str(point)) for point in exploration.points)
-    label = "FAILED" if exploration.is_failure(outcome) else outcome.status.value
-    role = "bad" if exploration.is_failure(outcome) else _ROLES.get(outcome.status, "warn")
-    return f"{outcome.point!s:<{width}}  {paint(label, role)}   {outcome.verdict}".rstrip()
+    point, label = exploration.row(outcome)
+    return f"{point}  {paint(label, _ROLES.get(label, 'warn'))}   {_symptoms(outcome.evidence)}".rstrip()
 
 
-def details(outcome: Outcome) -> list[str]:
+def _symptoms(evidence: Evidence) -> str:
+    counted = {
+        "lost": (evidence.lost, "lost"),
+        "twice": (evidence.twice, "twice"),
+        "changed": (evidence.changed, "unexpected"),
+    }
+    texts = {name: f"{plural(count, 'record')} {what}" for name, (count, what) in counted.items()}
+    return ", ".join((texts | {"check": "the check failed"}).get(name, name) for name in evidence.failures)
+
+
+def details(outcome: Outcome[Run]) -> list[str]:
     """Return the evidence for a failed run, and how to reproduce it from the shell and in a test."""
-    run, verdict = outcome.run, outcome.verdict
-    if not verdict.symptoms or outcome.status is Status.ACCEPTED:
-        return []
-    lines = [f"{name + ':':<11}{_named(records)}" for name, records in _affected(outcome)]
-    if verdict.crashed:
-        lines.append(f"crashed:   with exit code {run.crashes[0]}, at a transient fault")
-    if verdict.stuck:
-        lines.append("stuck:     it kept running, and made no more progress")
-    if verdict.check_failed:
-        lines += [f"check:     {line}" for line in run.check_failure.splitlines()]
-    if verdict.crashed or verdict.stuck:
-        lines += [f"output:    {line}" for line in run.last_output.splitlines()[-3:]]
-    if outcome.known_bug:
-        lines.append(f"cause:     {outcome.known_bug}")
+    run, failures = outcome.run, outcome.evidence.failures
+    if not failures or outcome.status is Status.ACCEPTED:
+        return [f"because:   {doubt}" for doubt in run.doubts if outcome.status is Status.NOT_JUDGED]
+    lines = [(name, _named(records)) for name, records in _affected(outcome)]
+    changed = [pair for one in run.findings.differences for pair in one.changed if "changed" in failures]
+    lines += [
+        ("wrong", f"{record} is {_value(record)}, not {_value(clean)}") for record, clean in changed[:RECORDS_NAMED]
+    ]
+    if "crashed" in failures:
+        when = "after its restart" if run.crashes[-1] else "at a transient fault"
+        lines.append(("crashed", f"with exit code {run.exit_codes[run.crashes[-1]]}, {when}"))
+    if "stuck" in failures:
+        lines.append(
+            ("stuck", "it ended with work left" if run.has_exited else "it kept running, and made no more progress")
+        )
+    if "check" in failures:
+        lines += [("check", line) for line in run.check_failure.splitlines()]
+    if "crashed" in failures or "stuck" in failures:
+        lines += [("output", line) for line in run.last_output.splitlines()]
+    lines += [("cause", outcome.known_bug)] if outcome.known_bug else [("advice", str(one)) for one in _advice(outcome)]
     if outcome.status is Status.NOT_REPEATED:
-        lines.append(f"warning:   it did not fail again; the run that failed is in {run.directory}")
+        lines.append(("warning", f"it did not fail again; the run that failed is in {run.directory}"))
     else:
-        lines.append(f"again:     --at '{outcome.smallest}'")
-        lines.append(f"in a test: {outcome.smallest.as_python()}")
-    return lines
+        lines += [("again", f"--at '{outcome.smallest}'"), ("in a test", outcome.smallest.as_python())]
+    return [f"{label + ':':<11}{visible_line(text)}" for label, text in lines]
 
 
-def _affected(outcome: Outcome) -> list[tuple[str, Sequence[TopicRecord]]]:
-    named = (("lost", outcome.verdict.lost), ("twice", outcome.verdict.twice))
+def _advice(outcome: Outcome[Run]) -> list[Advice]:
+    return advise_on_losses(outcome.run.findings, outcome.run.history) if outcome.evidence.failures else []
+
+
+def _affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
+    named = (("lost", outcome.run.findings.gone), ("twice", outcome.run.twice))
     return [(name, records) for name, records in named if records]
 
 
+def _value(record: TopicRecord, width: int = 60) -> str:
+    return cut((record.value or b"").decode(errors="backslashreplace"), width, unicode=False)
+
+
 def _named(records: Sequence[TopicRecord]) -> str:
-    def name(record: TopicRecord) -> str:
-        value = (record.value or b"").decode(errors="backslashreplace")
-        return f"{record} ({cut(value, 24, unicode=False)})" if record.key is None and value else str(record)
-
-    return some(dict.fromkeys(map(name, records)), RECORDS_NAMED)
+    names = (f"{one} ({_value(one, 24)})" if one.key is None and one.value else str(one) for one in records)
+    return some(dict.fromkeys(names), RECORDS_NAMED)
 
 
-def diagram(outcome: Outcome) -> list[Message]:
+def diagram(outcome: Outcome[Run]) -> list[Message]:
     """Return a sequence diagram of the requests around the fault, followed by the affected records."""
-    messages = request_diagram(outcome.run.trace.lines, outcome.run.notes, one_program=True)
-    results = [
-        f"{name}: {some(dict.fromkeys(map(str, records)), RECORDS_NAMED)}" for name, records in _affected(outcome)
-    ]
-    results = results or [str(outcome.verdict)]
+    messages = request_diagram(outcome.run.history.requests, outcome.run.notes, one_program=True)
+    results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in _affected(outcome)]
+    results = results or [_symptoms(outcome.evidence)]
     return messages + [Message(PROGRAM, "", text, Kind.NOTE, marked=True) for text in results]
 
 
@@ -94,60 +116,96 @@ def summary(exploration: Exploration) -> str:
     parts = [f"{counts[status]} {status}" for status in Status if counts[status]]
     if untried := len(exploration.points) - len(exploration.outcomes):
         parts.append(f"{untried} not tried")
-    points = f"{len(exploration.points)} point{'' if len(exploration.points) == 1 else 's'}"
-    return f"{points}: {', '.join(parts)} ({exploration.runs} runs in {exploration.seconds:.0f} s)"
+    runs = f"{plural(exploration.runs, 'run')} in {exploration.seconds:.0f} s"
+    return f"{plural(len(exploration.points), 'point')}: {', '.join(parts)} ({runs})"
+
+
+def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
+    """Return the report's closing lines: the comparison that was used, what was not tried, and the verdict."""
+    compared = [f"{topic}: {method or 'not judged'}" for topic, method in exploration.clean.methods.items()]
+    compared += ["the effects that --check verifies"] * bool(exploration.subject.check)
+    label = "FAILED" if exploration.failures else exploration.verdict.value
+    return [
+        *(f"compared   {visible_line(text)}" for text in compared),
+        f"not tried  {', '.join(_not_tried(exploration))}",
+        f"verdict    {paint(label, _ROLES.get(label, 'warn'))}{': ' * bool(_doubt(exploration))}{_doubt(exploration)}",
+    ]
+
+
+def _doubt(exploration: Exploration) -> str:
+    return "" if exploration.verdict is not Verdict.NOT_JUDGED else exploration.clean.doubt or exploration.doubt
+
+
+def _not_tried(exploration: Exploration) -> list[str]:
+    written = {*exploration.clean.methods, *(one.topic for one in exploration.subject.plan.inputs[:1])}
+    return [
+        *(["the points that --at does not name"] if exploration.are_chosen else []),
+        *(f"{point} (not reached)" for point in exploration.with_status(Status.NOT_REACHED)),
+        *(f"{spec.name} (no clean run wrote to it)" for spec in exploration.subject.topics if spec.name not in written),
+        *([] if exploration.subject.plan.once else ["duplicates (--once)"]),
+        *NEVER_TRIED,
+    ]
 
 
 def as_json(exploration: Exploration) -> dict[str, Any]:
     """Return the fields of a `brokerdemo.exploration/1` object."""
     return {
-        "command": exploration.options.subject.command,
-        "survived": exploration.is_judged and not exploration.failures,
+        "command": exploration.subject.command,
+        "survived": exploration.verdict is Verdict.PASSED,
+        "verdict": exploration.verdict.value,
+        "not_judged": _doubt(exploration) or None,
+        "not_tried": _not_tried(exploration),
         "runs": exploration.runs,
         "seconds": round(exploration.seconds, 1),
         "directory": str(exploration.directory),
-        "compared": exploration.methods,
+        "compared": exploration.clean.methods,
         "points": [_point_json(outcome) for outcome in exploration.outcomes],
     }
 
 
-def _point_json(outcome: Outcome) -> dict[str, Any]:
-    verdict, has_failed = outcome.verdict, bool(outcome.verdict.symptoms)
+def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
+    evidence, failures = outcome.evidence, outcome.evidence.failures
     return {
         "at": str(outcome.point),
         "status": outcome.status.value,
-        "struck": outcome.run.trace.strike is not None,
-        "lost": len(verdict.lost),
-        "twice": len(verdict.twice),
-        "unexpected": verdict.changed,
-        "stuck": verdict.stuck,
-        "crashed": verdict.crashed,
-        "check_failed": verdict.check_failed,
+        "struck": evidence.is_triggered,
+        "lost": evidence.lost,
+        "twice": evidence.twice,
+        "unexpected": evidence.changed,
+        "stuck": "stuck" in failures,
+        "crashed": evidence.has_crashed,
+        "check_failed": evidence.check_failed,
         "exit_codes": outcome.run.exit_codes,
-        "smallest": str(outcome.smallest) if has_failed else None,
-        "test": outcome.smallest.as_python() if has_failed else None,
+        "smallest": str(outcome.smallest) if failures else None,
+        "test": outcome.smallest.as_python() if failures else None,
         "known_bug": outcome.known_bug or None,
+        "advice": [advice._asdict() for advice in _advice(outcome)],
         "records": {name: [one.as_json() for one in records[:RECORDS_IN_JSON]] for name, records in _affected(outcome)},
-        "directory": str(outcome.run.directory) if has_failed else None,
+        "directory": str(outcome.run.directory) if failures else None,
     }
 
 
-def junit(exploration: Exploration) -> str:
-    """Return JUnit XML with a test case for each point. A warning or a point that was not reached is skipped."""
+def junit(exploration: Exploration, error: str = "") -> str:
+    """Return JUnit XML with a test case for each point. A warning or a point that was not reached is skipped.
+
+    An exploration that ended with `error`, or without a verdict, gets one more test case with an error.
+    """
     suite = ElementTree.Element("testsuite", name="brokerdemo.explore", time=f"{exploration.seconds:.3f}")
-    for outcome in exploration.outcomes:
-        case = ElementTree.SubElement(
-            suite,
-            "testcase",
-            classname="brokerdemo.explore",
-            name=str(outcome.point),
-            time=f"{outcome.run.seconds:.3f}",
+
+    def case(name: str, seconds: float) -> ElementTree.Element:
+        return ElementTree.SubElement(
+            suite, "testcase", classname="brokerdemo.explore", name=name, time=f"{seconds:.3f}"
         )
+
+    for outcome in exploration.outcomes:
+        element = case(str(outcome.point), outcome.run.seconds)
         if exploration.is_failure(outcome):
             text = "\n".join([*details(outcome), "", *sequence_diagram.render(diagram(outcome))])
-            ElementTree.SubElement(case, "failure", message=str(outcome.verdict)).text = text
+            ElementTree.SubElement(element, "failure", message=_symptoms(outcome.evidence)).text = text
         elif outcome.status is not Status.SURVIVED:
-            ElementTree.SubElement(case, "skipped", message=outcome.known_bug or outcome.status.value)
+            ElementTree.SubElement(element, "skipped", message=outcome.known_bug or outcome.status.value)
+    if error := error or _doubt(exploration):
+        ElementTree.SubElement(case("verdict", 0), "error", message=f"not judged: {error.splitlines()[0]}").text = error
     for attribute, tag in (("tests", "testcase"), ("failures", "failure"), ("skipped", "skipped"), ("errors", "error")):
         suite.set(attribute, str(len(list(suite.iter(tag)))))
     root = ElementTree.Element("testsuites")
@@ -157,12 +215,11 @@ def junit(exploration: Exploration) -> str:
 
 def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram of each failed run, and the table of all points."""
-    failed = sorted(
-        (one for one in exploration.outcomes if details(one)), key=lambda one: not exploration.is_failure(one)
-    )
-    sections = [Section(f"{one.smallest}: {one.verdict}", "\n".join(details(one)), diagram(one)) for one in failed]
+    failed = [one for one in exploration.outcomes if one.evidence.failures and details(one)]
+    sections = [
+        Section(f"{one.smallest}: {_symptoms(one.evidence)}", "\n".join(details(one)), diagram(one))
+        for one in sorted(failed, key=lambda one: not exploration.is_failure(one))
+    ]
     rows = [row(exploration, outcome) for outcome in exploration.outcomes]
-    table = Section(summary(exploration), "\n".join([*introduction(exploration), "", *rows]))
-    return sequence_diagram.page(
-        f"brokerdemo explore {shlex.quote(exploration.options.subject.command)}", [*sections, table]
-    )
+    table = Section(summary(exploration), "\n".join([*conclusion(exploration), "", *rows]))
+    return sequence_diagram.page(f"brokerdemo explore {shlex.quote(exploration.subject.command)}", [*sections, table])

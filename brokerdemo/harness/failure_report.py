@@ -23,14 +23,19 @@ from brokerdemo.harness.waiting import drawn
 from brokerdemo.harness.watch import WatchStart, follow
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.judge.advice import advise, portability_warnings
-from brokerdemo.judge.records import RETRY_NS, Line
+from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.request_log_entry import LogEntry, error_name
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.request_diagram import request_diagram
+from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.plurals import plural
 
 MIN_ISR = "min.insync.replicas"
 CLIENTS_SHOWN = 20
+ROUTINE_ERRORS = (ErrorCode.MEMBER_ID_REQUIRED, ErrorCode.REBALANCE_IN_PROGRESS)
+"""The errors that are ordinary steps of a rebalance."""
 
 
 async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mapping[str, Any]] = ()) -> list[str]:
@@ -43,7 +48,7 @@ async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mappin
     lines: list[str] = []
     for fault in (event["fault"] for event in events if event["event"] == "fault_injected"):
         lines += [*drawn(await cluster.timeline(fault)), ""]
-    requests: Iterable[Line] = ()
+    requests: Iterable[LogEntry] = ()
     findings: list[str] = []
     advice: list[str] = []
     if not cluster.external:
@@ -70,12 +75,12 @@ async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mappin
 
 
 def _last_requests(place: state_dir.StateDir, start: WatchStart) -> list[sequence_diagram.Message]:
-    lines = RequestLogTail(place, start.request_logs).read()
-    return request_diagram(line for line in lines if not is_internal_client(line["client_id"]))
+    entries = RequestLogTail(place, start.request_logs).read()
+    return request_diagram(entry for entry in entries if not is_internal_client(entry.client_id))
 
 
 def _section(title: str, lines: Sequence[str]) -> list[str]:
-    return [title, *(f"  {line}" for line in lines)] if lines else []
+    return [title, *(f"  {visible_line(line)}" for line in lines)] if lines else []
 
 
 def save(name: str, test: str, text: str, reports: Path, start: WatchStart) -> Path:
@@ -121,31 +126,31 @@ async def _partitions(cluster: Cluster, view: View) -> list[str]:
     return found
 
 
-def _clients(requests: Iterable[Line]) -> tuple[list[str], list[str]]:
+def _clients(requests: Iterable[LogEntry]) -> tuple[list[str], list[str]]:
     """Describe the requests that the brokers rejected, and what each client wrote and read."""
-    sent: dict[tuple[str, int, str, int], int] = {}
-    rejected: Counter[tuple[str, str, str, str]] = Counter()
+    sent: dict[tuple[object, ...], int] = {}
+    rejected: Counter[tuple[str, str, str]] = Counter()
     wrote: Counter[tuple[str, str]] = Counter()
     read: Counter[tuple[str, str]] = Counter()
     first_offsets: dict[tuple[str, str], int] = {}
-    for line in requests:
-        client, connection = str(line["client_id"]), (line["client"], line["correlation_id"])
-        for batch in line.get("batches", ()):
-            sent[*connection, batch["topic"], batch["partition"]] = batch["records"]
-        for kind in ("produced", "fetched", "committed"):
-            for one in line.get(kind, ()):
-                topic, partition = one["topic"], one["partition"]
-                if error := one.get("error"):
-                    rejected[client, line["api"], f"{topic}/{partition}", _name(error)] += 1
-                elif kind == "produced":
-                    wrote[client, topic] += sent.get((*connection, topic, partition), 0)
-                elif kind == "fetched":
-                    offset = one["offset"]
-                    read[client, topic] += one.get("next_offset", offset) - offset - len(one.get("markers", ()))
-                    first_offsets[client, topic] = min(first_offsets.get((client, topic), offset), offset)
+    for entry in requests:
+        client = entry.client_id
+        sent |= {(entry.request, batch[:2]): batch.records for batch in entry.batches}
+        if not entry.is_response:
+            continue
+        if entry.error and entry.error not in ROUTINE_ERRORS:
+            rejected[client, entry.api, error_name(entry.error)] += 1
+        for one in entry.results:
+            if one.error:
+                rejected[client, f"{entry.api} of {one.topic}/{one.partition}", error_name(one.error)] += 1
+            elif entry.produced:
+                wrote[client, one.topic] += sent.pop((entry.request, one.key), 0)
+            elif entry.fetched:
+                read[client, one.topic] += max(0, one.next_offset - one.offset) - len(one.markers)
+                first_offsets[client, one.topic] = min(first_offsets.get((client, one.topic), one.offset), one.offset)
     rejections = [
-        f"client {client} was rejected {count} times: {api} of {what} got {error}"
-        for (client, api, what, error), count in rejected.most_common(20)
+        f"client {client} was rejected {plural(count, 'time')}: {request} got {error}"
+        for (client, request, error), count in rejected.most_common(CLIENTS_SHOWN)
     ]
     did = [f"client {client} wrote {_records(count)} to {topic}" for (client, topic), count in wrote.items()]
     for (client, topic), count in read.items():
@@ -156,11 +161,4 @@ def _clients(requests: Iterable[Line]) -> tuple[list[str], list[str]]:
 
 
 def _records(count: int) -> str:
-    return "1 record" if count == 1 else f"{count or 'no'} records"
-
-
-def _name(error: int) -> str:
-    try:
-        return ErrorCode(error).name  # type: ignore[call-arg]
-    except ValueError:
-        return f"error {error}"
+    return plural(count, "record") if count else "no records"

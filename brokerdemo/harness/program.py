@@ -18,6 +18,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observer import ClusterObserver
+from brokerdemo.harness.program_output import error_lines
 from coordination.tools.process_group import Guard
 
 BOOTSTRAP = "{bootstrap}"
@@ -27,7 +28,7 @@ STOP_WITHIN_S = 30.0
 STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 """The exit codes that count as a clean shutdown after SIGTERM."""
 OUTPUT_LINES_SHOWN = 5
-_TAIL_BYTES = 1 << 14
+_TAIL_BYTES = 1 << 18
 _POLL_S = 0.05
 
 
@@ -115,10 +116,10 @@ class Program:
                 await trio.sleep(_POLL_S)
 
     def last_output(self, lines: int = OUTPUT_LINES_SHOWN) -> str:
-        """Return the last lines that the program has printed since its last start."""
+        """Return the lines that best explain how the program ended, from the end of its output since its last start."""
         with suppress(OSError), self._output.open("rb") as file:
             file.seek(max(self._output_start, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
-            return "\n".join(file.read().decode(errors="replace").splitlines()[-lines:])
+            return "\n".join(error_lines(file.read().decode(errors="replace"), lines))
         return ""
 
     def _signal(self, number: signal.Signals) -> None:

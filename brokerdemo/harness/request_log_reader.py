@@ -13,11 +13,12 @@ from brokerdemo.harness.request_log_tail import RequestLogTail
 from brokerdemo.judge.expectations import Expectation, WrongExpectationError
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.records import Log, SentBatch, TopicPartition
+from brokerdemo.judge.records import Log, SentBatch
+from brokerdemo.kafka.request_log_entry import TopicPartition
 
 POLL_S = 0.05
 OUTPUT_WITHIN_S = 1.5
-"""How long to wait for the output of a committed input, to tell a missing output from a late one."""
+"""How long to wait for the output of a committed input, or for the append of a batch with `acks=0`."""
 
 
 class RequestLogs:
@@ -39,12 +40,12 @@ class RequestLogs:
         self._tail = RequestLogTail(cluster.place, positions, copy)
 
     def read(self) -> None:
-        """Add the new request log lines to the history."""
-        for line in self._tail.read():
-            self.history.add(line)
+        """Add the new request log entries to the history."""
+        for entry in self._tail.read():
+            self.history.add(entry)
 
     async def look(self) -> None:
-        """Sleep for one polling interval, then read the new request log lines."""
+        """Sleep for one polling interval, then read the new request log entries."""
         await trio.sleep(POLL_S)
         self.read()
 
@@ -52,25 +53,31 @@ class RequestLogs:
         """Return the losses since the previous call. Raises ClusterError (usage) for a wrong expectation.
 
         A batch that was never stored counts as given up, unless `may_retry` returns true for it. Pass `runs=False` if
-        the program has exited, to skip waiting for late outputs.
+        the program has exited, so that no late output can arrive.
         """
         until_ns = time.monotonic_ns()
-        deadline = trio.current_time() + OUTPUT_WITHIN_S * runs
+        deadline = trio.current_time() + OUTPUT_WITHIN_S
         while True:
             is_last = trio.current_time() >= deadline
             findings = await self._findings(until_ns, may_retry)
-            if is_last or not any(comparison.gone for comparison in findings.comparisons):
+            is_late = runs and any(comparison.gone for comparison in findings.comparisons)
+            if is_last or not (is_late or any(not batch.acks for batch in findings.lost)):
                 break
             await trio.sleep(OUTPUT_WITHIN_S / 5)
         self.judge.mark_reported(findings)
         self.history.note_open_waits(findings.given_up, until_ns, runs=runs)
         return findings
 
-    async def _findings(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+    async def partition_logs(self) -> dict[TopicPartition, Log]:
+        """Read the logs of the partitions that the clients have used, and bring the history up to date with them."""
         await self._cluster.refresh()
         self.read()
-        logs = self._logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
+        self._logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
         self.read()  # the requests that wrote the last batches of these logs
+        return self._logs
+
+    async def _findings(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+        logs = await self.partition_logs()
         pending = [batch for batch in self.history.writes.unsettled(until_ns) if may_retry(batch)]
         try:
             return await trio.to_thread.run_sync(self.judge.findings, logs, until_ns, pending)

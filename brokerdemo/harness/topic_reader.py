@@ -13,9 +13,10 @@ from brokerdemo.client.connection import Address, ConnectionEnded, Connections
 from brokerdemo.client.consumer import Begin, Consumer, Place
 from brokerdemo.client.event_loops import fetch_all
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.records import OWN_CLIENT_ID, TopicPartition
+from brokerdemo.judge.records import OWN_CLIENT_ID
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.kafka.request_log_entry import TopicPartition
 
 RETRY_S = 0.05
 

@@ -23,10 +23,10 @@ from brokerdemo.judge.advice import Advice, advise, portability_warnings
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.verdict import Evidence
 
 SETTLED_WITHIN_S = 15.0
 """How long the end of a watch waits for writes that are still in flight."""
-PASSED, FAILED, NOT_JUDGED = "passed", "failed", "not judged"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,8 @@ class Seen:
     @property
     def verdict(self) -> str:
         """The overall result: "passed", "failed", or "not judged" if no client wrote or read a record."""
-        return NOT_JUDGED if self.lost is None else FAILED if self.lost else PASSED
+        lost, is_observed = self._known.lost_records, self._is_observed
+        return Evidence(is_triggered=True, is_finished=True, is_compared=is_observed, lost=lost).verdict.value
 
     @property
     def written(self) -> int:
@@ -193,15 +194,15 @@ def expectations(expect: Collection[tuple[str, str]], id_field: str | None, grou
         what = f"the {'id field' if id_field else 'group'} belongs to an expectation, and there is none"
         raise ClusterError(Code.USAGE, what, "", "expect invoices=orders")
     for outputs, inputs in expect:
-        if outputs == inputs:
+        if inputs in outputs.split(","):
             raise ClusterError(Code.USAGE, f"expect {outputs}={inputs} names one topic twice", "", "invoices=orders")
     return [Expectation(outputs, inputs, id_field or None, group or None) for outputs, inputs in dict.fromkeys(expect)]
 
 
 def parse_expect(text: str) -> tuple[str, str]:
-    """Parse `invoices=orders` into (output topic, input topic). Raises ClusterError if it is malformed."""
+    """Parse `invoices=orders` or `invoices,rejected=orders` into its two sides. Raises ClusterError if malformed."""
     outputs, _, inputs = text.partition("=")
-    if not outputs or not inputs or "=" in inputs:
+    if not all(outputs.split(",")) or not inputs or "=" in inputs:
         do = "--expect invoices=orders: an invoice for each order"
         raise ClusterError(Code.USAGE, f"--expect {text!r} does not name two topics", "", do)
     return outputs, inputs
@@ -252,7 +253,8 @@ class Watch(AbstractAsyncContextManager[Seen]):
 
     Args:
         cluster: The cluster whose clients are watched.
-        expect: Maps each output topic to its input topic. Every committed input record must have an output.
+        expect: Maps each output topic to its input topic. Every committed input record must have an output. A key
+            such as `"invoices,rejected"` accepts an output in either topic.
         id_field: The JSON field that links an output record to its input record. Inferred by default.
         group: The consumer group of the service under test. Inferred by default.
 

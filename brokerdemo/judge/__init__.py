@@ -1,12 +1,16 @@
 """The judge: verdicts on a user's Kafka clients, from the requests that the brokers saw and the records they store.
 
-It does no I/O. `certify`, `watch()`, the report of a failed test and `explore` all use it.
+It does no I/O. `explore`, its marker, `certify`, `watch()` and the report of a failed test all use it.
 
+    history.py       all requests; how long records waited, and whether a program has resumed its work
     records.py       the batches that clients sent, and the logs in which they should be
     reads.py         what each consumer group fetched and committed
-    history.py       all requests; how long records waited, and whether a program has resumed its work
     matching.py      which output belongs to which input
     expectations.py  whether each committed input has an output that was safe in time
-    findings.py      the records that are gone or were at risk
+    reference.py     how the outputs differ from those of the clean runs
+    findings.py      the records that are lost, at risk or repeated
+    verdict.py       failed, passed or not judged
+    libraries.py     which client library sent the requests
+    known_bugs.py    the bugs of client libraries
     advice.py        what would have helped, with the evidence
 """

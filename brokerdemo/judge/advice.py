@@ -1,22 +1,26 @@
 """Suggests fixes for a program's failures, each with its evidence from the requests.
 
-If the requests do not show the cause, no advice is given. Settings have the names that Kafka's Java client uses, which
-most other clients share; librdkafka's own names are used where they differ.
+If the requests do not show the cause, no advice is given. The rules name the settings of Kafka's Java client, and
+`libraries.py` translates them for the library in use.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from math import inf
 from typing import Any, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.judge.expectations import Comparison, Violation
+from brokerdemo.judge.expectations import Comparison, Output, Violation
 from brokerdemo.judge.findings import Findings, records_were
 from brokerdemo.judge.history import ProgramHistory, Wait
+from brokerdemo.judge.libraries import Library
 from brokerdemo.judge.reads import Group
-from brokerdemo.judge.records import Line, SentBatch, partition_in
+from brokerdemo.judge.records import SentBatch
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.request_log_entry import LogEntry
+from brokerdemo.plurals import plural
 
 AUTO_COMMIT_S = 5.0
 """The default auto-commit interval of most clients. Any other interval may be the program's own timer."""
@@ -24,6 +28,8 @@ AT_ONCE_NS = NS_PER_S // 10
 CAUSED_WITHIN_NS = NS_PER_S // 2
 SILENCE_NS = NS_PER_S
 """Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
+TIMEOUT_NS_MIN = 500 * NS_PER_MS
+"""A record that is given up sooner than this has run out of retries, not of time."""
 IDLE_SCAN_NS = 300 * NS_PER_MS
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
@@ -43,34 +49,52 @@ class Advice(NamedTuple):
 
 def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
     """Return advice for the findings of one fault. `events` are the cluster's events since the fault began."""
-    advice = [*_lost(findings.lost, history), *_given_up(findings.given_up, history), *_skipped(findings, history)]
-    for comparison in findings.comparisons:
-        advice += _commits(comparison, history, is_explained=bool(advice))
-    if twice := findings.stored_twice_by_retries:
-        advice.append(Advice("enable.idempotence=true", f"{records_were(twice)} sent again and stored twice"))
-    if findings.activity.read_twice:
-        advice += _read_again(findings.activity.read_twice, history)
+    advice = [*_on_losses(findings, history), *_read_again(findings.activity.read_twice, history)]
     if (wait := findings.activity.longest_wait) is not None:
         advice += [
             *_open_transaction(wait, history),
             *_dead_member(wait, history),
             *_late_failover(wait, history, list(events)),
         ][:1]
+    return _for_their_libraries(advice, history)
+
+
+def advise_on_losses(findings: Findings, history: ProgramHistory) -> list[Advice]:
+    """Return only the advice about records that were lost or stored twice."""
+    return _for_their_libraries(_on_losses(findings, history), history)
+
+
+def _on_losses(findings: Findings, history: ProgramHistory) -> list[Advice]:
+    advice = [*_lost(findings.lost, history), *_given_up(findings.given_up, history), *_skipped(findings, history)]
+    for comparison in findings.comparisons:
+        advice += _commits(comparison, history, is_explained=bool(advice))
+    if twice := findings.stored_twice_by_retries:
+        advice.append(Advice("enable.idempotence=true", f"{records_were(twice)} sent again and stored twice"))
     return advice
+
+
+def _for_their_libraries(advice: Iterable[Advice], history: ProgramHistory) -> list[Advice]:
+    """Name each setting as the program's library does, unless the program uses several libraries."""
+    libraries = {client.library.name for client in history.clients.values()} - {""}
+    library, adapted = Library(libraries.pop() if len(libraries) == 1 else ""), []
+    for setting, why in advice:
+        spelling = library.spelling(own := library.setting(setting))
+        adapted.append(Advice(own, f"{why} (in {library.name}: {spelling})" if spelling else why))
+    return adapted
 
 
 def portability_warnings(history: ProgramHistory) -> list[Advice]:
     """Return warnings about client behaviour that this cluster accepts but Apache Kafka rejects by default."""
-    warnings = {}
-    for line in history.requests:
-        if (timeout_ms := line.get("session_timeout_ms", inf)) < KAFKA_SESSION_TIMEOUT_MS_MIN:
-            why = f"the group {line['group']} uses {timeout_ms}; Apache Kafka rejects less than 6000 by default"
-            warnings[line["group"]] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")
-        for batch in line.get("batches", ()):
-            now_ms = (line["t_ns"] + history.wall_clock_ns) // NS_PER_MS
-            if batch["max_timestamp_ms"] > now_ms + KAFKA_TIMESTAMP_AFTER_MS_MAX:
-                why = f"records for {batch['topic']} have timestamps more than an hour ahead, which Apache Kafka 4"
-                warnings[batch["topic"], 0] = Advice("", f"{why} rejects by default (message.timestamp.after.max.ms)")
+    warnings: dict[object, Advice] = {}
+    for entry in history.requests:
+        if 0 < (timeout_ms := entry.session_timeout_ms) < KAFKA_SESSION_TIMEOUT_MS_MIN:
+            why = f"the group {entry.group} uses {timeout_ms}; Apache Kafka rejects less than 6000 by default"
+            warnings[entry.group] = Advice("session.timeout.ms", f"{why} (group.min.session.timeout.ms)")
+        for batch in entry.batches:
+            now_ms = (entry.t_ns + history.wall_clock_ns) // NS_PER_MS
+            if batch.max_timestamp_ms > now_ms + KAFKA_TIMESTAMP_AFTER_MS_MAX:
+                why = f"records for {batch.topic} have timestamps more than an hour ahead, which Apache Kafka 4"
+                warnings[batch.topic, 0] = Advice("", f"{why} rejects by default (message.timestamp.after.max.ms)")
     return list(warnings.values())
 
 
@@ -80,18 +104,12 @@ def portability_warnings(history: ProgramHistory) -> list[Advice]:
 def _lost(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
     if weak := [batch for batch in lost if batch.acks != ACKS_ALL]:
         yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, and only their leader had them")
-    if reused := [batch for batch in lost if batch.acks == ACKS_ALL and _reuses_sequence(batch, history)]:
+    if reused := [batch for batch in lost if batch.acks == ACKS_ALL and history.writes.reuses_sequence(batch)]:
         yield Advice(
             "",
-            f"{_were(reused)} sent with the sequence number {reused[0].fields['sequence']} of an earlier batch, so the "
-            "broker took them for a retry, as Apache Kafka does. This is a bug of the client: librdkafka does it after "
-            "a transaction is aborted while a batch waits for its retry",
+            f"{_were(reused)} sent with the sequence number {reused[0].fields.sequence} of an earlier batch, so the "
+            "broker took them for a retry, as Apache Kafka does. This is a bug of the client library",
         )
-
-
-def _reuses_sequence(lost: SentBatch, history: ProgramHistory) -> bool:
-    earlier = (one for one in history.writes.batches if one.partition == lost.partition and one.sent_ns < lost.sent_ns)
-    return lost.producer is not None and any(one.signature[:3] == lost.signature[:3] for one in earlier)
 
 
 def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
@@ -102,27 +120,42 @@ def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Adv
     if error and not error.retriable:
         yield Advice("", f"{_were(batches)} rejected with {error.name}, which no retry fixes: handle delivery errors")
         return
+    if history.stopped_ns:
+        return  # after SIGTERM, the program may have exited before its retries or its timeout ran out
     # A paused broker logs a request when it resumes, so only the age of the records shows that a response was late.
     later_ns = (one.acked_ns for one in history.writes.batches if one.partition == most.partition)
     failed_ns = most.answered_ns or min((t_ns for t_ns in later_ns if t_ns > most.sent_ns[-1]), default=inf)
     is_prompt = failed_ns - history.wanted_ns(most) < SILENCE_NS
     response = error.name if error and (is_prompt or len(most.sent_ns) > 1) else "no response in time"
-    if history.writes.retries:
-        if not history.stopped_ns:  # after SIGTERM, the program may have exited before its timeout
-            tried_s = (most.sent_ns[-1] - most.sent_ns[0]) / NS_PER_S
-            attempts = "1 attempt" if len(most.sent_ns) == 1 else f"{len(most.sent_ns)} attempts in {tried_s:.1f} s"
-            yield Advice("delivery.timeout.ms", f"{_were(batches)} given up after {attempts}, with {response}")
-    elif is_prompt:
-        yield Advice("retries", f"{_were(batches)} not retried after {error.name if error else 'a lost response'}")
-    elif not history.stopped_ns:
-        yield Advice("", f"{_were(batches)} not retried after a timeout: check retries and delivery.timeout.ms")
+    attempts = _attempts(batches, history)
+    if max(attempts) == 1 and not any(one.producer or len(one.sent_ns) > 1 for one in history.writes.batches):
+        if is_prompt:
+            yield Advice("retries", f"{_were(batches)} not retried after {error.name if error else 'a lost response'}")
+        else:
+            yield Advice("", f"{_were(batches)} not retried after a timeout: check retries and delivery.timeout.ms")
+        return
+    why = f"{_were(batches)} given up after up to {plural(max(attempts), 'attempt')}, with {response}"
+    # A limit on retries gives each record the same number of attempts. A timeout leaves fewer to those that queued.
+    is_limited = attempts[max(attempts)] > 0.8 * attempts.total()
+    if error and is_limited and (len(batches) > 2 or failed_ns - history.wanted_ns(most) < TIMEOUT_NS_MIN):
+        yield Advice("retries", why)
+        return
+    retries, timeout = map(history.library(most.client_id).setting, ("retries", "delivery.timeout.ms"))
+    is_ambiguous = error and is_limited and retries != timeout
+    yield Advice("delivery.timeout.ms", f"{why}; a low value of {retries} has the same effect" if is_ambiguous else why)
+
+
+def _attempts(batches: list[SentBatch], history: ProgramHistory) -> Counter[int]:
+    """Count the records of these batches by how often they were sent, in whichever batch."""
+    sent = Counter(one for batch in history.writes.batches for one in set(batch.fields.ids) for _ in batch.sent_ns)
+    return Counter(sent[batch.fields.ids[index]] for batch in batches for index in batch.indexes)
 
 
 # --- commits
 
 
 def _skipped(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
-    latest = {(topic, number) for line in history.requests for topic, number in line.get("latest", ())}
+    latest = {partition for entry in history.requests for partition in entry.latest}
     for name, records in findings.skipped.items():
         partition = records[0].topic, records[0].partition
         where = "{}/{}".format(*partition)
@@ -151,14 +184,30 @@ def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: b
         return
     times_ns = comparison.commits_ns
     commits = "the one early commit" if len(times_ns) == 1 else f"all {len(times_ns)} early commits"
-    if all(_is_last_commit_before(group.leaves_ns, t_ns, group) or 0 < history.stopped_ns < t_ns for t_ns in times_ns):
+
+    def is_last_before(changes_ns: Iterable[int], t_ns: int) -> bool:
+        """Return whether the process that made the commit at `t_ns` directly went on to change its membership."""
+        next_ns = min((one for one in (*group.commits_ns, history.killed_ns) if one > t_ns + AT_ONCE_NS), default=inf)
+        return any(t_ns <= change_ns <= min(t_ns + CAUSED_WITHIN_NS, next_ns) for change_ns in changes_ns)
+
+    if all(is_last_before(group.leaves_ns, t_ns) or 0 < history.stopped_ns < t_ns for t_ns in times_ns):
         why = f"{commits} came as a consumer shut down"
         yield Advice("", f"{why}: finish or discard what was polled before the last commit, which close() may make")
-    elif all(_is_last_commit_before([*group.rebalances_ns, *group.leaves_ns], t_ns, group) for t_ns in times_ns):
+    elif all(is_last_before([*group.rebalances_ns, *group.leaves_ns], t_ns) for t_ns in times_ns):
         why = f"{commits} came as a consumer gave up its partitions in a rebalance"
         yield Advice("", f"{why}: when partitions are revoked, finish their pending records before committing")
     elif early := next((one for one in comparison.at_risk if one.is_certain and _is_acknowledged(one)), None):
         yield _early_commit(early, group)
+    elif not is_explained and (pending := _pending_output(comparison, history)):
+        yield _early_commit(comparison.gone[0]._replace(output=Output(inf, pending)), group)
+
+
+def _pending_output(comparison: Comparison, history: ProgramHistory) -> SentBatch | None:
+    """Return an output batch that was still unacknowledged when the program was killed after the first early commit."""
+    if not comparison.gone or history.killed_ns < comparison.gone[0].committed_ns:
+        return None
+    outputs = (one for one in history.writes.batches if one.partition[0] in comparison.expectation.output_topics)
+    return next((one for one in outputs if one.acks and not one.acked_ns and one.sent_ns[0] < history.killed_ns), None)
 
 
 def _is_acknowledged(violation: Violation) -> bool:
@@ -173,19 +222,13 @@ def _early_commit(violation: Violation, group: Group) -> Advice:
     evidence = f"{record} was committed before its output was acknowledged"
     if (sent_ns := output.batch.sent_ns[0]) > committed_ns:
         evidence = f"{record} was committed {(sent_ns - committed_ns) / NS_PER_MS:.0f} ms before its output was sent"
-    if output.batch.fields["transactional"] and not group.producer_ids:
+    if output.batch.fields.transactional and not group.producer_ids:
         why = f"{record} was committed outside the transaction of its output, and before it"
         return Advice("", f"{why}: send the offsets to the transaction")
     if _commits_automatically(group):
         why = f"the group commits every {AUTO_COMMIT_S:.0f} s, whatever the producer has delivered"
         return Advice("enable.auto.commit=false", f"{why}; {evidence}")
     return Advice("", f"{evidence}: commit an offset only after the producer has reported its output as delivered")
-
-
-def _is_last_commit_before(changes_ns: Iterable[int], t_ns: int, group: Group) -> bool:
-    """Return whether the commit at `t_ns` was directly followed by one of the membership changes in `changes_ns`."""
-    next_ns = min((one for one in group.commits_ns if one > t_ns + AT_ONCE_NS), default=inf)
-    return any(t_ns <= change_ns <= min(t_ns + CAUSED_WITHIN_NS, next_ns) for change_ns in changes_ns)
 
 
 def _commits_automatically(group: Group) -> bool:
@@ -195,7 +238,7 @@ def _commits_automatically(group: Group) -> bool:
 
 
 def _read_again(records: int, history: ProgramHistory) -> Iterator[Advice]:
-    for group in history.reads.groups.values():
+    for group in history.reads.groups.values() if records else ():
         if not any(t_ns > history.fault_ns for cursor in group.cursors.values() for t_ns in cursor.rewinds_ns):
             continue
         again, lifetime_s = f"{records_were(records)} read again", (group.last_ns - group.first_ns) / NS_PER_S
@@ -217,32 +260,28 @@ def _has_backlog(group: Group) -> bool:
 
 def _open_transaction(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
     """Yield advice if a consumer spent most of the wait asking for offsets that an open transaction had locked."""
-    lines = [line for line in history.requests if line.get("locked_groups") and line["t_ns"] > wait.begin_ns]
-    locked_ns = lines[-1]["t_ns"] - lines[0]["t_ns"] if lines else 0
+    entries = [entry for entry in history.requests if entry.locked_groups and entry.t_ns > wait.begin_ns]
+    locked_ns = entries[-1].t_ns - entries[0].t_ns if entries else 0
     if locked_ns > max(SILENCE_NS, (wait.end_ns - wait.begin_ns) / 2):
         yield Advice(
             "transaction.timeout.ms",
-            f"the group {lines[0]['locked_groups'][0]} got UNSTABLE_OFFSET_COMMIT for {locked_ns / NS_PER_S:.1f} s, "
+            f"the group {entries[0].locked_groups[0]} got UNSTABLE_OFFSET_COMMIT for {locked_ns / NS_PER_S:.1f} s, "
             "because another instance had left a transaction open; reusing its transactional.id aborts that at once",
         )
 
 
 def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
     """Yield advice if the wait ended when the session of a dead group member expired."""
-    for line in history.requests:
-        joining_ns = min(line["t_ns"], wait.end_ns) - max(_asked_ns(line), wait.begin_ns)
-        if line.get("step") != "join" or joining_ns < SILENCE_NS:
+    for entry in history.requests:
+        joining_ns = min(entry.t_ns, wait.end_ns) - max(entry.arrived_ns, wait.begin_ns)
+        if entry.step != "join" or joining_ns < SILENCE_NS:
             continue
-        for member in history.reads.groups[line["group"]].members.values():
+        for member in history.reads.groups[entry.group].members.values():
             expired_ns = member.last_ns + member.session_timeout_ns
-            if (
-                not member.has_left
-                and member.last_ns < line["asked_ns"]
-                and abs(line["t_ns"] - expired_ns) < SILENCE_NS
-            ):
+            if not member.has_left and member.last_ns < entry.asked_ns and abs(entry.t_ns - expired_ns) < SILENCE_NS:
                 yield Advice(
                     "session.timeout.ms",
-                    f"the group {line['group']} waited {joining_ns / NS_PER_S:.1f} s for a member that had ended "
+                    f"the group {entry.group} waited {joining_ns / NS_PER_S:.1f} s for a member that had ended "
                     f"without leaving it, until its session of {member.session_timeout_ns / NS_PER_S:g} s expired",
                 )
 
@@ -250,24 +289,21 @@ def _dead_member(wait: Wait, history: ProgramHistory) -> Iterator[Advice]:
 def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Iterator[Advice]:
     """Yield advice on why a client was slow to contact a partition's new leader after a failover."""
     faults = [event for event in events if event["event"] == "fault_injected" and "broker" in event]
-    elections = [
-        event
-        for event in events
-        if event["event"] == "leader_started" and partition_in(event) == wait.partition and event["t_ns"] < wait.end_ns
-    ]
+    elections = [event for event in events if event["event"] == "leader_started" and event["t_ns"] < wait.end_ns]
+    elections = [event for event in elections if (event["topic"], event["partition"]) == wait.partition]
     if not faults or not elections or elections[-1]["t_ns"] < faults[0]["t_ns"] or wait.client_id is None:
         return
     leader, begin_ns = elections[-1]["broker"], max(elections[-1]["t_ns"], wait.begin_ns)
-    requests = [line for line in history.requests if line["client_id"] == wait.client_id]
-    for_partition = [line for line in requests if _concerns(line, wait)]
-    asked_ns = (_asked_ns(line) for line in for_partition if line["broker"] == leader and line["t_ns"] >= begin_ns)
+    requests = [entry for entry in history.requests if entry.client_id == wait.client_id]
+    for_partition = [entry for entry in requests if _concerns(entry, wait)]
+    asked_ns = (entry.arrived_ns for entry in for_partition if entry.broker == leader and entry.t_ns >= begin_ns)
     end_ns = max(begin_ns, min(next(asked_ns, wait.end_ns), wait.end_ns))
-    during = [line for line in requests if begin_ns < _asked_ns(line) <= end_ns]
-    used = [line["broker"] for line in for_partition if line["t_ns"] < elections[-1]["t_ns"]][-1:]
+    during = [entry for entry in requests if begin_ns < entry.arrived_ns <= end_ns]
+    used = [entry.broker for entry in for_partition if entry.t_ns < elections[-1]["t_ns"]][-1:]
     fault = next((event for event in reversed(faults) if [event["broker"]] == used and event["t_ns"] < begin_ns), None)
     if fault is None:
         return  # the client was not using a broker that failed
-    is_librdkafka = any(name in history.software.get(wait.client_id, "") for name in ("rdkafka", "confluent"))
+    is_librdkafka = history.library(wait.client_id).name == "librdkafka"
     topic, number = wait.partition
     late = f"{topic}/{number} had a new leader for {(end_ns - begin_ns) / NS_PER_S:.1f} s before the program asked it"
     if fault["kind"] in ("pause", "cut"):
@@ -275,49 +311,41 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
             event["t_ns"] for event in events if event["event"] == "fault_healed" and event["fault"] == fault["fault"]
         )
         if min(next(healed, end_ns), end_ns) - begin_ns > SILENCE_NS:
-            setting = "socket.timeout.ms" if is_librdkafka else "request.timeout.ms"
-            yield Advice(setting, f"{late}: it waited for a response from broker {fault['broker']}, which was silent")
+            why = f"it waited for a response from broker {fault['broker']}, which was silent"
+            yield Advice("request.timeout.ms", f"{late}: {why}")
     elif wait.verb != "write":
         return  # a consumer may have been busy
     elif is_librdkafka and end_ns - begin_ns > IDLE_SCAN_NS and _had_one_connection(requests, fault, begin_ns):
         why = f"its only connection was to broker {fault['broker']}, and librdkafka looks for another once a second"
         yield Advice("enable.sparse.connections=false", f"{late}: {why}")
     elif end_ns - begin_ns > SILENCE_NS:
-        rejected = [line for line in during if any(one["error"] for one in line.get("produced", ()))]
-        if rejected and all(line["api"] != "Metadata" or line["t_ns"] > end_ns - AT_ONCE_NS for line in during):
-            setting = "topic.metadata.refresh.interval.ms" if is_librdkafka else "metadata.max.age.ms"
-            yield Advice(setting, f"{late}: {len(rejected)} writes were rejected, and it did not ask for metadata")
-        connected_ns = min((_asked_ns(line) for line in during if line["broker"] == leader), default=end_ns)
+        rejected = [entry for entry in during if any(one.error for one in entry.produced)]
+        if rejected and all(entry.api != "Metadata" or entry.t_ns > end_ns - AT_ONCE_NS for entry in during):
+            why = f"{len(rejected)} writes were rejected, and it did not ask for metadata"
+            yield Advice("metadata.max.age.ms", f"{late}: {why}")
+        connected_ns = min((entry.arrived_ns for entry in during if entry.broker == leader), default=end_ns)
         was_down = any(event["broker"] == leader and event["kind"] not in ("pause", "cut") for event in faults)
         if was_down and connected_ns - begin_ns > SILENCE_NS:
             yield Advice("reconnect.backoff.max.ms", f"{late}: it had not reconnected since broker {leader} was down")
 
 
-def _had_one_connection(requests: Sequence[Line], fault: Event, since_ns: int) -> bool:
+def _had_one_connection(requests: Sequence[LogEntry], fault: Event, since_ns: int) -> bool:
     """Return whether a client used only the failed broker, and was then silent until it opened a new connection."""
     before = [
-        line for line in requests if line["t_ns"] < fault["t_ns"] and line["api"] not in ("ApiVersions", "Metadata")
+        entry for entry in requests if entry.t_ns < fault["t_ns"] and entry.api not in ("ApiVersions", "Metadata")
     ]
-    after = next(
-        (line for line in requests if line["t_ns"] > fault["t_ns"] and line["broker"] != fault["broker"]), None
-    )
+    after = next((entry for entry in requests if entry.t_ns > fault["t_ns"] and entry.broker != fault["broker"]), None)
     return (
-        {line["broker"] for line in before if line["api"] != "InitProducerId"} == {fault["broker"]}
+        {entry.broker for entry in before if entry.api != "InitProducerId"} == {fault["broker"]}
         and after is not None
-        and after["api"] == "ApiVersions"
-        and after["t_ns"] - since_ns > IDLE_SCAN_NS
+        and after.api == "ApiVersions"
+        and after.t_ns - since_ns > IDLE_SCAN_NS
     )
 
 
-def _asked_ns(line: Line) -> int:
-    asked_ns: int = line.get("asked_ns", line["t_ns"])
-    return asked_ns
-
-
-def _concerns(line: Line, wait: Wait) -> bool:
+def _concerns(entry: LogEntry, wait: Wait) -> bool:
     """Return whether a request reads or writes the partition that the wait concerns."""
-    asked = line.get("batches" if wait.verb == "write" else "fetched", ())
-    return any(partition_in(one) == wait.partition for one in asked)
+    return any(one[:2] == wait.partition for one in (entry.batches if wait.verb == "write" else entry.fetched))
 
 
 def _were(batches: list[SentBatch]) -> str:

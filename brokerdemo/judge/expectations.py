@@ -4,7 +4,7 @@ An output is safe when it is acknowledged, or when its transaction is committed.
 if it has no output, and was *at risk* if its output became safe only later: a crash in between would have lost it.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from math import inf
@@ -13,7 +13,8 @@ from typing import NamedTuple
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.matching import Matcher, Matching, TopicRecord, UnknownFieldError
 from brokerdemo.judge.reads import Group
-from brokerdemo.judge.records import RETRY_NS, Log, SentBatch, TopicPartition
+from brokerdemo.judge.records import RETRY_NS, Log, SentBatch
+from brokerdemo.kafka.request_log_entry import TopicPartition
 
 
 class WrongExpectationError(ValueError):
@@ -24,14 +25,18 @@ class WrongExpectationError(ValueError):
 class Expectation:
     """The requirement that each record of the topic `inputs` has an output record in the topic `outputs`.
 
-    `id_field` is the JSON field that links the two, and `group` is the service's consumer group. Both are inferred by
-    default.
+    `outputs` may list several topics, separated by commas, of which any one suffices. `id_field` is the JSON field that
+    links outputs to inputs, and `group` is the service's consumer group. Both are inferred by default.
     """
 
     outputs: str
     inputs: str
     id_field: str | None = None
     group: str | None = None
+
+    @property
+    def output_topics(self) -> list[str]:
+        return self.outputs.split(",")
 
     def __str__(self) -> str:
         return f"{self.outputs}={self.inputs}"
@@ -86,30 +91,43 @@ class Comparison:
 
 def compare(
     expectation: Expectation,
-    matcher: Matcher,
+    matchers: Mapping[str, Matcher],
     history: ProgramHistory,
     logs: Mapping[TopicPartition, Log],
     until_ns: int,
 ) -> Comparison:
     """Check that each input committed by `until_ns` had a safe output in time. Raises `WrongExpectationError`."""
-    for topic in (expectation.inputs, expectation.outputs):
-        if all(name != topic for name, _ in logs):
-            raise WrongExpectationError(f"expect {expectation}: there is no topic {topic!r}")
+    for topics in ([expectation.inputs], expectation.output_topics):  # a dead letter topic may not exist yet
+        if all(name not in topics for name, _ in logs):
+            raise WrongExpectationError(f"expect {expectation}: there is no topic {topics[0]!r}")
     if expectation.inputs not in history.reads.topics:
         read = ", ".join(sorted(history.reads.topics)) or "nothing"
         raise WrongExpectationError(
             f"expect {expectation}: nobody read a record of {expectation.inputs} (read: {read})"
         )
     inputs = [one for key, log in sorted(logs.items()) if key[0] == expectation.inputs for one in log.records]
-    outputs = dict(_outputs(expectation.outputs, history, logs))
+    by_topic = {topic: outputs_in(topic, history, logs) for topic in expectation.output_topics}
+    outputs = {record: output for written in by_topic.values() for record, output in written.items()}
     try:
-        matching = matcher.match(inputs, list(outputs))
+        matching, *others = (matchers[topic].match(inputs, list(written)) for topic, written in by_topic.items())
     except UnknownFieldError as error:
         raise WrongExpectationError(f"expect {expectation}: {error}") from None
+    for other in others:
+        matching.add(other)
     if _is_swapped(matching, outputs, history):
         outputs_first = f"the records of {expectation.outputs} were written before those of {expectation.inputs}"
         raise WrongExpectationError(f"expect {expectation} is the wrong way round: {outputs_first}")
+    return compare_commits(expectation, matching, outputs, history, until_ns)
 
+
+def compare_commits(
+    expectation: Expectation,
+    matching: Matching,
+    outputs: Mapping[TopicRecord, Output],
+    history: ProgramHistory,
+    until_ns: int,
+) -> Comparison:
+    """Compare matched inputs and outputs with the commits of the service's consumer group."""
     groups = _service_groups(expectation, history, [one.batch for one in outputs.values() if one.batch])
     candidates: list[Group | None] = [*groups] or [None]
     comparisons = [_compare_group(expectation, group, matching, outputs, until_ns) for group in candidates]
@@ -126,16 +144,17 @@ def compare(
     return best
 
 
-def _outputs(
-    topic: str, history: ProgramHistory, logs: Mapping[TopicPartition, Log]
-) -> Iterator[tuple[TopicRecord, Output]]:
+def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[TopicPartition, Log]) -> dict[TopicRecord, Output]:
+    """Return the records of a topic with the time at which each was safe, which is infinite in an open transaction."""
+    outputs: dict[TopicRecord, Output] = {}
     for partition, log in sorted(logs.items()):
         for stored, is_open in log.data_batches if partition[0] == topic else ():
             output = Output()
             if (batch := history.writes.origin(partition, stored.header)) is not None:
                 # Without an acknowledgement, the client may have found out in another way that the batch was stored.
                 output = Output(batch.committed_ns or (inf if is_open else batch.acked_ns or batch.sent_ns[0]), batch)
-            yield from ((record, output) for record in stored.records)
+            outputs |= dict.fromkeys(stored.records, output)
+    return outputs
 
 
 def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history: ProgramHistory) -> bool:

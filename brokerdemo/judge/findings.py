@@ -1,17 +1,24 @@
 """Finds lost and duplicated records by comparing the clients' requests with the partition logs.
 
-`certify`, `watch()` and the report of a failed test all get their findings here.
+A record is *lost* if it is an input that was committed, or a write that was acknowledged, and it has no record in the
+output. Uncommitted input is never lost. A write that its producer gave up on counts only if nothing shows what became
+of its input.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
+from math import inf
 from typing import Any
 
-from brokerdemo.judge.expectations import Comparison, Expectation, compare
+from brokerdemo.judge.expectations import Comparison, Expectation, compare, compare_commits, outputs_in
 from brokerdemo.judge.history import Activity, ProgramHistory
-from brokerdemo.judge.matching import Matcher, TopicRecord
-from brokerdemo.judge.records import Log, SentBatch, TopicPartition
+from brokerdemo.judge.matching import Matcher, Matching, TopicRecord
+from brokerdemo.judge.records import Log, SentBatch
+from brokerdemo.judge.reference import Difference, Reference
+from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.plurals import plural
 
 RECORDS_SHOWN = 3
 RECORDS_IN_JSON = 10
@@ -29,6 +36,11 @@ class Findings:
     skipped: dict[str, list[TopicRecord]] = field(default_factory=dict)
     """For each consumer group, the records that it moved past without fetching them."""
     comparisons: list[Comparison] = field(default_factory=list)
+    outputs: dict[str, list[TopicRecord]] = field(default_factory=dict)
+    """The committed records of each topic that the program wrote to. Set only in a comparison with clean runs."""
+    differences: list[Difference] = field(default_factory=list)
+    is_complete: bool = False
+    """True if the program has claimed that all its work is done, so that every record of the clean runs must exist."""
     stored_twice: int = 0
     stored_twice_by_retries: int = 0
     """The number of duplicates caused by retries of a producer without idempotence."""
@@ -40,13 +52,17 @@ class Findings:
         without_output: Counter[str] = Counter()
         for comparison in self.comparisons:
             inputs.update(one.record for one in comparison.gone)
-            without_output[comparison.expectation.outputs] += len(comparison.gone)
+            without_output[comparison.expectation.output_topics[0]] += len(comparison.gone)
+        for difference in self.differences if self.is_complete else ():
+            inputs.update(difference.missing)
+            without_output[difference.topic] = len(difference.missing)
         outputs = []
-        for record in (record for batch in [*self.lost, *self.given_up] for record in batch.named_records()):
+        failed = [] if self.outputs else self.given_up  # the clean runs or the check show which records are needed
+        for record in (record for batch in [*self.lost, *failed] for record in batch.named_records()):
             without_output[record.topic] -= 1
             if without_output[record.topic] < 0:
                 outputs.append(record)
-        return [*sorted(inputs), *outputs]
+        return [*sorted(inputs, key=lambda record: record[:3]), *outputs]
 
     @property
     def at_risk(self) -> list[TopicRecord]:
@@ -93,7 +109,7 @@ class Findings:
 
 
 def records_were(count: int) -> str:
-    return "1 record was" if count == 1 else f"{count} records were"
+    return plural(count, "record was", "records were")
 
 
 def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
@@ -104,19 +120,28 @@ def _finding(records: Sequence[TopicRecord], what: str) -> Iterator[str]:
 
 
 class Judge:
-    """Checks the requests of clients against the partition logs, and remembers which losses it has reported."""
+    """Checks the requests of clients against the partition logs, and remembers which losses it has reported.
 
-    def __init__(self, history: ProgramHistory, expectations: Sequence[Expectation] = ()) -> None:
+    With `references`, the outputs are collected and compared with those of the clean runs.
+    """
+
+    def __init__(
+        self,
+        history: ProgramHistory,
+        expectations: Sequence[Expectation] = (),
+        references: Sequence[Reference] | None = None,
+    ) -> None:
         self.history = history
         self.expectations = expectations
-        self._matchers: dict[Expectation, Matcher] = {}
+        self.references = references
+        self._matchers: dict[Expectation, dict[str, Matcher]] = {}
         self._reported: set[object] = set()
         self._stored_twice = self._stored_twice_by_retries = 0
 
     @property
     def topics(self) -> set[str]:
         """The topics whose logs `findings` needs."""
-        expected = {topic for one in self.expectations for topic in (one.inputs, one.outputs)}
+        expected = {topic for one in self.expectations for topic in (one.inputs, *one.output_topics)}
         written = {topic for topic, _ in self.history.writes.partitions}
         return expected | written | {key[0] for group in self.history.reads.groups.values() for key in group.cursors}
 
@@ -135,6 +160,8 @@ class Judge:
             gone = [one for one in comparison.gone if (expectation, one.record) not in self._reported]
             at_risk = [one for one in comparison.at_risk if (expectation, one.record) not in self._reported]
             findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
+        if self.references is not None:
+            self._compare_with_clean_runs(self.references, logs, until_ns, findings)
         findings.lost = [batch for batch in writes.lost(logs, until_ns) if _identity(batch) not in self._reported]
         for batch in writes.given_up(logs, pending):
             if batch.sent_ns[0] <= until_ns and _identity(batch) not in self._reported:
@@ -156,20 +183,47 @@ class Judge:
         return findings
 
     def _compare(self, expectation: Expectation, logs: Mapping[TopicPartition, Log], until_ns: int) -> Comparison:
-        matcher = self._matchers.setdefault(expectation, Matcher(expectation.id_field))
-        comparison = compare(expectation, matcher, self.history, logs, until_ns)
-        if comparison.gone and matcher.reconsider():
-            return compare(expectation, matcher, self.history, logs, until_ns)
+        matchers = self._matchers.setdefault(expectation, defaultdict(partial(Matcher, expectation.id_field)))
+        comparison = compare(expectation, matchers, self.history, logs, until_ns)
+        if comparison.gone and sum(matcher.reconsider() for matcher in matchers.values()):
+            return compare(expectation, matchers, self.history, logs, until_ns)
         return comparison
+
+    def _compare_with_clean_runs(
+        self, references: Sequence[Reference], logs: Mapping[TopicPartition, Log], until_ns: int, findings: Findings
+    ) -> None:
+        history = self.history
+        outputs = {topic: outputs_in(topic, history, logs) for topic, _ in sorted(history.writes.partitions)}
+        findings.outputs = {
+            topic: [record for record, output in written.items() if output.safe_ns < inf]
+            for topic, written in outputs.items()
+        }
+        findings.differences = [one.compare(findings.outputs.get(one.topic, ())) for one in references]
+        surplus = findings.outputs | {one.topic: one.unexpected for one in findings.differences}
+        rejected = {batch.partition[0] for batch in history.writes.batches if not batch.acked_ns and batch.acks}
+        for reference, difference in zip(references, findings.differences, strict=True):
+            for topic, records in surplus.items() if reference.topic in rejected else ():
+                if topic != reference.topic and records and difference.missing:
+                    diverted = reference.divert(difference, records)
+                    surplus[topic] = [record for record in records if record not in diverted]
+            matches = [one for one in difference.matches if one.inputs]
+            if matches and (inputs := matches[0].inputs[0].topic) in history.reads.committed_topics:
+                expectation, matching = Expectation(reference.topic, inputs), Matching(reference.method, matches)
+                written = outputs.get(reference.topic, {})
+                findings.comparisons.append(compare_commits(expectation, matching, written, history, until_ns))
+        for difference in findings.differences:
+            difference.unexpected = surplus[difference.topic]
 
     def _matters(self, failed: SentBatch, findings: Findings) -> bool:
         """Return whether an abandoned write is a loss. It is not if the service processes its input again."""
         reads, topic = self.history.reads, failed.partition[0]
-        is_aborted = failed.fields["transactional"] and not failed.committed_ns
-        if is_aborted and any(failed.fields["producer_id"] in group.producer_ids for group in reads.groups.values()):
+        if self.references is not None:
+            return any(one.topic == topic and one.missing for one in findings.differences)
+        is_aborted = failed.fields.transactional and not failed.committed_ns
+        if is_aborted and any(failed.fields.producer_id in group.producer_ids for group in reads.groups.values()):
             return False
         for comparison in findings.comparisons:
-            if comparison.expectation.outputs == topic and comparison.group and comparison.is_one_to_one:
+            if topic in comparison.expectation.output_topics and comparison.group and comparison.is_one_to_one:
                 return bool(comparison.gone)
         return not reads.is_redone(topic, failed.sent_ns[-1])
 
@@ -184,4 +238,4 @@ class Judge:
 
 
 def _identity(batch: SentBatch) -> object:
-    return batch.partition, batch.fields["crc"], batch.sent_ns[0]
+    return batch.partition, batch.fields.crc, batch.sent_ns[0]

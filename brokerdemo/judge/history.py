@@ -1,18 +1,20 @@
 """The history of a program's requests, built from the brokers' request logs (`broker/request_log.py`).
 
-`add` takes the log lines, and `begin` marks the start of a fault. This module answers the questions that stored records
-cannot: how long a record had to wait, and whether the program has resumed its work (`unfinished`).
+`add` takes the log entries, and `begin` marks the start of a fault. This module answers the questions that stored
+records cannot: how long a record had to wait, and whether the program has resumed its work (`unfinished`).
 """
 
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.judge.reads import Group, Reads
-from brokerdemo.judge.records import Line, SentBatch, TopicPartition, Writes, partition_in
+from brokerdemo.judge.libraries import Client, Library
+from brokerdemo.judge.reads import Cursor, Group, Reads
+from brokerdemo.judge.records import SentBatch, Writes
 from brokerdemo.kafka.client_ids import is_internal_client
+from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, TopicPartition
 
 ALIVE_NS = 3 * NS_PER_S
 """If a program wrote or fetched within this time before a fault, it must do so again after the fault."""
@@ -102,10 +104,16 @@ class ProgramHistory:
         """When the program was sent SIGTERM during the current fault, or 0."""
         self.progress_ns = 0
         """When a record was last written or read."""
+        self._advanced_ns = 0
+        self._joins_ns: dict[tuple[int, str, int], int] = {}
+        """For each JoinGroup request that awaits its response, when the session of any absent member has expired."""
+        self.positions: dict[TopicPartition, int] = {}
+        """The next fetch offset in each partition that the program has fetched from since it was last started."""
         self.last_read: TopicPartition | None = None
-        self.requests: deque[Line] = deque(maxlen=100_000)
-        self.software: dict[str, str] = {}
-        """The software name that each client reported in ApiVersions, by client id."""
+        self.requests: deque[LogEntry] = deque(maxlen=100_000)
+        self.strike: LogEntry | None = None
+        """The first request that triggered a request fault."""
+        self.clients: defaultdict[str, Client] = defaultdict(Client)
         self.transaction_timeout_ns = 0
         """The `transaction.timeout.ms` of the most recent transactional producer."""
         self.activity = Activity()
@@ -114,7 +122,8 @@ class ProgramHistory:
         self._run_ns = start_ns
         self._claims_ns: defaultdict[str, dict[object, int]] = defaultdict(dict)
         """For each `transactional.id=...` or `group.instance.id=...` in use, when each client first used it."""
-        self._killed_ns = 0
+        self._withheld: set[tuple[int, str, int]] = set()
+        self.killed_ns = 0
         self._dead_clients: set[str] = set()
         self._sets_timestamps: set[str] = set()
         """The clients that set their own record timestamps, which therefore do not show when a record was created."""
@@ -128,41 +137,66 @@ class ProgramHistory:
 
     # --- requests
 
-    def add(self, line: Line) -> None:
-        """Add the next request log line. Lines must be added in causal order."""
-        for response in line.get("produced", ()):
-            if not response["error"]:
-                self.reads.written(partition_in(response), response["offset"], line["t_ns"])
-        if is_internal_client(line["client_id"]) or "struck" in line:
+    def add(self, entry: LogEntry) -> None:
+        """Add the next entry of the request logs. Entries must be added in causal order."""
+        for response in entry.produced:
+            if not response.error:
+                self.reads.written(response.key, response.offset, entry.t_ns)
+        if is_internal_client(entry.client_id):
             return
-        if "fetched" in line and line["client"] in self._dead_clients and line["t_ns"] > self._killed_ns:
+        if entry.fetched and entry.client in self._dead_clients and entry.t_ns > self.killed_ns:
             return  # the client was dead, so it never received this response
-        self.requests.append(line)
-        for fields in line.get("batches", ()):
-            self._sent(self.writes.sent(line, fields))
-        for response in line.get("produced", ()):
-            if (batch := self.writes.produced(line, response)) is not None:
-                self._acknowledged(batch, line["t_ns"])
-        for fetched in line.get("fetched", ()):
-            if not fetched["error"]:
-                self._fetched(line, fetched)
-        for position in line.get("positions", ()):
-            self.reads.position(line, position)
-        if "committed" in line:
-            self.reads.commit_request(line)
-        elif "step" in line:
-            self.reads.membership(line)
-            if line["step"] == "join" and line["instance"] and line["member"]:
-                self._claims_ns[f"group.instance.id={line['instance']}"].setdefault(line["member"], line["t_ns"])
-        elif "commits" in line and "error" not in line:
-            producer, committed_ns = (line["producer"][0], line["producer"][1]), line["asked_ns"] * line["commits"]
-            self.writes.transaction_ended(producer, committed_ns)
-            self.reads.transaction_ended(producer, committed_ns)
-        elif line["api"] == "InitProducerId" and "transactional_id" in line and "error" not in line:
-            self._claims_ns[f"transactional.id={line['transactional_id']}"].setdefault(line["client"], line["t_ns"])
-            self.transaction_timeout_ns = line.get("transaction_timeout_ms", 0) * NS_PER_MS
-        if line.get("software"):
-            self.software[line["client_id"]] = line["software"]
+        self.requests.append(entry)
+        self.clients[entry.client_id].add(entry)
+        if entry.struck:
+            self.strike = self.strike or entry
+        if entry.session_timeout_ms and not entry.asked_ns:
+            self._joins_ns[entry.request] = entry.t_ns + entry.session_timeout_ms * NS_PER_MS
+        elif self._joins_ns.pop(entry.request, None) or (entry.step == "assigned" and not entry.error):
+            self._advanced_ns = entry.t_ns
+        for fields in entry.batches:
+            self._sent(self.writes.sent(entry, fields))
+        if entry.asked_ns and entry.request not in self._withheld:
+            self._took_effect(entry)
+        if entry.withheld:
+            self._withheld.add(entry.request)
+        elif entry.asked_ns:
+            self._responded(entry)
+
+    def _took_effect(self, entry: LogEntry) -> None:
+        """Record what a request changed on the brokers, whether or not its client learned of it."""
+        if entry.committed:
+            self.reads.commit_request(entry)
+        elif entry.step:
+            self.reads.membership(entry)
+            if entry.step == "join" and entry.instance and entry.member:
+                self._claims_ns[f"group.instance.id={entry.instance}"].setdefault(entry.member, entry.t_ns)
+        elif entry.producer and not entry.error:
+            committed_ns = entry.asked_ns if entry.commits else 0
+            self.writes.transaction_ended(entry.producer, committed_ns)
+            self.reads.transaction_ended(entry.producer, committed_ns)
+        elif entry.api == "InitProducerId" and entry.transactional_id and not entry.error:
+            self._claims_ns[f"transactional.id={entry.transactional_id}"].setdefault(entry.client, entry.t_ns)
+            self.transaction_timeout_ns = entry.transaction_timeout_ms * NS_PER_MS
+
+    def _responded(self, entry: LogEntry) -> None:
+        """Record what a client learned from a response."""
+        for response in entry.produced:
+            if (batch := self.writes.produced(entry, response)) is not None:
+                self._acknowledged(batch, entry.t_ns)
+        for fetched in entry.fetched:
+            if not fetched.error:
+                self._fetched(entry, fetched)
+        for position in entry.positions:
+            self.reads.position(entry, position)
+
+    def sent(self, api: str, since_ns: int = 0) -> list[LogEntry]:
+        """Return the first entry of each request of one type that arrived after `since_ns`."""
+        entries = (entry for entry in reversed(self.requests) if entry.api == api and not entry.struck)
+        return [one for one in {entry.request: entry for entry in entries}.values() if one.arrived_ns > since_ns][::-1]
+
+    def library(self, client_id: str) -> Library:
+        return self.clients[client_id].library
 
     def _sent(self, batch: SentBatch) -> None:
         if len(batch.sent_ns) > 1:
@@ -177,7 +211,7 @@ class ProgramHistory:
         if is_stale or not self.start_ns - NS_PER_S < created_ns < sent_ns + NS_PER_S:
             self._sets_timestamps.add(batch.client_id)
         self._previous[batch.client_id, batch.partition] = batch
-        for record_id in batch.fields["ids"]:
+        for record_id in batch.fields.ids:
             self._first_sent_ns.setdefault((batch.partition, record_id), sent_ns)
         if not batch.acks:
             self._acknowledged(batch, sent_ns)
@@ -185,32 +219,67 @@ class ProgramHistory:
     def _acknowledged(self, batch: SentBatch, t_ns: int) -> None:
         self.activity.acked += batch.records
         self._note(Wait("write", batch.partition, self.wanted_ns(batch), t_ns, client_id=batch.client_id))
-        for record_id in batch.fields["ids"]:
+        for record_id in batch.fields.ids:
             self._first_sent_ns.pop((batch.partition, record_id), None)  # an identical record is now a new write
         self._writing.add(t_ns, is_usual=not self.fault_ns)
-        self.progress_ns = t_ns
+        self.progress_ns = self._advanced_ns = t_ns
 
-    def _fetched(self, line: Line, fetched: Line) -> None:
-        partition, t_ns = partition_in(fetched), line["t_ns"]
-        records, again, waited_since_ns = self.reads.fetched(line, fetched)
+    def _fetched(self, entry: LogEntry, fetched: PartitionResult) -> None:
+        partition, t_ns = fetched.key, entry.t_ns
+        records, again, waited_since_ns = self.reads.fetched(entry, fetched)
         self._fetching[partition].add(t_ns, is_usual=not self.fault_ns)
+        self.positions[partition] = fetched.next_offset or fetched.offset
+        if records > again:
+            self._advanced_ns = t_ns
         if records:
             self.activity.read += records
             self.activity.read_twice += again
-            self._note(Wait("read", partition, waited_since_ns, t_ns, client_id=line["client_id"]))
+            self._note(Wait("read", partition, waited_since_ns, t_ns, client_id=entry.client_id))
             self.progress_ns, self.last_read = t_ns, partition
+
+    # --- progress
+
+    @property
+    def advanced_ns(self) -> int:
+        """When the program last wrote a record, fetched or committed a new one, or took a step in a rebalance."""
+        return max(self._advanced_ns, self.reads.committed_ns)
+
+    @property
+    def joining_until_ns(self) -> int:
+        """Until when a rebalance in progress may keep the program waiting, or 0 if there is none."""
+        return max(self._joins_ns.values(), default=0)
+
+    @property
+    def group_ids(self) -> set[str]:
+        return {entry.group for entry in self.requests} - {""} | self.reads.groups.keys()
+
+    def has_committed(self, inputs: Mapping[TopicPartition, int]) -> bool:
+        """Return whether the running program has committed its input up to these offsets.
+
+        It must also have committed the records that it wrote to itself, as to a repartition topic.
+        """
+        ends = dict(inputs)
+        for batch in self.writes.batches:
+            if batch.committed_ns if batch.fields.transactional else batch.acked_ns:
+                ends[batch.partition] = max(ends.get(batch.partition, 0), batch.offset + batch.records)
+        topics = {topic for topic, _ in inputs}
+        return any(topics & group.committed_topics for group in self.groups) and all(
+            group.cursors.get(partition, Cursor()).committed >= end
+            for group in self.groups
+            for partition, end in ends.items()
+            if (partition[0] in group.committed_topics if partition in inputs else partition in group.cursors)
+        )
 
     # --- waits
 
     def _created_ns(self, batch: SentBatch) -> int:
-        timestamp_ms: int = batch.fields["first_timestamp_ms"]
-        return timestamp_ms * NS_PER_MS - self.wall_clock_ns
+        return batch.fields.first_timestamp_ms * NS_PER_MS - self.wall_clock_ns
 
     def wanted_ns(self, batch: SentBatch) -> int:
         """Estimate when the program first tried to write a batch."""
         if batch.client_id not in self._sets_timestamps:
             return self._created_ns(batch)
-        sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.sent_ns[0]) for one in batch.fields["ids"])
+        sent_ns = min(self._first_sent_ns.get((batch.partition, one), batch.sent_ns[0]) for one in batch.fields.ids)
         return min(sent_ns, self._next_write_ns) if self._expects_writes else sent_ns
 
     @property
@@ -243,12 +312,14 @@ class ProgramHistory:
         self.fault_ns, self._run_ns = 0, now_ns
         self._writing = Rhythm()
         self._fetching.clear()
+        self.positions.clear()
         self._expects_writes, self._expected_fetches, self._expects_commits = False, [], False
 
     def killed(self, now_ns: int) -> None:
         """Record that the program was killed. The brokers may still respond to its last requests after that."""
-        self._killed_ns = self._run_ns = now_ns
-        self._dead_clients = {line["client"] for line in self.requests}
+        self.killed_ns = self._run_ns = now_ns
+        self._dead_clients = {entry.client for entry in self.requests}
+        self._joins_ns.clear()
         self.writes.forget_unsettled(now_ns)
 
     @property
@@ -256,11 +327,6 @@ class ProgramHistory:
         """The consumer groups that have been active since the program was last started."""
         groups = self.reads.groups.values()
         return [group for group in groups if group.last_ns > self._run_ns and (group.members or group.committed_topics)]
-
-    @property
-    def fetched(self) -> list[TopicPartition]:
-        """The partitions from which the program has fetched since it was last started."""
-        return list(self._fetching)
 
     @property
     def takeover_ns(self) -> int:
@@ -299,8 +365,7 @@ class ProgramHistory:
 
     def has_worked_since(self, since_ns: int) -> bool:
         """Return whether the program has written, read or committed a record since `since_ns`."""
-        cursors = (cursor for group in self.groups for cursor in group.cursors.values())
-        return self.progress_ns > since_ns or any(one.commits and one.commits[-1].t_ns > since_ns for one in cursors)
+        return max(self.progress_ns, self.reads.committed_ns) > since_ns
 
     def unfinished(self, since_ns: int, now_ns: int, *, commits: bool = True) -> list[str]:
         """List the activities from before the fault that the program has not resumed since `since_ns`.

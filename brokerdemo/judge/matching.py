@@ -69,17 +69,20 @@ class Matching:
     method: str
     matches: list[Match]
     only_counted: bool = False
-    """True if no identifier was found. `missing` and `repeated` then have the right length but arbitrary records."""
+    """True if no identifier was found. `missing` then has the right length but arbitrary records."""
 
     @property
     def missing(self) -> list[TopicRecord]:
         """The inputs without an output. If several inputs share an identifier, the last ones count as missing."""
         return sorted(record for inputs, outputs in self.matches for record in inputs[len(outputs) :])
 
-    @property
-    def repeated(self) -> list[TopicRecord]:
-        """The inputs with more than one output."""
-        return sorted(one for inputs, outputs in self.matches for one in inputs[: max(0, len(outputs) - len(inputs))])
+    def add(self, other: "Matching") -> None:
+        """Add the outputs of another topic, such as dead letters, preferably to the inputs that lack an output."""
+        match_of = {record: one for one in self.matches for record in one.inputs}
+        for inputs, outputs in other.matches:
+            lacking = (one for one in map(match_of.__getitem__, inputs) if len(one.outputs) < len(one.inputs))
+            for output in outputs:
+                next(lacking, match_of[inputs[0]]).outputs.append(output)
 
 
 class UnknownFieldError(ValueError):
@@ -124,6 +127,10 @@ class Matcher:
         if choice.uniqueness <= 0.5:
             method += ", which several inputs share, so a duplicate can hide a loss"
         return Matching(method, choice.matches(inputs, outputs, self._values))
+
+    def settle(self) -> None:
+        """Keep the identifier that the last `match` chose."""
+        self._is_settled = True
 
     def reconsider(self) -> bool:
         """Make the next `match` choose the identifier again from all records. Return False if that is unnecessary.

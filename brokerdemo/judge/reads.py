@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.judge.records import Line, ProducerEpoch, TopicPartition, partition_in
+from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, ProducerEpoch, TopicPartition
 
 Range = tuple[int, int]
 
@@ -140,14 +140,20 @@ class Reads:
         self.groups: dict[str, Group] = {}
         self.topics: set[str] = set()
         """The topics from which records were fetched or committed."""
+        self.committed_ns = 0
+        """When a group last committed a higher offset."""
         self._ungrouped: defaultdict[tuple[str, TopicPartition], Cursor] = defaultdict(Cursor)
         self._by_connection: dict[tuple[int, str, TopicPartition], Cursor] = {}
         self._about_to_fetch: defaultdict[tuple[str, TopicPartition], dict[str, int]] = defaultdict(dict)
         """By client id and partition: the groups that have just requested their offset, and the offset returned."""
         self._received: defaultdict[tuple[str, TopicPartition], OffsetRanges] = defaultdict(OffsetRanges)
-        self._in_transaction: defaultdict[ProducerEpoch, list[Line]] = defaultdict(list)
+        self._in_transaction: defaultdict[ProducerEpoch, list[LogEntry]] = defaultdict(list)
         self._written: defaultdict[TopicPartition, list[tuple[int, int]]] = defaultdict(list)
         """For each partition, the base offset and acknowledgement time of every batch, including the feed's."""
+
+    @property
+    def committed_topics(self) -> set[str]:
+        return {topic for group in self.groups.values() for topic in group.committed_topics}
 
     # --- what there is to read
 
@@ -171,48 +177,51 @@ class Reads:
 
     # --- requests
 
-    def _group(self, name: str, line: Line) -> Group:
-        group = self.groups.setdefault(name, Group(name, line["asked_ns"]))
-        group.last_ns = line["t_ns"]
-        group.client_ids.add(line["client_id"])
+    def _group(self, name: str, entry: LogEntry) -> Group:
+        group = self.groups.setdefault(name, Group(name, entry.asked_ns))
+        group.last_ns = entry.t_ns
+        group.client_ids.add(entry.client_id)
         return group
 
-    def membership(self, line: Line) -> None:
+    def membership(self, entry: LogEntry) -> None:
         """Record a join, sync, heartbeat or leave request of either group protocol."""
-        group, step = self._group(line.get("group", ""), line), line["step"]
-        if "error" in line or not line["member"]:
+        group, step = self._group(entry.group, entry), entry.step
+        if entry.error or not entry.member:
             return
-        member = group.members.setdefault(line["member"], Member(line["asked_ns"]))
-        member.last_ns, group.coordinator = line["t_ns"], line["broker"]
+        member = group.members.setdefault(entry.member, Member(entry.asked_ns))
+        member.last_ns, group.coordinator = entry.t_ns, entry.broker
         if step == "join":
             group.has_joined = True
-            member.session_timeout_ns = line.get("session_timeout_ms", 0) * NS_PER_MS
+            member.session_timeout_ns = entry.session_timeout_ms * NS_PER_MS
         if step in ("join", "revoked"):
-            group.rebalances_ns.append(line["asked_ns"])
+            group.rebalances_ns.append(entry.asked_ns)
         elif step == "assigned":
-            member.assigned_ns = line["t_ns"]
+            member.assigned_ns = entry.t_ns
         elif step == "leave":
             member.has_left = True
-            group.leaves_ns.append(line["asked_ns"])
+            group.leaves_ns.append(entry.asked_ns)
             if all(one.has_left for one in group.members.values()):
                 for cursor in group.cursors.values():
                     cursor.delivered_ns = 0  # no record is waiting for a group without members
 
-    def position(self, line: Line, position: Line) -> None:
+    def position(self, entry: LogEntry, position: PartitionResult) -> None:
         """Record the committed offset that an OffsetFetch response returned for one partition."""
-        group, partition = self._group(position["group"], line), partition_in(position)
-        self._about_to_fetch[line["client_id"], partition][group.name] = position["offset"]
+        group, partition = self._group(position.group, entry), position.key
+        self._about_to_fetch[entry.client_id, partition][group.name] = position.offset
         cursor = group.cursors[partition]
-        cursor.had_no_offset |= position["offset"] < 0
+        cursor.had_no_offset |= position.offset < 0
         # Without a join this may be a consumer that had fetched further before the history began.
-        if cursor.start is None and group.has_joined and position["offset"] >= 0:
-            cursor.start = position["offset"]
+        if cursor.start is None and group.has_joined and position.offset >= 0:
+            cursor.start = position.offset
+        elif cursor.start is not None and max(cursor.start, cursor.committed) < position.offset <= cursor.end:
+            # A commit took effect, and its coordinator died before it could log that.
+            cursor.commits.append(Commit(position.offset, entry.asked_ns))
 
-    def fetched(self, line: Line, fetched: Line) -> Fetched:
+    def fetched(self, entry: LogEntry, fetched: PartitionResult) -> Fetched:
         """Record a fetch response for one partition."""
-        partition, offset, t_ns = partition_in(fetched), fetched["offset"], line["t_ns"]
-        end, markers = fetched.get("next_offset", offset), fetched.get("markers", ())
-        cursor = self._cursor(line, partition, offset)
+        partition, offset, t_ns = fetched.key, fetched.offset, entry.t_ns
+        end, markers = fetched.next_offset or offset, fetched.markers
+        cursor = self._cursor(entry, partition, offset)
         cursor.start = offset if cursor.start is None else min(offset, cursor.start)
         for begin, received_end in cursor.received:
             if begin < offset <= received_end:
@@ -225,16 +234,16 @@ class Reads:
         waited_since_ns = max(self.waiting_since_ns(partition, cursor.end) or t_ns, cursor.delivered_ns or t_ns)
         if end > offset:
             self.topics.add(partition[0])
-            self._received[line["client_id"], partition].add(offset, end)
+            self._received[entry.client_id, partition].add(offset, end)
             cursor.received.add(offset, end)
         if end > offset or not cursor.delivered_ns:
             cursor.delivered_ns = t_ns
         cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
         return Fetched(end - offset - len(markers), again, waited_since_ns)
 
-    def _cursor(self, line: Line, partition: TopicPartition, offset: int) -> Cursor:
+    def _cursor(self, entry: LogEntry, partition: TopicPartition, offset: int) -> Cursor:
         """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
-        client_id, connection = line["client_id"], (line["broker"], line["client"], partition)
+        client_id, connection = entry.client_id, (entry.broker, entry.client, partition)
         starting = self._about_to_fetch[client_id, partition]
         if connection not in self._by_connection:
             readers = [group.cursors.get(partition) for group in self.groups.values() if client_id in group.client_ids]
@@ -250,41 +259,42 @@ class Reads:
             del starting[name]
         return cursor
 
-    def commit_request(self, line: Line) -> None:
+    def commit_request(self, entry: LogEntry) -> None:
         """Record an offset commit. A transactional commit takes effect later, in `transaction_ended`."""
-        group = self._group(line.get("group", ""), line)
-        if "producer" in line:
-            group.producer_ids.add(line["producer"][0])
-            self._in_transaction[line["producer"][0], line["producer"][1]].append(line)
+        group = self._group(entry.group, entry)
+        if entry.producer:
+            group.producer_ids.add(entry.producer[0])
+            self._in_transaction[entry.producer].append(entry)
         else:
-            group.commits_ns.append(line["asked_ns"])
-            self._commit(line, line["asked_ns"])
+            group.commits_ns.append(entry.asked_ns)
+            self._commit(entry, entry.asked_ns)
 
     def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
         """Apply or discard the offsets of a transaction. `committed_ns` is the commit time, or 0 for an abort."""
-        for line in self._in_transaction.pop(producer, ()):
+        for entry in self._in_transaction.pop(producer, ()):
             if committed_ns:
-                self._commit(line, committed_ns)
+                self._commit(entry, committed_ns)
 
-    def _commit(self, line: Line, t_ns: int) -> None:
-        group = self.groups[line.get("group", "")]
-        for committed in line["committed"]:
-            if committed["error"]:
+    def _commit(self, entry: LogEntry, t_ns: int) -> None:
+        group = self.groups[entry.group]
+        for committed in entry.committed:
+            if committed.error:
                 continue
-            partition, offset = partition_in(committed), committed["offset"]
+            partition, offset = committed.key, committed.offset
             cursor = group.cursors[partition]
             if cursor.start is None:
                 # The consumer started before the history began, or a tool is setting the group's start offset.
-                earlier = self._ungrouped.get((line["client_id"], partition))
+                earlier = self._ungrouped.get((entry.client_id, partition))
                 cursor.start = offset if earlier is None or earlier.start is None else min(offset, earlier.start)
-            group.coordinator = line["broker"]
+            group.coordinator = entry.broker
             if offset > cursor.committed:
                 cursor.commits.append(Commit(offset, t_ns))
+                self.committed_ns = t_ns
                 self.topics.add(partition[0])
                 if offset < cursor.end:
                     _note_backlog(group, t_ns)
-            if line["member"] in group.members:
-                group.members[line["member"]].has_committed = True
+            if entry.member in group.members:
+                group.members[entry.member].has_committed = True
 
     # --- conclusions
 

@@ -13,16 +13,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import BatchHeader, Buffer
+from brokerdemo.kafka.request_log_entry import Batch, LogEntry, PartitionResult, ProducerEpoch, TopicPartition
 
-Line = Mapping[str, Any]
-TopicPartition = tuple[str, int]
-ProducerEpoch = tuple[int, int]
 Signature = tuple[int, int, int, int, int]
 """The header fields that a broker never rewrites: producer id, epoch, sequence, number of offsets, base timestamp."""
 
@@ -31,10 +28,6 @@ OWN_CLIENT_ID = "prober"
 RETRY_NS = 2 * NS_PER_S
 """A batch that is not resent within this time was abandoned: clients back off for at most 1 s by default."""
 _COMMIT_MARKER = b"\0\1"
-
-
-def partition_in(fields: Line) -> TopicPartition:
-    return fields["topic"], fields["partition"]
 
 
 def _signature(header: BatchHeader) -> Signature:
@@ -49,7 +42,7 @@ class SentBatch:
     partition: TopicPartition
     client_id: str
     acks: int
-    fields: Line
+    fields: Batch
     """The description of the batch in the request log."""
     indexes: list[int]
     """The indexes of the records that this object stands for: all of them, or only those affected by a finding."""
@@ -71,36 +64,30 @@ class SentBatch:
 
     @property
     def ids(self) -> Counter[int]:
-        return Counter(self.fields["ids"])
+        return Counter(self.fields.ids)
 
     @property
     def producer(self) -> ProducerEpoch | None:
         """The producer id and epoch, or None if the producer is not idempotent."""
-        return (self.fields["producer_id"], self.fields["producer_epoch"]) if self.fields["producer_id"] >= 0 else None
+        return (self.fields.producer_id, self.fields.producer_epoch) if self.fields.producer_id >= 0 else None
 
     @property
     def signature(self) -> Signature:
         sent = self.fields
-        return (
-            sent["producer_id"],
-            sent["producer_epoch"],
-            sent["sequence"],
-            sent["records"],
-            sent["first_timestamp_ms"],
-        )
+        return sent.producer_id, sent.producer_epoch, sent.sequence, sent.records, sent.first_timestamp_ms
 
     def is_stored_as(self, header: BatchHeader) -> bool:
         """Return whether a stored batch is this one. Recompression, LogAppendTime and compaction alter the CRC."""
         if any(retry.is_stored_as(header) for retry in self.restamped):
             return True
-        is_rewritten = (header.attributes, header.record_count) != (self.fields["attributes"], self.fields["records"])
+        is_rewritten = (header.attributes, header.record_count) != (self.fields.attributes, self.fields.records)
         if is_rewritten and header.delete_horizon_ms is not None:
             return _signature(header)[:-1] == self.signature[:-1]
-        return _signature(header) == self.signature and (is_rewritten or header.crc == self.fields["crc"])
+        return _signature(header) == self.signature and (is_rewritten or header.crc == self.fields.crc)
 
     def named_records(self) -> Iterator[TopicRecord]:
         for index in self.indexes:
-            key = self.fields["keys"][index]
+            key = self.fields.keys[index]
             offset = self.offset + index if self.offset >= 0 else -1
             yield TopicRecord(*self.partition, offset, None if key is None else key.encode("latin-1"))
 
@@ -199,64 +186,64 @@ class Writes:
         self._by_request: dict[tuple[int, str, int], list[SentBatch]] = {}
         self._by_content: defaultdict[tuple[str, int], list[SentBatch]] = defaultdict(list)
         self._accepted_by_id: defaultdict[int, list[SentBatch]] = defaultdict(list)
+        self.last_sent_ns = 0
         self.last_acked_ns: dict[TopicPartition, int] = {}
         self._open: dict[SentBatch, None] = {}
         """Batches that no broker has acknowledged, in the order in which they were sent."""
         self._in_transaction: defaultdict[ProducerEpoch | None, list[SentBatch]] = defaultdict(list)
 
-    def sent(self, line: Line, fields: Line) -> SentBatch:
+    def sent(self, entry: LogEntry, fields: Batch) -> SentBatch:
         """Record a batch from a Produce request, and return it, or the original batch if this is a retry."""
-        batch = SentBatch(
-            partition_in(fields), line["client_id"], line["acks"], fields, list(range(len(fields["ids"])))
-        )
+        batch = SentBatch(fields[:2], entry.client_id, entry.acks or 0, fields, list(range(len(fields.ids))))
         similar = self._by_signature[batch.partition, batch.signature]
-        equal = next((one for one in reversed(similar) if one.fields["crc"] == fields["crc"]), None)
+        equal = next((one for one in reversed(similar) if one.fields.crc == fields.crc), None)
         if equal is None and (original := self._restamped_original(batch)) is not None:
             original.restamped.append(batch)
             similar.append(original)
             equal = original
-        if equal is not None and batch.acks and equal.acked_to != line["client"]:
+        if equal is not None and batch.acks and equal.acked_to != entry.client:
             batch = equal
         else:
             similar.append(batch)
             self.batches.append(batch)
             self.partitions.add(batch.partition)
-            for content in fields["contents"]:
+            for content in fields.contents:
                 self._by_content[batch.partition[0], content].append(batch)
             if batch.acks:
                 self._open[batch] = None
-            if fields["transactional"]:
+            if fields.transactional:
                 self._in_transaction[batch.producer].append(batch)
-        batch.sent_ns.append(line["t_ns"])
+        batch.sent_ns.append(entry.t_ns)
+        self.last_sent_ns = entry.t_ns
         if batch.acks:
-            self._by_request.setdefault(_request(line), []).append(batch)
+            self._by_request.setdefault(entry.request, []).append(batch)
         return batch
 
     def _restamped_original(self, batch: SentBatch) -> SentBatch | None:
         """Return the earlier batch that this one retries with new timestamps, as kafkajs does, or None."""
         if batch.producer is None:
             return None
-        key = (batch.partition, batch.producer, batch.fields["sequence"], *batch.fields["contents"])
+        key = (batch.partition, batch.producer, batch.fields.sequence, *batch.fields.contents)
         first = self._by_sequence.setdefault(key, batch)
-        if first is batch or (first.fields["transactional"] and first not in self._in_transaction[first.producer]):
+        if first is batch or (first.fields.transactional and first not in self._in_transaction[first.producer]):
             return None
         return first
 
-    def produced(self, line: Line, response: Line) -> SentBatch | None:
+    def produced(self, entry: LogEntry, response: PartitionResult) -> SentBatch | None:
         """Record a Produce response for one partition. Return the batch if this is its first acknowledgement."""
-        for batch in self._by_request.get(_request(line), ())[::-1]:
-            if batch.partition != partition_in(response):
+        for batch in self._by_request.get(entry.request, ())[::-1]:
+            if batch.partition != response.key:
                 continue
-            batch.error, batch.answered_ns = response["error"], line["t_ns"]
+            batch.error, batch.answered_ns = response.error, entry.t_ns
             if batch.error:
                 return None
-            batch.acked_to, batch.offset = line["client"], response["offset"]
+            batch.acked_to, batch.offset = entry.client, response.offset
             if batch.acked_ns:
                 return None
-            batch.acked_ns = line["t_ns"]
+            batch.acked_ns = entry.t_ns
             self._open.pop(batch, None)
             self.last_acked_ns[batch.partition] = batch.acked_ns
-            for record_id in batch.fields["ids"]:
+            for record_id in batch.fields.ids:
                 self._accepted_by_id[record_id].append(batch)
             return batch
         return None
@@ -278,10 +265,10 @@ class Writes:
         ]
         return max(similar, key=lambda one: one.offset == header.base_offset, default=None)
 
-    @property
-    def retries(self) -> bool:
-        """True if any client is idempotent or has been seen to retry a batch."""
-        return any(batch.producer or len(batch.sent_ns) > 1 for batch in self.batches)
+    def reuses_sequence(self, batch: SentBatch) -> bool:
+        """Return whether an earlier batch of the same producer had the same sequence number, but other records."""
+        earlier = (one for one in self.batches if one.partition == batch.partition and one.sent_ns < batch.sent_ns)
+        return batch.producer is not None and any(one.signature[:3] == batch.signature[:3] for one in earlier)
 
     def unsettled(self, now_ns: int) -> list[SentBatch]:
         """Return the unacknowledged batches that their client may still retry."""
@@ -310,7 +297,7 @@ class Writes:
             if batch.acks:
                 if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
                     yield batch
-            elif batch.sent_ns[0] < until_ns - NS_PER_S and not log.has(batch):  # the append may wait for an election
+            elif batch.sent_ns[0] <= until_ns and not log.has(batch):
                 yield batch
 
     def given_up(self, logs: Mapping[TopicPartition, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
@@ -329,9 +316,7 @@ class Writes:
             yielded[batch.partition] |= missing
             rewritten = self._rewritten(batch) if new else set()
             indexes = []
-            for index, (record_id, content) in enumerate(
-                zip(batch.fields["ids"], batch.fields["contents"], strict=True)
-            ):
+            for index, (record_id, content) in enumerate(zip(batch.fields.ids, batch.fields.contents, strict=True)):
                 if new[record_id] > 0 and content not in rewritten:
                     new[record_id] -= 1
                     indexes.append(index)
@@ -344,9 +329,9 @@ class Writes:
         Content that it had also written before the failure is excluded, because a repeat of it proves nothing.
         """
         before, after = set[int](), set[int]()
-        for content in set(failed.fields["contents"]):
+        for content in set(failed.fields.contents):
             for batch in self._by_content[failed.partition[0], content]:
-                if batch.committed_ns if batch.fields["transactional"] else batch.acked_ns:
+                if batch.committed_ns if batch.fields.transactional else batch.acked_ns:
                     (after if batch.sent_ns[0] > failed.sent_ns[0] else before).add(content)
         return after - before
 
@@ -366,7 +351,3 @@ class Writes:
                 yield sent[0], repeated
             if sent[0].acks and not sent[0].acked_ns:
                 unacknowledged |= sent[0].ids
-
-
-def _request(line: Line) -> tuple[int, str, int]:
-    return line["broker"], line["client"], line["correlation_id"]

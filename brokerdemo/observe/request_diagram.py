@@ -4,37 +4,39 @@ The diagram shows the requests around the last request fault, or the latest requ
 that do not concern records, such as a successful heartbeat or an empty fetch, are omitted.
 """
 
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Action, Point
+from brokerdemo.kafka.request_log_entry import LogEntry, error_name
 from brokerdemo.observe.events import some
 from brokerdemo.observe.sequence_diagram import Kind, Message
+from brokerdemo.plurals import plural
 
-Line = Mapping[str, Any]
 PROGRAM = "program"
 ROWS_BEFORE, ROWS_AFTER = 7, 11
+ENTRIES_SEARCHED = 2000
+"""How many log entries before and after the fault are converted. Most of them are heartbeats and empty fetches."""
 _ALWAYS_SHOWN = ("Produce", "OffsetCommit", "TxnOffsetCommit", "EndTxn", "SyncGroup", "LeaveGroup")
 
 
 def request_diagram(
-    lines: Iterable[Line], notes: Iterable[tuple[int, str]] = (), *, one_program: bool = False
+    entries: Iterable[LogEntry], notes: Iterable[tuple[int, str]] = (), *, one_program: bool = False
 ) -> list[Message]:
-    """Return the diagram's messages for these log lines. Times count from the fault, or else from the first message.
+    """Return the diagram's messages for these log entries. Times count from the fault, or else from the first message.
 
     Each client id gets its own column, unless `one_program` is set. `notes` are extra rows for the program, each with
     its time in ns.
     """
-    requests: defaultdict[tuple[int, str, int], list[Line]] = defaultdict(list)
-    for line in lines:
-        requests[line["broker"], line["client"], line["correlation_id"]].append(line)
+    requests: defaultdict[tuple[int, str, int], list[LogEntry]] = defaultdict(list)
+    for entry in _around_last_fault(entries):
+        requests[entry.request].append(entry)
     messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in notes]
-    for its_lines in requests.values():
-        messages += _messages(its_lines, PROGRAM if one_program else its_lines[0]["client_id"] or "client")
+    for request in requests.values():
+        messages += _messages(request, PROGRAM if one_program else request[0].client_id or "client")
     messages.sort(key=lambda message: message.ms or 0)
     strikes = [index for index, message in enumerate(messages) if message.marked]
     first = max(0, strikes[-1] - ROWS_BEFORE if strikes else len(messages) - ROWS_BEFORE - ROWS_AFTER)
@@ -45,58 +47,53 @@ def request_diagram(
     return [replace(message, ms=(message.ms or 0) - origin_ms) for message in shown]
 
 
-def _messages(lines: Sequence[Line], client: str) -> Iterator[Message]:
-    """Yield the messages for one request: the request, any fault, and the response.
+def _around_last_fault(entries: Iterable[LogEntry]) -> list[LogEntry]:
+    """Return the entries around the last fault, or else the latest entries, without holding all of them in memory."""
+    latest: deque[LogEntry] = deque(maxlen=ENTRIES_SEARCHED)
+    around: list[LogEntry] = []
+    for entry in entries:
+        latest.append(entry)
+        if entry.struck:
+            around = list(latest)
+        elif 0 < len(around) < 2 * ENTRIES_SEARCHED:
+            around.append(entry)
+    return around or list(latest)
 
-    Only the log line of a response has `asked_ns`.
-    """
-    fields = {name: value for line in lines for name, value in line.items()}
-    broker, result = f"broker {fields['broker']}", _result(fields)
-    if not (result or "struck" in fields or fields["api"] in _ALWAYS_SHOWN):
+
+def _messages(entries: Sequence[LogEntry], client: str) -> Iterator[Message]:
+    """Yield the messages for the entries of one request: the request, any fault, and the response."""
+    api, broker = entries[0].api, f"broker {entries[0].broker}"
+    point = next((Point.parse(entry.struck) for entry in entries if entry.struck), None)
+    if not (point or api in _ALWAYS_SHOWN or any(map(_result, entries))):
         return
-    asked_ns = min(line.get("asked_ns", line["t_ns"]) for line in lines)
-    point = Point.parse(fields["struck"]) if "struck" in fields else None
     is_lost = point is not None and point.action in (Action.DROP, Action.KILL_CLIENT, Action.KILL_BROKER)
-    arrives = not is_lost or (point is not None and point.after)
-    yield Message(client, broker, _request(fields), Kind.REQUEST if arrives else Kind.LOST, asked_ns / NS_PER_MS)
-    for line in lines:
-        ms = line["t_ns"] / NS_PER_MS
-        if "struck" in line and point is not None:
+    kind = Kind.LOST if is_lost and point is not None and not point.after else Kind.REQUEST
+    text = max(map(_request, entries), key=len)
+    yield Message(client, broker, text, kind, min(entry.arrived_ns for entry in entries) / NS_PER_MS)
+    for entry in entries:
+        ms = entry.t_ns / NS_PER_MS
+        if entry.struck and point is not None:
             kind = Kind.LOST if is_lost and point.after else Kind.NOTE
             yield Message(broker, client if kind is Kind.LOST else "", f"FAULT: {point.effect}", kind, ms, marked=True)
-        elif "asked_ns" in line:
-            yield Message(broker, client, f"{fields['api']}: {result or 'ok'}", Kind.RESPONSE, ms)
+        elif entry.is_response:
+            yield Message(broker, client, f"{api}: {_result(entry) or 'ok'}", Kind.RESPONSE, ms)
 
 
-def _request(fields: Line) -> str:
-    details = [f"{_records(one['records'])} to {_partition(one)}" for one in fields.get("batches", ())]
-    details += [f"{_partition(one)} up to offset {one['offset'] - 1}" for one in fields.get("committed", ())]
-    if "commits" in fields:
-        details.append("commit" if fields["commits"] else "abort")
-    acks = f" (acks={fields['acks']})" if fields.get("acks", -1) != -1 else ""
-    return f"{fields['api']} {some(details, 2)}".rstrip() + acks
+def _request(entry: LogEntry) -> str:
+    details = [f"{plural(one.records, 'record')} to {one.topic}/{one.partition}" for one in entry.batches]
+    details += [f"{one.topic}/{one.partition} up to offset {one.offset - 1}" for one in entry.committed]
+    if entry.commits is not None:
+        details.append("commit" if entry.commits else "abort")
+    acks = f" (acks={entry.acks})" if entry.acks in (0, 1) else ""
+    return f"{entry.api} {some(details, 2)}".rstrip() + acks
 
 
-def _result(fields: Line) -> str:
+def _result(entry: LogEntry) -> str:
     """Describe the errors and the records in a response; an empty string if it has neither."""
-    parts = [one for kind in ("produced", "fetched", "committed") for one in fields.get(kind, ())]
-    codes = dict.fromkeys(one["error"] for one in (fields, *parts) if one.get("error"))
-    codes.pop(ErrorCode.MEMBER_ID_REQUIRED, None)  # the ordinary first step of joining a group
-    texts = [ErrorCode(code).name for code in codes]  # type: ignore[call-arg]
-    texts += [
-        f"stored at {_partition(one)} offset {one['offset']}" for one in fields.get("produced", ()) if not one["error"]
-    ]
-    texts += [
-        f"{_partition(one)} offsets {one['offset']} to {one['next_offset'] - 1}"
-        for one in fields.get("fetched", ())
-        if "next_offset" in one
-    ]
+    codes = dict.fromkeys([entry.error, *(one.error for one in entry.results)])
+    # MEMBER_ID_REQUIRED is the ordinary first step of joining a group.
+    texts = [error_name(code) for code in codes if code not in (ErrorCode.NONE, ErrorCode.MEMBER_ID_REQUIRED)]
+    texts += [f"stored at {one.topic}/{one.partition} offset {one.offset}" for one in entry.produced if not one.error]
+    fetched = (one for one in entry.fetched if one.next_offset)
+    texts += [f"{one.topic}/{one.partition} offsets {one.offset} to {one.next_offset - 1}" for one in fetched]
     return some(texts, 2)
-
-
-def _partition(one: Line) -> str:
-    return f"{one['topic']}/{one['partition']}"
-
-
-def _records(count: int) -> str:
-    return "1 record" if count == 1 else f"{count} records"

@@ -9,9 +9,11 @@ are tried only if `at` names them. The fault `kill_client` is not supported.
 Pytest loads this module wherever brokerdemo is installed, so it imports the rest of the package lazily.
 """
 
-from collections.abc import Generator, Iterable
-from contextlib import ExitStack
+import time
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -20,7 +22,8 @@ from _pytest.runner import runtestprotocol
 from brokerdemo.pytest_plugin.plugin import VARIANT
 
 if TYPE_CHECKING:
-    from brokerdemo.explore.trace import Trace
+    from brokerdemo.explore.outcomes import Outcome, Results
+    from brokerdemo.judge.history import ProgramHistory
     from brokerdemo.kafka.request_faults import Point
 
 _MARKER = (
@@ -49,12 +52,13 @@ class _Options:
 class _Run:
     point: "Point | None"
     client: str
-    trace: "Trace"
+    history: "ProgramHistory"
     reports: list[pytest.TestReport] = field(default_factory=list)
+    subtests: list[pytest.TestReport] = field(default_factory=list)
 
     @property
     def failure(self) -> pytest.TestReport | None:
-        return next((report for report in self.reports if report.failed), None)
+        return next((report for report in (*self.subtests, *self.reports) if report.failed), None)
 
 
 _RUN = pytest.StashKey[_Run]()
@@ -114,7 +118,13 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     brokers = fixtures.get("brokers") or fixtures["session_brokers"]
     tail = RequestLogTail(state_dir.layout(brokers.name))
     with ExitStack() as stack:
-        stack.callback(lambda: run.trace.extend(one for one in tail.read() if run.client in ("", one["client_id"])))
+
+        @stack.callback
+        def record_requests() -> None:
+            for entry in tail.read():
+                if run.client in ("", entry.client_id):
+                    run.history.add(entry)
+
         if run.point is not None:
             rule = Rule(run.point, client=run.client)
             stack.enter_context(RequestFault(rule, None, brokers.aio, brokers._run, must_strike=False))
@@ -123,6 +133,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 
 def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestReport]:
     """Run the test once without faults and once per fault point. Return the first run's reports with all outcomes."""
+    from brokerdemo.explore.outcomes import Results
     from brokerdemo.explore.points import points_of
     from brokerdemo.kafka.request_faults import Action, Point
 
@@ -135,70 +146,104 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
     except (TypeError, ValueError) as error:
         mistake = f"@pytest.mark.explore: {error}"
     clean = _run(item, None, options.client)
-    if len(clean.reports) < 3 or not all(report.passed for report in clean.reports):
+    if len(clean.reports) < 3 or clean.failure or not all(report.passed for report in clean.reports):
         return clean.reports
     # Topic names differ between runs, so a fault point cannot include one.
-    offered = (one for one in points_of(clean.trace, by_topic=False) if one.action is not Action.KILL_CLIENT)
-    points = points or [point for point in offered if not point.is_lasting]
+    offered = (one for one in points_of(clean.history, by_topic=False) if one.action is not Action.KILL_CLIENT)
+    is_chosen, points = bool(points), points or [point for point in offered if not point.is_lasting]
     call = clean.reports[1]
     if mistake or (marker and not points):
         whose = f"no client with the id {options.client!r}" if options.client else "no client"
         call.outcome, call.longrepr = "failed", mistake or f"nothing to explore: {whose} sent a request in this test"
-    else:
-        _try_points(item, points, options, call)
+    elif points:
+        results = Results[_Run](
+            points=points, are_chosen=is_chosen, accept=_texts(options.accept), strict=options.strict
+        )
+        _try_points(item, results, options, call)
     return clean.reports
 
 
-def _try_points(item: pytest.Item, points: list["Point"], options: _Options, call: pytest.TestReport) -> None:
+def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, call: pytest.TestReport) -> None:
     """Run the test once per fault point, and add the outcomes to the report `call`."""
-    from brokerdemo.explore.known_bugs import known_bug
-    from brokerdemo.explore.verdict import is_accepted
-
-    rows: list[str] = []
-    failed: list[tuple[Point, pytest.TestReport]] = []
-    for point in points:
-        run = _run(item, point, options.client)
-        call.duration += sum(report.duration for report in run.reports)
-        if run.failure is None:
-            status = "survived" if run.trace.strike else "not reached"
-        elif is_accepted(point, _texts(options.accept)):
-            status = "accepted"
-        elif not options.strict and (bug := known_bug(point, run.trace, (), run.failure.longreprtext)):
-            status = f"known client bug: {bug}"
-        elif not options.strict and _run(item, point, options.client).failure is None:
-            status = "not repeated: it failed once"
-        else:
-            status = "FAILED"
-            failed.append((point, run.failure))
-        rows.append(f"{point!s:<{max(len(str(one)) for one in points)}}  {status}")
-        if failed and options.first:
+    for point in results.points:
+        runs = [_attempt(item, point, options.client, results)]
+        while not options.strict and (again := results.to_repeat(runs)) is not None:
+            runs.append(_attempt(item, again, options.client, results))
+        call.duration += sum(report.duration for one in runs for report in one.run.reports)
+        results.outcomes.append(results.confirmed(runs))
+        if results.failures and options.first:
             break
+    rows = ["  ".join(results.row(one)) + (one.known_bug and f": {one.known_bug}") for one in results.outcomes]
     call.sections.append(("explore", "\n".join(rows)))
     call.user_properties += [("explored", row) for row in rows]
-    if all(row.endswith("not reached") for row in rows) and rows:
-        call.outcome, call.longrepr = "failed", "not judged: no fault has struck\n" + "\n".join(rows)
-    elif failed:
-        point, failure = failed[0]
+    if results.failures:
+        point, failure = results.failures[0].smallest, results.failures[0].run.failure
+        assert failure is not None
         lines = [
-            f"the test fails at {', '.join(str(one) for one, _ in failed)}",
+            f"the test fails at {', '.join(str(one.point) for one in results.failures)}",
             f"    again:     pytest --brokers-explore-at '{point}'",
             f"    in a test: {point.as_python(client=options.client)}",
         ]
         call.outcome, call.longrepr = "failed", "\n".join([*lines, "", failure.longreprtext])
         call.sections = [section for section in failure.sections if section[0] == "brokers"] + call.sections
+    elif results.doubt:
+        call.outcome, call.longrepr = "failed", "\n".join([f"not judged: {results.doubt}", *rows])
+
+
+def _attempt(item: pytest.Item, point: "Point", client: str, results: "Results[_Run]") -> "Outcome[_Run]":
+    from brokerdemo.judge.known_bugs import known_bug
+    from brokerdemo.judge.verdict import Evidence
+
+    run = _run(item, point, client)
+    evidence = Evidence(
+        is_triggered=run.history.strike is not None, is_finished=True, check_failed=run.failure is not None,
+        is_compared=not any(report.skipped for report in run.reports),
+    )  # fmt: skip
+    bug = known_bug(run.history, evidence.failures, run.failure.longreprtext) if run.failure else ""
+    return results.outcome(point, evidence, run, bug)
 
 
 def _run(item: pytest.Item, point: "Point | None", client: str) -> _Run:
-    from brokerdemo.explore.trace import Trace
+    from brokerdemo.judge.history import ProgramHistory
 
-    run = item.stash[_RUN] = _Run(point, client, Trace())
+    run = item.stash[_RUN] = _Run(point, client, ProgramHistory(time.time_ns() - time.monotonic_ns()))
     item.stash[VARIANT] = f"[{point}]" if point else ""
     try:
-        # With its parent as the next item, only the fixtures of the test itself are torn down.
-        item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
+        with _collecting_subtests(item, run):
+            # With its parent as the next item, only the fixtures of the test itself are torn down.
+            item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
     finally:
         del item.stash[_RUN]
     return run
+
+
+@contextmanager
+def _collecting_subtests(item: pytest.Item, run: _Run) -> Iterator[None]:
+    """Collect the reports of subtests, which log themselves at once. Only those of the clean run reach pytest."""
+    from _pytest.subtests import failed_subtests_key
+
+    hooks_of, failed = item.session.gethookproxy, item.config.stash[failed_subtests_key]
+
+    class Hooks:
+        def __init__(self, path: Path) -> None:
+            self._hooks = hooks_of(path)
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self._hooks, name)
+
+        def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+            run.subtests.append(report)
+            if run.point is None:
+                self._hooks.pytest_runtest_logreport(report=report)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(item.session, "gethookproxy", Hooks)
+        if run.point is not None:  # pytest fails a test if it has counted a failed subtest
+            item.config.stash[failed_subtests_key] = failed.copy()
+        try:
+            yield
+        finally:
+            item.config.stash[failed_subtests_key] = failed
 
 
 def _texts(given: Iterable[str] | str) -> tuple[str, ...]:

@@ -78,6 +78,25 @@ def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) 
     assert "not JSON" in "".join(crashed["notes"])
 
 
+@pytest.mark.long
+def test_a_finite_producer_may_exit_with_0(careful: Path) -> None:
+    careful.write_text(FINITE_PRODUCER)
+    code, found = certify(careful, "--fault=kill_leader", "--fault=kill_two_brokers", "--fault=rolling_restart")
+    assert code == 0, found
+
+
+FINITE_PRODUCER = """
+import sys, time
+from confluent_kafka import Producer
+
+producer = Producer({"bootstrap.servers": sys.argv[1], "enable.idempotence": True})
+for number in range(100):
+    producer.produce("exports", b"%d" % number)
+    time.sleep(0.05)
+sys.exit(producer.flush(60))
+"""
+
+
 def test_the_page_describes_every_fault() -> None:
     assert [name for name, title in TITLES.items() if f"| `{name}` | {title} |" not in PAGE.read_text()] == []
 

@@ -15,7 +15,7 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 BILLING = (Path(__file__).parents[3] / "examples/explore/billing.py").read_text()
 COMMAND = [
     sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} billing.py {{bootstrap}}",
-    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "60s",
+    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "60s", "--junit", "new/junit.xml",
 ]  # fmt: skip
 # The long delay lets the commit overtake the held request on a busy machine, too.
 POINT = "Produce#1:before:kill_client=2s"
@@ -31,7 +31,7 @@ def _project(tmp_path, monkeypatch):
 
 def test_the_bug_of_the_manual_is_found_and_drawn():
     Path("billing.py").write_text(BILLING)
-    options = ["--at", POINT, "--json", "--junit", "new/junit.xml"]
+    options = ["--at", POINT, "--json"]
     done = subprocess.run([*COMMAND, *options], capture_output=True, text=True, check=False)
     result = json.loads(done.stdout)
     (point,) = result["points"]
@@ -42,12 +42,14 @@ def test_the_bug_of_the_manual_is_found_and_drawn():
     assert "data:image/svg+xml" in Path(result["directory"], "report.html").read_text()
 
 
-def test_the_fix_of_the_manual_survives_and_ctrl_c_leaves_nothing_running():
+def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():
     fixed = BILLING.replace("commit()\n        producer.flush()", "producer.flush()\n        commit()")
     Path("billing.py").write_text(f"import os\nprint(os.getpid(), file=open({os.getcwd() + '/pids'!r}, 'a'))\n{fixed}")
     with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
         row = next(line for line in process.stdout if "kill_client" in line)
         process.send_signal(signal.SIGINT)
+        assert "not judged: not all points were tried" in process.stdout.read()
+    assert row.split()[0] in [case.get("name") for case in ElementTree.parse("new/junit.xml").iter("testcase")]
     assert (row.split()[-1], process.returncode) == ("survived", 130)
     assert list(Path("home/clusters").iterdir()) == []
     for pid in Path("pids").read_text().split():
@@ -55,26 +57,37 @@ def test_the_fix_of_the_manual_survives_and_ctrl_c_leaves_nothing_running():
             os.kill(int(pid), 0)
 
 
+def test_a_clean_run_that_fails_is_an_error_in_the_junit_file():
+    Path("billing.py").write_text("raise SystemExit('no \\x1b settings')")
+    assert subprocess.run(COMMAND, capture_output=True, check=False).returncode == 11
+    assert "no \\u001b settings" in ElementTree.parse("new/junit.xml").find("*/testcase/error").text
+
+
 TEST = """
+import contextlib
 import pytest
 from confluent_kafka import Producer
 
 @pytest.mark.brokers(n=1, session_timeout="8s", topics={})
 @pytest.mark.explore(first=True)
-def test_once(brokers):
+def test_once(brokers, subtests):
     topic, offsets = brokers.topic("payments", partitions=1, rf=1), []
     producer = Producer({"bootstrap.servers": brokers.bootstrap, "log_level": 0})
     producer.produce(topic, b"paid", on_delivery=lambda _, record: offsets.append(record.offset()))
     producer.flush()
-    assert offsets == [0]
+    with CONTEXT:
+        assert offsets == [0]
 """
 
 
-def test_an_explored_test_fails_once_and_names_the_point(tmp_path):
+@pytest.mark.parametrize(
+    "context", ["contextlib.nullcontext()", pytest.param("subtests.test()", marks=pytest.mark.long)]
+)
+def test_an_explored_test_fails_once_and_names_the_point(tmp_path, context):
     Path("pytest.ini").write_text("")
-    Path("test_shop.py").write_text(TEST)
+    Path("test_shop.py").write_text(TEST.replace("CONTEXT", context))
     code, out = run(tmp_path, *PLAIN)
-    assert (code, "1 failed in" in out) == (1, True), out
+    assert (code, "\n1 failed" in out) == (1, True), out
     assert "the test fails at Produce#1:after:drop" in out
     assert 'in a test: with brokers.on("Produce").drop_reply():' in out
     assert "FAULT: it takes effect, and the response is lost" in out

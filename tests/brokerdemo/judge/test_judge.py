@@ -1,116 +1,16 @@
 """Tests the verdicts and advice of the judge on simulated request logs, without a broker."""
 
-from collections import defaultdict
 from unittest.mock import Mock
 
 import pytest
 
-from brokerdemo.broker import request_log
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge import matching
-from brokerdemo.judge.advice import advise, portability_warnings
-from brokerdemo.judge.expectations import Expectation, WrongExpectationError
-from brokerdemo.judge.findings import Judge
-from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.advice import portability_warnings
+from brokerdemo.judge.expectations import WrongExpectationError
 from brokerdemo.judge.reads import OffsetRanges
-from brokerdemo.judge.records import Log
 from brokerdemo.kafka import record_batch
-from brokerdemo.kafka.record_batch import Record
-
-NOT_LEADER, MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS = 6, 10, 19
-TRANSACTION = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
-
-
-class Clients:
-    """Simulates the request log of clients and the logs of single-partition topics. Each request takes 1 ms."""
-
-    def __init__(self):
-        self.history = ProgramHistory(wall_clock_ns=0)
-        self.judge = Judge(self.history)
-        self.segments = defaultdict(list, orders=[], invoices=[])
-        self.logs = {}
-        self.events = []
-        self.now_ms = 1
-        self.software = ""
-
-    @property
-    def now_ns(self):
-        return self.now_ms * NS_PER_MS
-
-    def ask(self, api, *, broker=1, took_ms=0, connection="a", client_id="app", **fields):
-        asked_ns = self.now_ns
-        self.now_ms += 1 + took_ms
-        about = {"broker": broker, "client": connection, "client_id": client_id, "software": self.software, "api": api}
-        self.history.add({"t_ns": self.now_ns, "asked_ns": asked_ns, "correlation_id": 0, **about, **fields})
-
-    def write(self, topic, *values, acks=-1, error=0, stored=None, made_ms=None, header=None, **how):
-        """Send a batch. With `error` None there is no response."""
-        records = [Record(str(value).encode(), b"k", made_ms or self.now_ms) for value in values]
-        offset = Log((topic, 0), self.segments[topic]).end
-        batch = record_batch.build(records, base_offset=offset, **header or {})
-        where = {"topic": topic, "partition": 0}
-        fields = request_log._batch(record_batch.read_header(batch), records)
-        self.ask("Produce", acks=acks, batches=[{**where, **fields}], **how)
-        if error == 0 if stored is None else stored:
-            self.segments[topic].append(batch)
-        if error is not None and acks:
-            self.ask("Produce", produced=[{**where, "error": error, "offset": offset}], **how)
-
-    def end_transaction(self, *, commits):
-        self.ask("EndTxn", producer=[7, 0], commits=commits)
-        marker = Record(b"", bytes([0, 0, 0, commits]))
-        offset = Log(("invoices", 0), self.segments["invoices"]).end
-        self.segments["invoices"].append(
-            record_batch.build([marker], base_offset=offset, is_control=True, **TRANSACTION)
-        )
-
-    def feed(self, *values):
-        self.write("orders", *values, client_id="prober")
-
-    def step(self, step, group="billing", member="m1", **fields):
-        settings = {"instance": None, "session_timeout_ms": 6000} if step == "join" else {}
-        self.ask(step, step=step, group=group, member=member, **settings | fields)
-
-    def join(self, group="billing", offset=-1, **fields):
-        self.step("join", group, **fields)
-        self.ask("OffsetFetch", positions=[{"group": group, "topic": "orders", "partition": 0, "offset": offset}])
-
-    def read(self, begin, end, connection="billing", **fields):
-        records = {"next_offset": end, **fields} if end > begin else {}
-        fetched = {"topic": "orders", "partition": 0, "error": 0, "offset": begin, **records}
-        self.ask("Fetch", connection=connection, fetched=[fetched])
-
-    def commit(self, offset, group="billing", **fields):
-        committed = [{"topic": "orders", "partition": 0, "error": 0, "offset": offset}]
-        self.ask("OffsetCommit", group=group, member="m1", committed=committed, **fields)
-
-    def fail_over(self, kind="kill"):
-        """Broker 1 fails, and broker 2 leads `invoices`."""
-        self.now_ms += 1
-        self.events.append({"event": "fault_injected", "fault": "f1", "kind": kind, "broker": 1, "t_ns": self.now_ns})
-        self.now_ms += 1
-        self.events.append(
-            {"event": "leader_started", "t_ns": self.now_ns, "broker": 2, "topic": "invoices", "partition": 0}
-        )
-
-    def expect(self, outputs="invoices", inputs="orders", **options):
-        self.judge.expectations = [Expectation(outputs, inputs, **options)]
-
-    def findings(self):
-        """Run the judge, and store its advice in `advice` and `settings`."""
-        self.now_ms += 3000
-        self.logs = {
-            (name, 0): Log((name, 0), [b"".join(batches)], previous=self.logs.get((name, 0)))
-            for name, batches in self.segments.items()
-        }
-        findings = self.judge.findings(self.logs, self.now_ns)
-        self.judge.mark_reported(findings)
-        advice = advise(findings, self.history, self.events)
-        self.advice, self.settings = "\n".join(map(str, advice)), [one.setting for one in advice]
-        return findings
-
-    def unfinished(self, since_ms):
-        return self.history.unfinished(since_ms * NS_PER_MS, self.now_ns)
+from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, NOT_LEADER, TRANSACTION, Clients
 
 
 @pytest.fixture
@@ -177,7 +77,7 @@ def test_a_batch_that_the_broker_rewrote_or_compacted_is_not_lost(clients):
     ("errors", "setting"),
     [
         ([NOT_ENOUGH_REPLICAS], "retries"),
-        ([NOT_ENOUGH_REPLICAS] * 3, "delivery.timeout.ms"),
+        ([NOT_ENOUGH_REPLICAS] * 3, "retries"),
         ([None], ""),
         ([None, None], "delivery.timeout.ms"),
         ([MESSAGE_TOO_LARGE], ""),
@@ -187,6 +87,21 @@ def test_a_record_that_was_given_up(clients, errors, setting):
     for error in errors:
         clients.write("invoices", "a", made_ms=1, error=error)
     assert (clients.findings().lost_records, clients.settings) == (1, [setting])
+
+
+@pytest.mark.parametrize(("attempts", "setting"), [([3, 3, 3], "retries"), ([3, 2, 1], "delivery.timeout.ms")])
+def test_a_limit_on_retries_is_told_from_a_timeout_by_the_attempts_of_each_record(clients, attempts, setting):
+    for value, count in enumerate(attempts):
+        for _ in range(count):
+            clients.now_ms += 600
+            clients.write("invoices", value, made_ms=1, error=NOT_ENOUGH_REPLICAS)
+    clients.findings()
+    assert clients.settings == [setting]
+
+
+def test_a_write_without_acknowledgement_is_judged_however_young_it_is(clients):
+    clients.write("invoices", "a", acks=0, stored=False)
+    assert len(clients.judge.findings(clients.read_logs(), clients.now_ns).gone) == 1
 
 
 def test_a_lost_response_without_a_retry_is_not_blamed_on_a_timeout(clients):
@@ -331,6 +246,39 @@ def test_auto_commit_is_recognised_by_its_interval(billing):
         billing.write("invoices", *invoices([offset - 1]))
         billing.now_ms += 5000
     assert (billing.findings().lost_records, billing.settings) == (3, ["enable.auto.commit=false"])
+
+
+def test_a_commit_counts_although_its_response_was_withheld(billing):
+    billing.commit(1, withheld=True)
+    assert offsets(billing.findings().gone) == [0]
+
+
+def test_a_commit_that_no_broker_logged_counts_when_the_group_resumes_from_it(billing):
+    billing.join(offset=2)
+    assert offsets(billing.findings().gone) == [0, 1]
+
+
+def test_a_withheld_response_acknowledges_nothing(billing):
+    billing.write("invoices", *invoices([0]), withheld=True)
+    billing.ask("Fetch", withheld=True, fetched=[{"topic": "orders", "partition": 0, "offset": 10, "next_offset": 11}])
+    assert (billing.history.activity.acked, billing.history.activity.read) == (0, 10)
+
+
+def test_a_delayed_end_of_a_transaction_does_not_end_the_next_one(billing):
+    billing.end_transaction(commits=True, withheld=True, correlation_id=99)
+    billing.commit(1, producer=[7, 0])
+    billing.ask("EndTxn", producer=[7, 0], commits=True, correlation_id=99)
+    assert billing.findings().gone == []
+
+
+@pytest.mark.parametrize(("rejected", "gone"), [([1, 3], []), ([3], [1]), ([], [1, 3])])
+def test_an_input_may_have_its_output_in_either_of_several_topics(billing, rejected, gone):
+    billing.expect("invoices,rejected")
+    billing.write("invoices", *invoices([0, 2, 4]))
+    for number in rejected:
+        billing.write("rejected", f'{{"reason": "too large", "order": {100 + number}}}')
+    billing.commit(5)
+    assert offsets(billing.findings().gone) == gone
 
 
 def test_a_service_that_never_committed_has_lost_nothing(billing):

@@ -47,7 +47,7 @@ def test_lost_and_repeated_inputs_are_named(order, invoice, method):
     random.seed(1)
     matching = match(topic("orders", map(order, range(60))), topic("invoices", map(invoice, PROCESSED)))
     assert [record.offset for record in matching.missing] == LOST
-    assert [record.offset for record in matching.repeated] == TWICE
+    assert sorted(inputs[0].offset for inputs, outputs in matching.matches if len(outputs) > len(inputs)) == TWICE
     assert method in matching.method
 
 

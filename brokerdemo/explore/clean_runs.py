@@ -1,0 +1,99 @@
+"""What the clean (fault-free) runs of a program have shown: its habits, and the records that every run must write."""
+
+from dataclasses import dataclass, field, replace
+
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.run import Habits, Plan, Run
+from brokerdemo.judge.matching import UnknownFieldError
+from brokerdemo.judge.reference import Reference
+
+INTERNAL_SUFFIXES = ("-changelog", "-repartition")
+"""The internal topics of Kafka Streams and similar frameworks. They are compared if possible, but need not be."""
+
+
+@dataclass(slots=True)
+class CleanRuns:
+    plan: Plan
+    id_field: str | None = None
+    habits: Habits = field(default_factory=Habits)
+    references: list[Reference] = field(default_factory=list)
+    _runs: list[Run] = field(default_factory=list)
+
+    def learn(self, run: Run) -> bool:
+        """Learn the program's habits from a run. Return False if it was fed in the wrong way and must be repeated."""
+        if run.crashes or run.is_stuck:
+            return True
+        before, learned = run.habits, run.learned(self.habits)
+        is_fed_right = before.starts_at_end == learned.starts_at_end and before.is_finite >= run.has_exited
+        if is_fed_right or not self.plan.inputs:
+            self.habits = learned
+            return True
+        self.habits = replace(self.habits, starts_at_end=learned.starts_at_end, is_finite=learned.is_finite)
+        return False
+
+    def problem(self, run: Run) -> ClusterError | None:
+        """Return the error that makes a run unusable as a reference, or None if it is usable."""
+        output = run.last_output or "it printed nothing"
+        if run.crashes:
+            what = f"the program ended with exit code {run.exit_codes[0]} without any fault"
+            do = "it runs in an empty directory: name its files by path, or begin the command with 'cd . && '"
+        elif not run.history.requests:
+            what = "the program sent no request"
+            do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS"
+        elif run.is_stuck and self.plan.inputs:
+            what = f"the program did not read all of {self.plan.inputs[0].topic} without any fault"
+            do = "name its input in the first --topic, or allow more time with --within"
+        elif run.is_stuck:
+            what = "the program did not end without any fault"
+            do = "give a service input with --topic orders --feed 12; test an endless producer with brokerdemo certify"
+        elif run.check_failure:
+            what, output = "the check failed without any fault", run.check_failure
+            do = "the check runs in the program's working directory, and has to exit with 0 if all is well"
+        else:
+            return None
+        return ClusterError(Code.SCENARIO_BROKEN, what, f"{output}\nsee {run.directory}", do)
+
+    def add(self, *runs: Run) -> None:
+        """Add runs to the samples, and choose the comparison of each topic anew. Raises ClusterError (usage)."""
+        self._runs += runs
+        samples, inputs = [run.findings.outputs for run in self._runs], self.plan.inputs
+        topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
+        references, errors = [], []
+        for topic in sorted(topics):
+            records = [sample.get(topic, []) for sample in samples]
+            try:
+                references.append(Reference(topic, inputs, records, self.id_field, has_check=self.plan.has_check))
+            except UnknownFieldError as error:
+                errors.append(error)
+                references.append(Reference(topic, inputs, records, None, has_check=self.plan.has_check))
+        if errors and len(errors) == len(topics):
+            raise ClusterError(Code.USAGE, f"--id-field: {errors[0]}", "", "leave it out")
+        self.references = references
+
+    @property
+    def methods(self) -> dict[str, str]:
+        """The method by which each output topic is compared, or an empty string if there is none."""
+        return {reference.topic: reference.method for reference in self.references}
+
+    @property
+    def doubt(self) -> str:
+        """Why a missing record might not be noticed, or an empty string."""
+        outputs = {topic: method for topic, method in self.methods.items() if not topic.endswith(INTERNAL_SUFFIXES)}
+        if unjudged := [topic for topic, method in outputs.items() if not method]:
+            return f"the clean runs disagree on the records of {', '.join(unjudged)}"
+        read = {topic for run in self._runs for topic in run.history.reads.topics}
+        if self.plan.has_check or outputs.keys() - (read if self.plan.inputs else set()):
+            return ""
+        return (
+            f"it wrote only to topics of its own: {', '.join(self.methods)}" if self.methods else "it wrote no record"
+        )
+
+    @property
+    def notes(self) -> list[str]:
+        notes = {
+            "the program does not commit all of its input, so a run ends when it is idle": (
+                self.plan.inputs and not self.habits.commits_everything
+            ),
+            "the program starts at the end of its input (auto.offset.reset=latest)": self.habits.starts_at_end,
+        }
+        return [note for note, applies in notes.items() if applies]

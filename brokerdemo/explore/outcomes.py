@@ -1,0 +1,136 @@
+"""The outcome of each fault point, the confirmation of failures, and the verdict on a whole exploration.
+
+The command and the pytest marker share this module. They differ only in how they execute a run and gather its evidence.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from fnmatch import fnmatchcase
+from typing import Generic, TypeVar
+
+from brokerdemo.judge.verdict import Evidence, Verdict
+from brokerdemo.kafka.request_faults import Action, Point
+from brokerdemo.plurals import plural
+
+R = TypeVar("R")
+"""The record of one run."""
+
+
+class Status(StrEnum):
+    SURVIVED = "survived"
+    FAILED = "failed"
+    KNOWN_BUG = "known client bug"
+    ACCEPTED = "accepted"
+    NOT_REPEATED = "not repeated"
+    """The point failed once, and the failure could not be reproduced."""
+    NOT_REACHED = "not reached"
+    NOT_JUDGED = "not judged"
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome(Generic[R]):
+    """The result of one fault point. `run` was made at `smallest`, the earliest request that reproduces a failure."""
+
+    point: Point
+    smallest: Point
+    status: Status
+    evidence: Evidence
+    run: R
+    known_bug: str = ""
+
+
+@dataclass(slots=True, kw_only=True)
+class Results(Generic[R]):
+    """The outcomes of an exploration so far."""
+
+    points: list[Point] = field(default_factory=list)
+    outcomes: list[Outcome[R]] = field(default_factory=list)
+    are_chosen: bool = False
+    """True if the user named the points, so that each of them must be reached."""
+    needs_crash: bool = False
+    accept: Sequence[str] = ()
+    strict: bool = False
+    """True if known client bugs and failures that cannot be reproduced fail the exploration."""
+
+    def outcome(self, point: Point, evidence: Evidence, run: R, known_bug: str) -> Outcome[R]:
+        """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
+        if evidence.verdict is Verdict.PASSED:
+            status = Status.SURVIVED
+        elif not evidence.failures and not evidence.is_triggered:
+            status = Status.NOT_REACHED
+        elif not evidence.failures:
+            status = Status.NOT_JUDGED
+        elif any(fnmatchcase(_without_numbers(str(point)), _without_numbers(one)) for one in self.accept):
+            status = Status.ACCEPTED
+        else:
+            status = Status.KNOWN_BUG if known_bug else Status.FAILED
+        return Outcome(point, point, status, evidence, run, known_bug if status is Status.KNOWN_BUG else "")
+
+    def to_repeat(self, outcomes: Sequence[Outcome[R]]) -> Point | None:
+        """Return the point to run next in order to reproduce a failure, or None. `outcomes` are the runs so far.
+
+        The first request of its type is tried first, because it gives the shortest reproducer. If it does not fail
+        twice, the point itself gets two more chances.
+        """
+        first, *repeats = outcomes
+        if self.confirmed(outcomes).status is not Status.NOT_REPEATED or first.status is not Status.FAILED:
+            return None
+        earliest = replace(first.point, nth=1)
+        if not self.are_chosen and earliest != first.point and all(_is_alike(first, one) for one in repeats):
+            return earliest
+        return first.point if sum(one.point == first.point for one in repeats) < 2 else None
+
+    def confirmed(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
+        """Return the outcome of the point of the first run. A failure counts if two runs at one request show it."""
+        first, last = outcomes[0], outcomes[-1]
+        if first.status is not Status.FAILED:
+            return first
+        alike = [one for one in outcomes if one.point == last.point and _is_alike(first, one)]
+        if len(alike) >= 2 or (alike and last.known_bug):
+            return replace(last, point=first.point)
+        return replace(first, status=Status.NOT_REPEATED)
+
+    def is_failure(self, outcome: Outcome[R]) -> bool:
+        is_doubtful = outcome.status in (Status.KNOWN_BUG, Status.NOT_REPEATED)
+        return outcome.status is Status.FAILED or (self.strict and is_doubtful)
+
+    @property
+    def failures(self) -> list[Outcome[R]]:
+        return [outcome for outcome in self.outcomes if self.is_failure(outcome)]
+
+    def with_status(self, status: Status) -> list[Point]:
+        return [outcome.point for outcome in self.outcomes if outcome.status is status]
+
+    @property
+    def doubt(self) -> str:
+        """Why the exploration cannot pass even without a failure, or an empty string."""
+        reached = [outcome.point for outcome in self.outcomes if outcome.evidence.is_triggered]
+        if len(self.outcomes) < len(self.points):
+            return "not all points were tried"
+        if not reached or (self.are_chosen and len(reached) < len(self.points)):
+            return "the program never sent the request that the fault targets"
+        if unjudged := self.with_status(Status.NOT_JUDGED):
+            return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
+        if self.needs_crash and all(point.action is not Action.KILL_CLIENT for point in reached):
+            return "no crash was among the points that were reached"
+        return ""
+
+    @property
+    def verdict(self) -> Verdict:
+        return Verdict.FAILED if self.failures else Verdict.NOT_JUDGED if self.doubt else Verdict.PASSED
+
+    def row(self, outcome: Outcome[R]) -> tuple[str, str]:
+        """Return the point, padded to the width of its column, and the label of its outcome."""
+        width = max(len(str(point)) for point in self.points)
+        return f"{outcome.point!s:<{width}}", "FAILED" if self.is_failure(outcome) else outcome.status.value
+
+
+def _is_alike(first: Outcome[R], other: Outcome[R]) -> bool:
+    return not set(first.evidence.failures).isdisjoint(other.evidence.failures)
+
+
+def _without_numbers(point: str) -> str:
+    """Remove `#NTH` and the duration, which `--accept` ignores."""
+    return re.sub(r"#\d+|=[^@]*", "", point)

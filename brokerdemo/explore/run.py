@@ -1,0 +1,346 @@
+"""One run of a program as a state machine: when to feed, kill or restart it, and when it has finished or is stuck.
+
+Every run gets the same input, in instalments. The last one is written when the fault is over, so that the program has
+to show that it still works. How long to wait for anything is learned from the clean (fault-free) runs, as `Habits`.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from pathlib import Path
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.judge.findings import Findings, Judge
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.records import RETRY_NS, Log
+from brokerdemo.judge.reference import Reference
+from brokerdemo.judge.verdict import Evidence
+from brokerdemo.kafka.request_faults import Action, Point
+from brokerdemo.kafka.request_log_entry import TopicPartition
+
+QUIET_NS = 400 * NS_PER_MS
+"""A program that has done nothing for this long is idle."""
+STARTUP_NS = 60 * NS_PER_S
+"""How long a program may be silent before its first request, and at any time in a clean run."""
+COMMIT_NS, FLUSH_NS = 35 * NS_PER_S, 6 * NS_PER_S
+"""How long a clean run waits for a commit (Kafka Streams commits every 30 s), and without a group for a write."""
+PAUSES_MAX = 8
+"""A run that is still active after this many of the longest allowed pauses is endless, and counts as stuck."""
+
+
+class Step(Enum):
+    """What the runner has to do next."""
+
+    WAIT = auto()
+    FEED = auto()
+    KILL = auto()
+    RESTART = auto()
+    END = auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """What the user has said about the program."""
+
+    inputs: Sequence[TopicRecord] = ()
+    partitions: int = 0
+    """The number of partitions of the input topic."""
+    within_ns: int
+    once: bool = False
+    has_check: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Habits:
+    """How the program behaves without a fault. The defaults hold until a clean run shows otherwise."""
+
+    starts_at_end: bool = False
+    """True if the program skips existing input, so that it is fed only while it is fetching."""
+    is_finite: bool = False
+    """True if the program exits when it has done its work, so that it gets all input before it starts."""
+    commits: bool = True
+    commits_each_instalment: bool = True
+    commits_everything: bool = True
+    startup_ns: int = 0
+    """The time from the start of the process to its first progress."""
+    pause_ns: int = 0
+    """The longest time without progress after that, such as the commit interval."""
+    late_write_ns: int = 0
+    """The time from the last commit to the last write."""
+
+
+@dataclass(slots=True, eq=False)
+class Run:
+    """One run of the program. `point` is None for a clean run.
+
+    `instalments` holds the number of records that have been fed after each instalment, in ascending order.
+    """
+
+    plan: Plan
+    habits: Habits
+    point: Point | None
+    instalments: list[int]
+    history: ProgramHistory
+    directory: Path = Path()
+    findings: Findings = field(default_factory=Findings)
+    logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
+    feeds_ns: list[int] = field(default_factory=list)
+    starts_ns: list[int] = field(default_factory=list)
+    exit_codes: list[int] = field(default_factory=list)
+    """The exit code of each start of the program. A negative code is the signal that ended it."""
+    crashes: list[int] = field(default_factory=list)
+    """The indexes in `exit_codes` of the exits that came before the program had finished, and not from our signals."""
+    has_exited: bool = False
+    """True if the program ended the run by exiting with 0."""
+    is_stuck: bool = False
+    check_failure: str = ""
+    last_output: str = ""
+    """The lines of the program's output that best explain its last crash, or else its state at the end of the run."""
+    notes: list[tuple[int, str]] = field(default_factory=list)
+    """Annotations for the diagram, such as exits and restarts, each with its time in ns."""
+    seconds: float = 0
+    _observed: Habits = Habits()
+    _fed: int = 0
+    _active_ns: int = 0
+    _is_killed: bool = False
+    _has_outputs: bool = False
+    """True if the latest comparison found every record of the clean runs."""
+
+    # --- events
+
+    def started(self, now_ns: int) -> None:
+        if self.starts_ns:
+            self.notes.append((now_ns, "started again"))
+        self.starts_ns.append(now_ns)
+        self.history.started(now_ns)
+        self._active_ns = now_ns
+
+    def fed(self, indexes: range, now_ns: int) -> None:
+        self.feeds_ns.append(now_ns)
+        self._fed, self._active_ns, self._has_outputs = indexes.stop, now_ns, False
+
+    def ended(self, code: int, now_ns: int) -> Step:
+        """Record the exit of the program, and return whether to restart it or to end the run."""
+        was_killed, self._is_killed = self._is_killed, False
+        self.exit_codes.append(code)
+        self.notes.append((now_ns, "killed with SIGKILL" if was_killed else f"ends with exit code {code}"))
+        may_restart = self.point is not None and len(self.starts_ns) == 1
+        if was_killed:
+            return Step.RESTART
+        if code != 0 or (self.point and not self.habits.is_finite and not self._is_all_committed):
+            self.crashes.append(len(self.exit_codes) - 1)
+            return Step.RESTART if may_restart else Step.END
+        if may_restart and self.plan.inputs and self.habits.commits_everything and not self._is_all_committed:
+            return Step.RESTART  # a batch job has left some of its input to its next run
+        self.has_exited = True
+        return Step.END
+
+    def next_step(self, now_ns: int) -> Step:
+        """Decide what to do while the program is running. Call this whenever the history has been updated."""
+        self._note_progress()
+        strike, point = self.history.strike, self.point
+        if strike and point and point.action is Action.KILL_CLIENT and strike.t_ns > self.starts_ns[-1]:
+            self._is_killed = now_ns >= strike.t_ns + point.kill_client_after_s * NS_PER_S
+            return Step.KILL if self._is_killed else Step.WAIT
+        idle_ns = self.idle_ns(now_ns)
+        if self.point is None and self._skips_input:
+            return Step.END
+        if self.next_instalment and self._wants_input(idle_ns):
+            return Step.FEED
+        if self.plan.inputs and not self.next_instalment and self._has_finished(idle_ns, now_ns):
+            return Step.END
+        is_endless = now_ns - self.starts_ns[0] > 2 * STARTUP_NS + PAUSES_MAX * self._pause_ns_max
+        has_started = bool(self.history.requests) and self.history.requests[-1].t_ns > self.starts_ns[-1]
+        self.is_stuck = is_endless or idle_ns > max(self._pause_ns_max, 0 if point and has_started else STARTUP_NS)
+        return Step.END if self.is_stuck else Step.WAIT
+
+    # --- progress
+
+    def _note_progress(self) -> None:
+        if (progress_ns := self.history.advanced_ns) > self._active_ns:
+            pause_ns, observed = progress_ns - self._active_ns, self._observed
+            if observed.startup_ns:
+                self._observed = replace(observed, pause_ns=max(pause_ns, observed.pause_ns))
+            else:
+                self._observed = replace(observed, startup_ns=pause_ns)
+            self._active_ns, self._has_outputs = progress_ns, False
+
+    def idle_ns(self, now_ns: int) -> int:
+        """Return the time since the last progress. It is negative during the fault, and while a rebalance may last."""
+        strike = self.history.strike
+        fault_end_ns = strike.t_ns + self.point.ms * NS_PER_MS if strike and self.point else 0
+        return now_ns - max(self._active_ns, fault_end_ns, self.history.joining_until_ns)
+
+    @property
+    def _pause_ns_max(self) -> int:
+        return self.plan.within_ns + max(self.habits.startup_ns, self.habits.pause_ns) * 3 // 2
+
+    @property
+    def next_instalment(self) -> range:
+        """The indexes of the records to feed next: all that are left, once the fault has been triggered."""
+        left = [size for size in self.instalments if size > self._fed]
+        return range(self._fed, left[-1 if self.history.strike else 0]) if left else range(0)
+
+    @property
+    def _input_ends(self) -> Counter[TopicPartition]:
+        return Counter(record[:2] for record in self.plan.inputs[: self._fed])
+
+    @property
+    def _input_positions(self) -> list[int]:
+        return [offset for key, offset in self.history.positions.items() if key[0] == self.plan.inputs[0].topic]
+
+    @property
+    def _has_read_everything(self) -> bool:
+        return all(self.history.positions.get(key, 0) >= end for key, end in self._input_ends.items())
+
+    @property
+    def _is_committed(self) -> bool:
+        return bool(self._fed) and self.history.has_committed(self._input_ends)
+
+    @property
+    def _is_all_committed(self) -> bool:
+        return not self.next_instalment and self._is_committed
+
+    @property
+    def _skips_input(self) -> bool:
+        if self.habits.starts_at_end or not self.plan.inputs:
+            return False
+        return any(self._input_positions) and self.plan.inputs[0].topic not in self.history.reads.topics
+
+    def _patience_ns(self, *, expects_commit: bool) -> int:
+        """Return how long a program that has read its input must be idle before it counts as having processed it."""
+        if self.point is not None:
+            return QUIET_NS + self.habits.pause_ns * 3 // 2
+        return max(COMMIT_NS, self.plan.within_ns) if expects_commit and self.history.reads.groups else FLUSH_NS
+
+    def _wants_input(self, idle_ns: int) -> bool:
+        if self.habits.starts_at_end and len(self._input_positions) < self.plan.partitions:
+            return False
+        if not self._fed or self._is_committed:
+            return True
+        if self.history.strike:
+            return idle_ns > (QUIET_NS if self._input_positions else self._pause_ns_max // 2)
+        expects_commit = self.habits.commits_each_instalment
+        if (self.point and expects_commit) or not self._has_read_everything:
+            return False
+        if is_overdue := idle_ns > self._patience_ns(expects_commit=expects_commit):
+            self._observed = replace(self._observed, commits_each_instalment=False)
+        return is_overdue
+
+    def _has_finished(self, idle_ns: int, now_ns: int) -> bool:
+        habits, history = self.habits, self.history
+        if self._is_committed:
+            if self.point is not None:  # wait for missing records for as long as the program keeps trying
+                quiet_ns = min(idle_ns, now_ns - history.writes.last_sent_ns)
+                is_over = self._has_outputs or quiet_ns > RETRY_NS + 2 * habits.late_write_ns
+            elif history.writes.batches or self.plan.has_check:
+                is_over = idle_ns > max(QUIET_NS, 2 * self._late_write_ns)
+            else:
+                is_over = idle_ns > COMMIT_NS
+            return is_over or now_ns - history.reads.committed_ns > max(COMMIT_NS, self._pause_ns_max)
+        if not self._has_read_everything:
+            return False
+        if self.point is None:
+            expects_commit = habits.commits_everything and self._observed.commits_each_instalment
+            return idle_ns > self._patience_ns(expects_commit=expects_commit)
+        if not habits.commits_everything:
+            is_overdue = not habits.commits and idle_ns > self._pause_ns_max - QUIET_NS
+            return is_overdue or (self._has_outputs and idle_ns > RETRY_NS + self._patience_ns(expects_commit=False))
+        if habits.pause_ns > self.plan.within_ns and self.findings.differences and self._strikes_no_commit:
+            return self._has_outputs and idle_ns > RETRY_NS  # every output is there, and the commit is far off
+        # A program may ignore a failed commit, provided that it goes on to commit newer input.
+        has_resumed = max(history.reads.committed_ns, history.strike.t_ns if history.strike else 0) > self.feeds_ns[-1]
+        return self._has_outputs and has_resumed and idle_ns > RETRY_NS + self._patience_ns(expects_commit=True)
+
+    @property
+    def _strikes_no_commit(self) -> bool:
+        return self.history.strike is not None and not self.history.strike.group
+
+    @property
+    def _late_write_ns(self) -> int:
+        return max(0, self.history.writes.last_sent_ns - self.history.reads.committed_ns) * self._is_committed
+
+    def learned(self, known: Habits) -> Habits:
+        """Return the known habits, updated with what this clean run has shown."""
+        observed = self._observed
+        return Habits(
+            starts_at_end=known.starts_at_end or self._skips_input,
+            is_finite=known.is_finite or self.has_exited,
+            commits=bool(self.history.reads.committed_topics),
+            commits_each_instalment=known.commits_each_instalment and observed.commits_each_instalment,
+            commits_everything=known.commits_everything and self._is_all_committed,
+            startup_ns=max(known.startup_ns, observed.startup_ns),
+            pause_ns=max(known.pause_ns, observed.pause_ns),
+            late_write_ns=max(known.late_write_ns, self._late_write_ns),
+        )
+
+    # --- the verdict
+
+    def needs_comparison(self, now_ns: int) -> bool:
+        """Return whether `next_step` is waiting for `compare` to find all outputs."""
+        is_waiting = self.point is not None and bool(self.plan.inputs) and not self.next_instalment
+        return is_waiting and not self._has_outputs and (self._is_committed or self.idle_ns(now_ns) > QUIET_NS)
+
+    def compare(self, references: Sequence[Reference], now_ns: int) -> None:
+        """Compare `logs` with the clean runs, and store the result in `findings`."""
+        self._note_progress()
+        self.findings = Judge(self.history, references=references).findings(self.logs, now_ns)
+        # A program that never commits has no other way to claim that it is done than to exit or fall idle.
+        is_done = not self.is_stuck and not self._gave_up and not self.habits.commits
+        self.findings.is_complete = is_done or self._is_all_committed
+        self._has_outputs = not any(one.missing or one.changed or one.doubt for one in self.findings.differences)
+
+    @property
+    def _gave_up(self) -> bool:
+        return any(self.crashes)  # only the first process is restarted after a crash
+
+    @property
+    def may_depend_on_timing(self) -> bool:
+        """True if another clean run could show that this run's records differ for another reason than the fault."""
+        differences = self.findings.differences if not self.is_stuck and not self._gave_up else ()
+        return any(one.may_depend_on_timing or (one.unexpected and self._must_not_repeat) for one in differences)
+
+    @property
+    def doubts(self) -> list[str]:
+        return [] if self.plan.has_check else [one.doubt for one in self.findings.differences if one.doubt]
+
+    @property
+    def twice(self) -> list[TopicRecord]:
+        """The repeated records, if they count. A program without input starts from scratch after a restart."""
+        repeated = (record for one in self.findings.differences for record in one.twice)
+        return sorted(repeated, key=lambda record: record[:3]) if self._must_not_repeat else []
+
+    @property
+    def _must_not_repeat(self) -> bool:
+        return self.plan.once and (bool(self.plan.inputs) or len(self.starts_ns) == 1)
+
+    def evidence(self, *, is_compared: bool) -> Evidence:
+        """Return what this run with a fault has shown. `is_compared` is false if an output topic is not judged."""
+        assert self.point is not None
+        findings, may_exit = self.findings, self.point.is_lasting or self.point.action is Action.KILL_CLIENT
+        is_incomplete = not findings.is_complete and any(one.missing for one in findings.differences)
+        is_finished = not (self.is_stuck or self._gave_up or is_incomplete)
+        changed = sum(len(one.changed) + len(one.unexpected) * self._must_not_repeat for one in findings.differences)
+        return Evidence(
+            is_triggered=self.history.strike is not None,
+            is_finished=is_finished,
+            is_compared=is_compared and not self.doubts,
+            lost=len(findings.gone),
+            twice=len(self.twice),
+            changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
+            check_failed=bool(self.check_failure) and not self.is_stuck,
+            has_crashed=self._gave_up or (bool(self.crashes) and not may_exit),
+        )
+
+
+def instalments(records: int, habits: Habits, sample: int | None) -> list[int]:
+    """Return the sizes of the input after each instalment, for the clean run number `sample` or a run with a fault.
+
+    Each clean run splits the input differently, so that outputs which depend on batching do not agree by accident. A
+    run with a fault holds back the last record until the fault has been triggered.
+    """
+    splits = [records // 2, records - 1, records, 1]
+    first = [] if habits.is_finite else splits[:2] if sample is None else [splits[sample % len(splits)]]
+    return sorted({size for size in (*first, records) if 0 < size <= records})

@@ -1,0 +1,106 @@
+"""Known bugs of client libraries that make a correct program fail.
+
+A failure is attributed to a bug only if the library, its version, the symptom and the pattern of requests all match.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.request_faults import Point
+from brokerdemo.kafka.request_log_entry import LogEntry
+
+
+class KnownBug(NamedTuple):
+    library: str
+    versions: tuple[tuple[int, int], tuple[int, int]]
+    """The first and the last version in which the bug was seen."""
+    symptom: str
+    text: str
+    shown_by: Callable[[Point, LogEntry, ProgramHistory], str | None]
+    """Returns the id of the client whose requests show the bug, given the fault and the request that triggered it."""
+    message: str = ""
+    """Text that must appear in the program's output."""
+
+
+def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    has_moved = point.request == "OffsetFetch" and point.error in ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
+    is_silent = not history.sent("OffsetFetch", strike.t_ns) and not history.sent("Fetch", strike.t_ns)
+    return strike.client_id if has_moved and is_silent else None
+
+
+def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    aborts_ns = [end.asked_ns for end in history.sent("EndTxn", strike.t_ns) if not end.commits]
+    later = (batch for batch in history.writes.batches if aborts_ns and batch.sent_ns[0] > aborts_ns[0])
+    return next((batch.client_id for batch in later if history.writes.reuses_sequence(batch)), None)
+
+
+def _commit_follows_rejection(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    is_rejected = point.request == "Produce" and point.error and not ErrorCode[point.error].retriable
+    ends = [end for end in history.sent("EndTxn", strike.t_ns) if end.transactional_id == strike.transactional_id]
+    return strike.client_id if is_rejected and ends and ends[0].commits else None
+
+
+def _broker_dies_in_transaction(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    return strike.client_id if point.kills_broker and strike.transactional_id else None
+
+
+def _new_coordinator_is_never_asked(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    if not point.kills_broker or point.request not in _TRANSACTION_REQUESTS:
+        return None
+    return None if any(history.sent(api, strike.t_ns) for api in _TRANSACTION_REQUESTS) else strike.client_id
+
+
+_TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
+KNOWN_BUGS: Final = (
+    KnownBug(
+        "librdkafka", ((2, 16), (2, 16)), "stuck",
+        "librdkafka reads nothing more after NOT_COORDINATOR at OffsetFetch (its issue 5586)",
+        _offsets_are_never_fetched_again,
+    ),
+    KnownBug(
+        "librdkafka", ((2, 16), (2, 16)), "lost",
+        "librdkafka reuses a sequence number after it aborts a transaction whose stored batch awaits a retry, so the "
+        "broker drops the next batch as a duplicate, as Apache Kafka 4.3 does",
+        _sequence_is_reused_after_abort,
+    ),
+    KnownBug(
+        "aiokafka", ((0, 14), (0, 15)), "lost",
+        "aiokafka commits a transaction although one of its records was rejected; awaiting the result of each send() "
+        "inside the transaction avoids it",
+        _commit_follows_rejection,
+    ),
+    KnownBug(
+        "aiokafka", ((0, 14), (0, 14)), "crashed",
+        "a transactional producer of aiokafka fails for good if a broker dies while it looks up a coordinator",
+        _broker_dies_in_transaction, message="Unexpected error during batch delivery",
+    ),
+    KnownBug(
+        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python hangs in a transaction whose coordinator has just died",
+        _new_coordinator_is_never_asked,
+    ),
+)  # fmt: skip
+
+
+def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> str:
+    """Return the description of the client bug that explains all symptoms of a failed run, or an empty string.
+
+    `output` is the program's last output. A failed check may follow from any bug, so it needs no explanation.
+    """
+    if (strike := history.strike) is None:
+        return ""
+    for bug in KNOWN_BUGS:
+        client_id = bug.shown_by(Point.parse(strike.struck), strike, history)
+        if client_id is not None and set(symptoms) <= {bug.symptom, "check"} and bug.message in output:
+            (first, last), (name, version) = bug.versions, history.library(client_id)
+            # aiokafka reveals its version only in the default client id of a consumer.
+            version = version or max(
+                one.library.version for one in history.clients.values() if one.library.name == name
+            )
+            if name == bug.library and (first <= version <= last or (name, version) == ("aiokafka", ())):
+                return "{} (seen in {})".format(
+                    bug.text, " to ".join("{}.{}".format(*v) for v in sorted({first, last}))
+                )
+    return ""

@@ -1,0 +1,92 @@
+"""Identifies the library behind a client id, and translates the names of Kafka's client settings into its own."""
+
+import re
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from brokerdemo.kafka.request_log_entry import LogEntry
+
+_LIBRDKAFKA = re.compile(r"rdkafka|^confluent-kafka-|^kcat")
+"""Bindings replace the software name with their own, and report librdkafka's version after "rdkafka" or alone."""
+_NAMES: Final = {"kgo": "franz-go", "apache-kafka-java": "Java"}
+_REQUEST_VERSIONS: Final = (
+    ("aiokafka", {("Metadata", 5), ("Produce", 7)}),
+    ("aiokafka", {("Metadata", 5), ("Produce", 8)}),
+    ("aiokafka", {("Metadata", 5), ("Fetch", 11)}),
+    ("aiokafka", {("Metadata", 1), ("Fetch", 11)}),
+    ("aiokafka", {("InitProducerId", 0), ("Produce", 7)}),
+    ("KafkaJS", {("Metadata", 6), ("FindCoordinator", 2)}),
+)
+"""Combinations of request versions that are peculiar to a library that reports no software name."""
+_LIBRARIES: Final = ("librdkafka", "aiokafka", "sarama", "franz-go", "KafkaJS")
+_REPLACED: Final = {
+    "retries": (None, "request_timeout_ms", "Producer.Retry.Max", "RecordRetries", "retry.retries"),
+    "delivery.timeout.ms": (None, "request_timeout_ms", "Producer.Retry.Max", "RecordDeliveryTimeout", "retry.retries"),
+    "request.timeout.ms": ("socket.timeout.ms", None, "Net.ReadTimeout", "RequestTimeoutOverhead", "requestTimeout"),
+    "metadata.max.age.ms": (
+        "topic.metadata.refresh.interval.ms", None, "Metadata.RefreshFrequency", "MetadataMaxAge", "metadataMaxAge",
+    ),
+    "reconnect.backoff.max.ms": (None, "", "", "RetryBackoffFn", ""),
+}  # fmt: skip
+"""What each of `_LIBRARIES` has in place of a setting of the Java client: None for the same, and "" for nothing."""
+_SPELLED: Final = {
+    "acks=all": ("Producer.RequiredAcks = WaitForAll", "RequiredAcks(AllISRAcks())", "acks: -1"),
+    "enable.idempotence=true": ("Producer.Idempotent = true", "no DisableIdempotentWrite()", "idempotent: true"),
+    "enable.auto.commit=false": ("Consumer.Offsets.AutoCommit.Enable", "DisableAutoCommit()", "autoCommit: false"),
+    "auto.offset.reset=earliest": ("Consumer.Offsets.Initial", "ConsumeResetOffset", "fromBeginning: true"),
+    "auto.commit.interval.ms": ("Consumer.Offsets.AutoCommit.Interval", "AutoCommitInterval", "autoCommitInterval"),
+    "session.timeout.ms": ("Consumer.Group.Session.Timeout", "SessionTimeout", "sessionTimeout"),
+    "transaction.timeout.ms": ("Producer.Transaction.Timeout", "TransactionTimeout", "transactionTimeout"),
+}
+"""How the libraries in `_SPELLED_BY` spell the settings that they share with the Java client."""
+_SPELLED_BY: Final = _LIBRARIES[2:]
+
+
+class Library(NamedTuple):
+    """A client library. The name is empty if it is not known, and so is the version."""
+
+    name: str = ""
+    version: tuple[int, ...] = ()
+
+    def setting(self, name: str) -> str:
+        """Return the setting that this library has in place of one of the Java client's, or "" if it has none."""
+        own = dict(zip(_LIBRARIES, _REPLACED.get(name, ()), strict=False)).get(self.name)
+        return name if own is None else own
+
+    def spelling(self, setting: str) -> str:
+        """Return how this library spells a setting, or "" if it spells it as the Java client does."""
+        if self.name in _SPELLED_BY and setting in _SPELLED:
+            return _SPELLED[setting][_SPELLED_BY.index(self.name)]
+        if self.name not in ("aiokafka", "kafka-python"):
+            return ""
+        name, _, value = setting.replace(".", "_").partition("=")
+        spelled = f"{name}={value.title() if value in ('true', 'false') else repr(value)}" if value else name
+        return "" if spelled == setting else spelled
+
+
+@dataclass(slots=True)
+class Client:
+    """What the requests with one client id reveal about their sender."""
+
+    client_id: str = ""
+    software: str = ""
+    request_versions: set[tuple[str, int]] = field(default_factory=set)
+
+    def add(self, entry: LogEntry) -> None:
+        self.client_id, self.software = entry.client_id, entry.software or self.software
+        self.request_versions.add((entry.api, entry.version))
+
+    @property
+    def library(self) -> Library:
+        name, _, version = self.software.partition(" ")
+        if _LIBRDKAFKA.search(self.software) or (name and self.client_id == "rdkafka"):
+            return Library("librdkafka", _version(version.rpartition("rdkafka")[2]))
+        if name:
+            return Library(_NAMES.get(name, name), _version(version))
+        name = next((name for name, versions in _REQUEST_VERSIONS if versions <= self.request_versions), "")
+        return Library(name, _version(self.client_id) if name and self.client_id.startswith(name) else ())
+
+
+def _version(text: str) -> tuple[int, ...]:
+    found = re.search(r"(\d+)\.(\d+)", text)
+    return tuple(map(int, found.groups())) if found else ()

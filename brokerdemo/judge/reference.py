@@ -1,0 +1,208 @@
+"""Compares the output topics of a run with those of the clean (fault-free) runs.
+
+A method of comparison groups the records of a topic into *units*: by the input that caused them, by their content, or
+as the last value of a key. Each topic gets the first method that passes a self-test: every clean run must pass, and
+must fail once one record is removed from it. A topic without such a method is not judged.
+"""
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from brokerdemo.judge.matching import Match, Matcher, TopicRecord, match
+
+Records = Sequence[TopicRecord]
+Units = Mapping[Hashable, list[TopicRecord]]
+BY_CONTENT, BY_COUNTING, BY_CHECK = "by key and value", "only by counting", "only by --check"
+BY_LAST_VALUE = "by the last value of each key"
+_VOLATILE = re.compile(rb"\d{4}-\d\d-\d\d[T ][\d:.]+|\d{10,}(\.\d+)?|(?i:[\da-f]{8}(-[\da-f]{4}){3}-)?[\da-fA-F]{12,}")
+"""Timestamps and random ids, which are ignored in the last value of a key."""
+
+
+@dataclass(slots=True)
+class Difference:
+    """How one topic differs from the clean runs. A record is named by its input where that is known."""
+
+    topic: str
+    matches: list[Match] = field(default_factory=list)
+    """The outputs of each input, which is listed once for each output that it must have."""
+    missing: list[TopicRecord] = field(default_factory=list)
+    twice: list[TopicRecord] = field(default_factory=list)
+    unexpected: list[TopicRecord] = field(default_factory=list)
+    """Additional records that no clean run wrote."""
+    changed: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
+    """Records with the wrong content, each with the record that the clean runs wrote instead."""
+    doubt: str = ""
+    """Why the comparison proves nothing for this run."""
+    may_depend_on_timing: bool = False
+    """True if another clean run could show that the difference has nothing to do with the fault."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Method:
+    name: str
+    units: Callable[[Records], Units]
+    is_by_input: bool = False
+    """True if each unit is one input record."""
+
+
+class Reference:
+    """The expected records of one topic. `inputs` are the same in every run, and `samples` are the clean runs' records.
+
+    With `has_check`, outputs that cannot be tied to their inputs are left to the user's check. Raises
+    `UnknownFieldError` for a wrong `id_field`.
+    """
+
+    def __init__(
+        self, topic: str, inputs: Records, samples: Sequence[Records], id_field: str | None, *, has_check: bool
+    ) -> None:
+        self.topic = topic
+        self._inputs, self._samples, self._clean = inputs, samples, max(samples, key=len)
+        self._is_reduced = len(self._clean) < len(inputs)
+        """True for a filter or an aggregate."""
+        self._is_exact = id_field is None and _agree(map(_by_content, samples))
+        self._has_last_values = all(one.key for one in self._clean) and _agree(map(_last_values, samples))
+        for method in self._methods(id_field, only_by_input=has_check and bool(inputs)):
+            self._method: _Method | None = method
+            if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
+                self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
+                return
+        self._method, self.method = None, BY_CHECK if has_check else ""
+
+    def _methods(self, id_field: str | None, *, only_by_input: bool) -> Iterator[_Method]:
+        """Yield the methods in order of their strength."""
+        by_input = _by_identifier(self._inputs, self._clean, id_field)
+        if by_input and by_input.is_by_input:
+            yield by_input
+        if only_by_input and (by_input is None or self._is_reduced):
+            return
+        if self._is_exact:
+            yield _Method(BY_CONTENT, _by_content)
+        if by_input and not self._is_reduced:
+            yield by_input
+        if self._has_last_values:
+            yield _Method(BY_LAST_VALUE, _last_values)
+        if not self._is_reduced:
+            other = next((sample for sample in self._samples if sample is not self._clean), self._clean)
+            if by_shared := _by_identifier(self._clean, other, id_field):
+                yield _Method(by_shared.name, by_shared.units)
+            yield _Method(BY_COUNTING, lambda records: {None: list(records)})
+
+    def _notices_a_loss(self, sample: Records) -> bool:
+        """Return whether the comparison fails a clean run from which one record and its copies were removed."""
+        assert self._method is not None
+        if self._method.name == BY_LAST_VALUE:
+            victims = [_by_content(sample)[last.key, last.value] for (last,) in _last_values(sample).values()]
+        else:
+            units = [(unit, records) for unit, records in self._method.units(sample).items() if records]
+            # The number of copies of an input's output may vary, as long as there is one.
+            with_copies = self._method.is_by_input
+            victims = [one if with_copies and unit is not None else one[:1] for unit, one in units[:1] + units[-1:]]
+        differences = (self.compare([one for one in sample if one not in lost]) for lost in victims[:20])
+        return bool(victims) and all(one.missing or one.changed for one in differences)
+
+    def compare(self, records: Records) -> Difference:
+        difference = Difference(self.topic)
+        if (method := self._method) is None:
+            return difference
+        actual, clean = method.units(records), [method.units(sample) for sample in self._samples]
+        for unit in {unit: None for units in (*clean, actual) for unit in units}:
+            found, counts = actual.get(unit, []), [len(units.get(unit, ())) for units in clean]
+            names = max((units.get(unit, []) for units in clean), key=len)
+            if method.is_by_input and isinstance(unit, TopicRecord) and names:
+                names = [unit] * (max(counts) if len(set(counts)) == 1 else 1)
+                difference.matches.append(Match(names, found))
+            difference.missing += names[len(found) :]
+            difference.twice += names[:1] * (len(found) - max(counts))
+            difference.unexpected += [] if names else found
+        self._add_changed(difference, records)
+        if method.name == BY_COUNTING and difference.twice:
+            difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
+        elif self._is_reduced and difference.missing and difference.unexpected:
+            difference.doubt = f"{self.topic} has other records than in the clean runs, as if its input was regrouped"
+            difference.missing, difference.matches = [], []
+        is_reduced_further = self._is_reduced and (difference.missing or difference.doubt)
+        difference.may_depend_on_timing = bool(
+            difference.changed or is_reduced_further or (difference.missing and difference.unexpected)
+        )
+        return difference
+
+    def _add_changed(self, difference: Difference, records: Records) -> None:
+        """Add the records whose content is wrong, although they are not missing."""
+        assert self._method is not None
+        if self._is_exact and self._method.is_by_input:
+            clean = self._method.units(self._clean)
+            for inputs, outputs in (one for one in difference.matches if len(one.outputs) >= len(one.inputs)):
+                written = _by_content(outputs)
+                absent = (one for one in clean[inputs[0]] if (one.key, one.value) not in written)
+                difference.changed += [(outputs[-1], one) for one in absent]
+        expected = {last.key: last for (last,) in _last_values(self._clean).values()}
+        is_aggregate = self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE
+        if difference.changed or not (self._has_last_values and is_aggregate):
+            return
+        # Where each record is compared as well, an earlier value at the end of a key only means a different order.
+        allowed = _last_values(self._clean) if self._method.name == BY_LAST_VALUE else set(map(_masked, self._clean))
+        wrong = [
+            last for unit, (last,) in _last_values(records).items() if unit not in allowed and last.key in expected
+        ]
+        if self._method.is_by_input:
+            wrong = [last for last in wrong if last not in difference.unexpected]
+        else:
+            # Other records of these keys are intermediate values of the aggregate.
+            keys = {last.key for last in wrong}
+            difference.missing = [one for one in difference.missing if one.key not in keys]
+            if wrong or not difference.missing:
+                difference.unexpected = [one for one in difference.unexpected if one.key not in expected]
+        difference.changed = [(last, expected[last.key]) for last in wrong]
+
+    def divert(self, difference: Difference, records: Records) -> list[TopicRecord]:
+        """Accept `records` of other topics, such as dead letters, in place of missing ones. Return those accepted."""
+        matching = match(self._inputs if difference.matches else self._clean, records)
+        if matching.only_counted and len(records) >= len(difference.missing):
+            difference.doubt = f"the records in {records[0].topic} cannot be tied to those missing from {self.topic}"
+        elif matching.only_counted:
+            return []
+        accepted = []
+        for names, copies in matching.matches:
+            for name, copy in zip([one for one in difference.missing if one in names], copies, strict=False):
+                difference.missing.remove(name)
+                next((one.inputs for one in difference.matches if name in one.inputs), [name]).remove(name)
+                accepted.append(copy)
+        return accepted
+
+
+def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> _Method | None:
+    """Return the method that groups outputs by an identifier that they share with `anchors`, if there is one."""
+    matcher = Matcher(id_field)
+    if not anchors or not outputs or (matching := matcher.match(anchors, outputs)).only_counted:
+        return None
+    matcher.settle()
+
+    def units(records: Records) -> Units:
+        matched: dict[Hashable, list[TopicRecord]]
+        matched = {one.inputs[0]: one.outputs for one in matcher.match(anchors, records).matches if one.outputs}
+        known = {record for unit in matched.values() for record in unit}
+        return matched | {None: [record for record in records if record not in known]}
+
+    return _Method(matching.method, units, all(len(one.inputs) == 1 for one in matching.matches if one.outputs))
+
+
+def _by_content(records: Records) -> Units:
+    units: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
+    for record in records:
+        units[record.key, record.value].append(record)
+    return dict(units)
+
+
+def _last_values(records: Records) -> Units:
+    return {_masked(last): [last] for last in {record.key: record for record in records}.values()}
+
+
+def _masked(record: TopicRecord) -> Hashable:
+    return record.key, record.value and _VOLATILE.sub(b"", record.value)
+
+
+def _agree(samples: Iterable[Units]) -> bool:
+    first, *others = (Counter({unit: len(records) for unit, records in units.items()}) for units in samples)
+    return all(other == first for other in others)

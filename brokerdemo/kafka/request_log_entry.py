@@ -1,0 +1,144 @@
+"""The entries of a broker's request log (`requests.ndjson`), which `broker/request_log.py` writes as JSON lines.
+
+A request has up to four entries: its arrival (only Produce and JoinGroup), the fault that it triggered, its effect
+(only if a fault then withheld the response), and its response.
+"""
+
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Self
+
+from brokerdemo.kafka.errors import ErrorCode
+
+TopicPartition = tuple[str, int]
+ProducerEpoch = tuple[int, int]
+
+
+class Batch(NamedTuple):
+    """A record batch in a Produce request."""
+
+    topic: str
+    partition: int
+    crc: int
+    attributes: int
+    records: int
+    first_timestamp_ms: int
+    max_timestamp_ms: int
+    producer_id: int
+    producer_epoch: int
+    sequence: int
+    transactional: bool
+    ids: list[int]
+    """A hash of each record with its timestamp. A client may put a record into another batch when it retries."""
+    contents: list[int]
+    """A hash of each record's key and value."""
+    keys: list[str | None]
+    """The first bytes of each key, decoded as Latin-1."""
+
+
+class PartitionResult(NamedTuple):
+    """The offset at which one partition was written, fetched or committed, or the error that it got."""
+
+    topic: str
+    partition: int
+    offset: int
+    error: int = 0
+    next_offset: int = 0
+    """The offset after the fetched records, or 0 if there were none."""
+    first_timestamp_ms: int = 0
+    markers: tuple[int, ...] = ()
+    """The offsets of the fetched transaction markers."""
+    group: str = ""
+    """The group whose offset an OffsetFetch returned."""
+
+    @property
+    def key(self) -> TopicPartition:
+        return self.topic, self.partition
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogEntry:
+    """One line of a request log. Times are on the monotonic clock, which all processes share."""
+
+    t_ns: int
+    broker: int
+    client: str
+    """The `host:port` of the client's connection."""
+    client_id: str = ""
+    software: str = ""
+    """The name and version of the client library, if it reported them (KIP-511)."""
+    api: str
+    version: int = -1
+    correlation_id: int
+    asked_ns: int = 0
+    """When the request arrived. Set only in the entry of an effect or a response."""
+    withheld: bool = False
+    """True if the request took effect, but the client did not get this response."""
+    struck: str = ""
+    """The fault point that the request triggered."""
+    error: int = 0
+
+    acks: int | None = None
+    batches: tuple[Batch, ...] = ()
+    produced: tuple[PartitionResult, ...] = ()
+    fetched: tuple[PartitionResult, ...] = ()
+    committed: tuple[PartitionResult, ...] = ()
+    positions: tuple[PartitionResult, ...] = ()
+    """The committed offsets that an OffsetFetch returned; -1 for none."""
+    latest: tuple[TopicPartition, ...] = ()
+    """The partitions whose end offset a ListOffsets request asked for."""
+
+    group: str = ""
+    step: str = ""
+    """For a request of either group protocol: join, revoked, assigned, heartbeat or leave."""
+    member: str = ""
+    instance: str = ""
+    session_timeout_ms: int = 0
+    locked_groups: tuple[str, ...] = ()
+    """The groups whose offsets were not returned because an open transaction has changed them."""
+
+    transactional_id: str = ""
+    transaction_timeout_ms: int = 0
+    producer: ProducerEpoch | None = None
+    commits: bool | None = None
+    """Whether an EndTxn request commits or aborts."""
+
+    @classmethod
+    def parse(cls, fields: Mapping[str, Any]) -> Self:
+        """Convert the JSON object of one line. Fields that a later version has added are ignored."""
+        return cls(**{name: _parse(name, one) for name, one in fields.items() if name in _NAMES and one is not None})
+
+    @property
+    def request(self) -> tuple[int, str, int]:
+        """The identity of the request, which all of its entries share."""
+        return self.broker, self.client, self.correlation_id
+
+    @property
+    def arrived_ns(self) -> int:
+        return self.asked_ns or self.t_ns
+
+    @property
+    def is_response(self) -> bool:
+        return bool(self.asked_ns) and not self.withheld
+
+    @property
+    def results(self) -> tuple[PartitionResult, ...]:
+        return self.produced + self.fetched + self.committed
+
+
+_NAMES = frozenset(LogEntry.__annotations__)
+
+
+def _parse(name: str, value: Any) -> Any:
+    if name == "batches":
+        return tuple(Batch(**one) for one in value)
+    if name in ("produced", "fetched", "committed", "positions"):
+        return tuple(PartitionResult(**{key: _parse(key, field) for key, field in one.items()}) for one in value)
+    if isinstance(value, list | tuple):
+        return tuple(_parse("", one) for one in value)
+    return sys.intern(value) if isinstance(value, str) else value  # the same names recur in every entry
+
+
+def error_name(code: int) -> str:
+    return ErrorCode(code).name  # type: ignore[call-arg]

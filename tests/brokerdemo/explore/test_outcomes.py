@@ -1,0 +1,84 @@
+"""The status of a fault point, the confirmation of a failure, and the verdict on a whole exploration."""
+
+import pytest
+
+from brokerdemo.explore.outcomes import Results
+from brokerdemo.judge.verdict import Evidence
+from brokerdemo.kafka.request_faults import Point
+
+CRASH, DROP = Point.parse("Produce#2:before:kill_client=6s"), Point.parse("Produce#1:after:drop")
+RUNS = {
+    "ok": {},
+    "lost": {"lost": 1},
+    "stuck": {"is_finished": False},
+    "missed": {"is_triggered": False},
+    "blind": {"is_compared": False},
+    "bug": {"lost": 1},
+}
+
+
+def outcome(results, point, run):
+    evidence = Evidence(**{"is_triggered": True, "is_finished": True, "is_compared": True} | RUNS[run])
+    return results.outcome(point, evidence, run, "a bug of the library" if run == "bug" else "")
+
+
+@pytest.mark.parametrize(
+    ("runs", "tried", "status"),
+    [
+        ("ok", [], "survived"),
+        ("bug", [], "known client bug"),
+        ("lost lost lost", [1, 1], "failed"),
+        ("lost ok lost", [1, 2], "failed"),
+        ("lost lost ok ok lost", [1, 1, 2, 2], "failed"),
+        ("lost ok ok ok", [1, 2, 2], "not repeated"),
+        ("lost stuck stuck stuck", [1, 2, 2], "not repeated"),
+        ("lost bug", [1], "known client bug"),
+    ],
+)
+def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tried, status):
+    results, (first, *repeats) = Results(), runs.split()
+    outcomes = [outcome(results, CRASH, first)]
+    while point := results.to_repeat(outcomes):
+        outcomes.append(outcome(results, point, repeats.pop(0)))
+    confirmed = results.confirmed(outcomes)
+    assert ([one.point.nth for one in outcomes[1:]], confirmed.status, confirmed.point) == (tried, status, CRASH)
+    assert confirmed.smallest.nth == (tried[-1] if tried and status != "not repeated" else 2)
+
+
+def test_a_point_that_the_user_chose_is_repeated_as_it_is():
+    results = Results(are_chosen=True)
+    assert results.to_repeat([outcome(results, CRASH, "lost")]) == CRASH
+
+
+@pytest.mark.parametrize(
+    ("pattern", "status"),
+    [
+        ("Produce#1:before:kill_client", "accepted"),
+        ("*:kill_client", "accepted"),
+        ("Produce:after:kill_client", "failed"),
+    ],
+)
+def test_an_accepted_point_matches_at_any_request_number(pattern, status):
+    assert outcome(Results(accept=[pattern]), CRASH, "lost").status == status
+
+
+@pytest.mark.parametrize(
+    ("runs", "options", "verdict"),
+    [
+        ("ok ok", {"needs_crash": True}, "passed"),
+        ("ok missed", {"needs_crash": True}, "passed"),
+        ("missed ok", {"needs_crash": True}, "not judged"),
+        ("missed ok", {}, "passed"),
+        ("ok missed", {"are_chosen": True}, "not judged"),
+        ("missed missed", {}, "not judged"),
+        ("ok blind", {}, "not judged"),
+        ("ok", {}, "not judged"),
+        ("blind lost", {}, "failed"),
+        ("ok bug", {}, "passed"),
+        ("ok bug", {"strict": True}, "failed"),
+    ],
+)
+def test_the_verdict_on_an_exploration(runs, options, verdict):
+    results = Results(points=[CRASH, DROP], **options)
+    results.outcomes = [outcome(results, point, run) for point, run in zip(results.points, runs.split(), strict=False)]
+    assert results.verdict == verdict
