@@ -18,7 +18,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.settings.definitions import SETTINGS
+from brokerdemo.settings.definitions import GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS, SETTINGS
 from brokerdemo.settings.group_timing import check_timing
 from brokerdemo.settings.model import BROKER, CLUSTER, GROUP, TOPIC, Settings, Value, Values
 from brokerdemo.znodes import Config, ZnodeValueError
@@ -156,7 +156,7 @@ class ConfigWatch:
             return
         values, rejected = SETTINGS.check(scope, config)
         if scope == CLUSTER:  # a group's values depend on these, which may not have been read yet
-            rejected += check_timing(scope, config, config, {})
+            rejected += check_timing(scope, config, config.keys() & {GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.name}, {})
         before = self._live.znodes.get(znode, {})
         for one in rejected:
             values.pop(one.name, None)

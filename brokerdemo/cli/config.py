@@ -145,6 +145,8 @@ def _write(
     screen.out(f"{found['znode']}  " + "  ".join(written))
     for one in sorted(found["applied"], key=lambda one: float(one["delay_ms"])):
         screen.out(f"  broker {one['broker']}  {paint('applied', 'good')} after {one['delay_ms']:.1f} ms")
+    if "warning" in found:
+        screen.warn(found["warning"])
     for key, bad in {one["key"]: one for one in found.get("rejected", ())}.items():
         screen.warn(f"{found['znode']} also holds {key}={bad['value']!r}, which the brokers reject: {bad['reason']}")
         screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")

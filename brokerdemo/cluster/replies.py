@@ -380,6 +380,8 @@ class ConfigSetReply(TypedDict):
     """The values that were written. Null removes a setting."""
     applied: list[AppliedSetting]
     rejected: list[RejectedSetting]
+    warning: NotRequired[str]
+    """Why settings that were accepted do not fit together."""
 
 
 # --- topics

@@ -32,8 +32,6 @@ from brokerdemo.kafka.errors import ErrorCode, ProtocolError
 from brokerdemo.kafka.record_batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record
 from brokerdemo.kafka.schema import Int8, Int16, Int32, Int64, message
 
-# Kafka's transaction.max.timeout.ms.
-TIMEOUT_MS_MAX = 900_000
 # The highest epoch is never given to a producer: it is reserved for aborting its transaction.
 EPOCH_MAX = 2**15 - 1
 # How long a request may wait for the previous transaction to complete.
@@ -152,7 +150,7 @@ class Transaction:
         A producer that is recovering from an error passes its current id and epoch as `asked` (KIP-360).
         """
         stored = self.stored
-        if not 0 < timeout_ms <= TIMEOUT_MS_MAX:
+        if timeout_ms <= 0:
             self._answer(respond, ErrorCode.INVALID_TRANSACTION_TIMEOUT)
         elif self._is_busy:
             self._wait(partial(self.init_producer, asked, timeout_ms, unused_id, respond), respond, now_ms)

@@ -555,4 +555,4 @@ class Config:
         applied = {int(one["broker"]): float(one["delay_ms"]) for one in found.get("applied", ())}
         for delay_ms in applied.values():
             cluster._record("config_delay_ms", delay_ms, "")
-        return ConfigChange(scope, applied, tuple(found.get("rejected", ())))
+        return ConfigChange(scope, applied, tuple(found.get("rejected", ())), found.get("warning", ""))

@@ -188,6 +188,8 @@ class ConfigChange:
     """For each broker id, the milliseconds from writing the change until the broker applied it."""
     rejected: tuple[RejectedSetting, ...]
     """The settings that brokers rejected. Each entry has the fields `key`, `value` and `reason`."""
+    warning: str = ""
+    """Why settings that were accepted do not fit together, or an empty string."""
 
     @property
     def slowest_ms(self) -> float:
@@ -195,14 +197,16 @@ class ConfigChange:
         return max(self.applied_ms.values(), default=0.0)
 
     def warn_if_rejected(self) -> None:
-        """Emit a `UserWarning` for each rejected setting, attributed to the caller of `configure`.
+        """Emit a `UserWarning` for `warning` and for each rejected setting, attributed to the caller of `configure`.
 
         The warning is only displayed, even if warnings are configured as errors, because a test may provoke a rejection
         on purpose.
         """
-        for problem in dict.fromkeys(f"{one['key']}={one['value']}: {one['reason']}" for one in self.rejected):
+        ignored = f"the brokers ignore a setting of {self.scope}"
+        problems = [f"{ignored}: {one['key']}={one['value']}: {one['reason']}" for one in self.rejected]
+        for problem in filter(None, dict.fromkeys([*problems, self.warning])):
             try:
-                warnings.warn(f"the brokers ignore a setting of {self.scope}: {problem}", stacklevel=3)
+                warnings.warn(problem, stacklevel=3)
             except UserWarning as warning:
                 warnings.showwarning(warning, UserWarning, __file__, 0)
 

@@ -11,9 +11,8 @@ from dataclasses import replace
 from typing import Any
 
 from brokerdemo.controller.model import ControllerSettings
-from brokerdemo.coordinator import transaction as transaction_coordinator
 from brokerdemo.coordinator.group import group as groups
-from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.compression import Compression
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
@@ -23,6 +22,7 @@ from brokerdemo.replication.partition import ReplicationSettings
 from brokerdemo.settings.model import (
     BROKER,
     CLUSTER,
+    COARSER_UNITS,
     GROUP,
     TOPIC,
     ConfigDef,
@@ -135,6 +135,24 @@ TRANSACTIONS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
     "transaction.state.log.num.partitions", 8, integer(1, 1000), (CLUSTER,),
     "The number of partitions of __transaction_state, which is created when a client first uses transactions.",
 )  # fmt: skip
+TRANSACTION_MAX_TIMEOUT_MS = SETTINGS.define(
+    "transaction.max.timeout.ms", 900_000, integer(1, INT32_MAX), (CLUSTER,),
+    "The largest transaction.timeout.ms that a producer may use.",
+)  # fmt: skip
+INTERNAL_REPLICATION_FACTORS = {
+    topic: SETTINGS.define(
+        name, DEFAULT_REPLICATION_FACTOR.default, DEFAULT_REPLICATION_FACTOR.parse, (CLUSTER,),
+        f"If set, replaces default.replication.factor for {topic}.",
+    )
+    for topic, name in (
+        (OFFSETS_TOPIC, "offsets.topic.replication.factor"),
+        (TRANSACTIONS_TOPIC, "transaction.state.log.replication.factor"),
+    )
+}  # fmt: skip
+TRANSACTIONS_TOPIC_MIN_ISR = SETTINGS.define(
+    "transaction.state.log.min.isr", 2, integer(1, 100), (CLUSTER,),
+    "If set, replaces min.insync.replicas for __transaction_state.",
+)  # fmt: skip
 MIN_INSYNC_REPLICAS = SETTINGS.define(
     "min.insync.replicas", 2, integer(1, 100), (CLUSTER, TOPIC),
     "With acks=all, writes are rejected while fewer replicas are in sync. Capped at the replication factor.",
@@ -153,6 +171,9 @@ for _for_all, _number, _range, _of_topic in (
     ("log.flush.interval.ms", INT64_MAX, integer(0, INT64_MAX), "flush.ms"),
 ):
     SETTINGS.define(_for_all, _number, _range, (CLUSTER, BROKER), f"The default of {_of_topic} for all topics.")
+for _name, (_in_ms, _unit_ms) in COARSER_UNITS.items():
+    _lowest = -1 if _in_ms == "log.retention.ms" else 1
+    SETTINGS.define(_name, SETTINGS[_in_ms].default // _unit_ms, integer(_lowest, INT32_MAX), (CLUSTER, BROKER), "")
 RETENTION_MS = SETTINGS.define(
     "retention.ms", 7 * DAY_MS, integer(-1, INT64_MAX), (TOPIC,),
     "Delete a segment when all of its records are older than this; -1 keeps records forever.",
@@ -291,34 +312,66 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
 for _name, _default, _parse, _broker_setting, _does in _UNREAD:
     SETTINGS.define(_name, _default, _parse, (TOPIC,), _does, broker_setting=_broker_setting)
 
+# Broker settings that people copy from the configuration of an embedded or containerised Kafka, with Kafka's defaults.
+# These tune threads, buffers and intervals that do not exist here, so any value is accepted.
+_TUNING = {
+    "background.threads": 10,
+    "controller.socket.timeout.ms": 30_000,
+    "log.cleaner.backoff.ms": 15_000,
+    "log.cleaner.dedupe.buffer.size": 128 << 20,
+    "log.cleaner.threads": 1,
+    "log.flush.scheduler.interval.ms": INT64_MAX,
+    "num.io.threads": 8,
+    "num.network.threads": 3,
+    "num.recovery.threads.per.data.dir": 1,
+    "num.replica.fetchers": 1,
+    "offsets.commit.timeout.ms": 5000,
+    "queued.max.requests": 500,
+    "replica.fetch.max.bytes": 1 << 20,
+    "replica.high.watermark.checkpoint.interval.ms": 5000,
+    "replica.socket.timeout.ms": 30_000,
+    "socket.receive.buffer.bytes": 102_400,
+    "socket.send.buffer.bytes": 102_400,
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": 10_000,
+    "zookeeper.connection.timeout.ms": 18_000,
+}
+for _name, _number in _TUNING.items():
+    SETTINGS.define(_name, _number, integer(-1, INT64_MAX), (CLUSTER,), "")
+# Clients may use any timeout here, so these lower bounds are accepted up to Kafka's defaults.
+for _name, _number in (
+    ("group.min.session.timeout.ms", 6000),
+    ("group.consumer.min.session.timeout.ms", 45_000),
+    ("group.consumer.min.heartbeat.interval.ms", 5000),
+):
+    SETTINGS.define(_name, 1, integer(0, _number), (CLUSTER,), "")
+# These are accepted with the one value that applies here.
+SETTINGS.define("delete.topic.enable", True, only(True), (CLUSTER,), "Topics can be deleted; only true is accepted.")
+_FIXED: dict[str, Value] = {
+    "authorizer.class.name": "",
+    "controlled.shutdown.enable": True,
+    "group.max.session.timeout.ms": groups.SESSION_TIMEOUT_MS_MAX,
+    "log.cleaner.enable": True,
+    "offset.metadata.max.bytes": 4096,
+    "security.inter.broker.protocol": "PLAINTEXT",
+    "socket.request.max.bytes": FRAME_BYTES_MAX,
+}
+for _name, _default in _FIXED.items():
+    SETTINGS.define(_name, _default, only(_default), (CLUSTER,), "")
+
 # Read-only settings that describe how the broker was started. Tools also read Kafka's version here.
 BROKER_ID = SETTINGS.define("broker.id", -1, integer(-1, INT32_MAX), (), "The broker's id.")
 LOG_DIRS = SETTINGS.define("log.dirs", "", short_text(4096), (), "The broker's data directory.")
 ZOOKEEPER_CONNECT = SETTINGS.define(
     "zookeeper.connect", "", short_text(4096), (), "The connect string of the coordination service."
 )
-SETTINGS.define("delete.topic.enable", True, only(True), (), "Topics can be deleted.")
 SETTINGS.define("inter.broker.protocol.version", "3.9", only("3.9"), (), "The Kafka version reported to clients.")
 _FOR_TOOLS: dict[str, Value] = {
     "advertised.listeners": "",
-    "authorizer.class.name": "",
-    "controlled.shutdown.enable": True,
-    "group.max.session.timeout.ms": groups.SESSION_TIMEOUT_MS_MAX,
-    "group.min.session.timeout.ms": 1,
     "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL",
     "listeners": "",
-    "log.cleaner.enable": True,
     "log.dir": "",
-    "log.retention.hours": 168,
-    "log.roll.hours": 168,
     "node.id": -1,
-    "offset.metadata.max.bytes": 4096,
-    "offsets.topic.replication.factor": 3,
     "process.roles": "",
-    "security.inter.broker.protocol": "PLAINTEXT",
-    "socket.request.max.bytes": FRAME_BYTES_MAX,
-    "transaction.max.timeout.ms": transaction_coordinator.TIMEOUT_MS_MAX,
-    "transaction.state.log.replication.factor": 3,
 }
 for _name, _default in _FOR_TOOLS.items():
     SETTINGS.define(_name, _default, only(_default), (), "")
@@ -359,7 +412,7 @@ def controller_settings(settings: Settings) -> ControllerSettings:
         topic_reassign_delay_ms=delays,
         unclean_elections=settings.get(UNCLEAN_LEADER_ELECTION),
         topic_unclean_elections={topic: settings.get(UNCLEAN_LEADER_ELECTION, topic) for topic in delays},
-        replication_factor=settings.get(DEFAULT_REPLICATION_FACTOR),
+        replication_factor=min(replication_factor_of(settings, topic) for topic in INTERNAL_TOPICS),
     )
 
 
@@ -404,4 +457,13 @@ def log_settings(settings: Settings, topic: str) -> LogSettings:
 
 def replication_settings(settings: Settings, topic: str) -> ReplicationSettings:
     """Extract the settings that a topic's leaders use for replication."""
-    return ReplicationSettings(settings.get(MIN_INSYNC_REPLICAS, topic), settings.get(REPLICA_LAG_TIME_MAX_MS))
+    min_isr, source = settings.find(MIN_INSYNC_REPLICAS, topic)
+    if topic == TRANSACTIONS_TOPIC and source != TOPIC:
+        min_isr = settings.cluster.get(TRANSACTIONS_TOPIC_MIN_ISR.name, min_isr)
+    return ReplicationSettings(min_isr, settings.get(REPLICA_LAG_TIME_MAX_MS))
+
+
+def replication_factor_of(settings: Settings, topic: str) -> int:
+    """Return the replication factor for a new topic whose creator does not specify one."""
+    own = INTERNAL_REPLICATION_FACTORS.get(topic)
+    return settings.get(own if own and own.name in settings.cluster else DEFAULT_REPLICATION_FACTOR)

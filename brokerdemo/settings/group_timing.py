@@ -18,7 +18,7 @@ def group_timing(settings: Settings, group_id: str) -> GroupTiming:
     """Return the timeouts of a group. An explicitly set session timeout also applies after a failover."""
     interval_ms = settings.get(CONSUMER_HEARTBEAT_INTERVAL_MS, group_id)
     session_ms, source = settings.find(CONSUMER_SESSION_TIMEOUT_MS, group_id)
-    if interval_ms >= session_ms:  # a znode was written by hand, or the cluster's value changed after the group's
+    if interval_ms >= session_ms:  # the two settings may be changed one at a time
         interval_ms = max(session_ms // 3, 1)
     return GroupTiming(interval_ms, session_ms, FAILOVER_TIMEOUT_MS if source == "default" else session_ms)
 
@@ -38,8 +38,5 @@ def check_timing(scope: str, config: Mapping[str, str], changed: Collection[str]
     interval_ms, session_ms = settings.get(interval, GROUP), settings.get(session, GROUP)
     if scope not in (CLUSTER, GROUP) or interval_ms < session_ms:
         return []
-    reason = (
-        f"{names[0]} ({interval_ms}) must be below {names[1]} ({session_ms}), or healthy members would be expelled; "
-        "change both together"
-    )
+    reason = f"{names[0]} ({interval_ms}) must be below {names[1]} ({session_ms}), or healthy members would be expelled"
     return [Rejected(name, config.get(name, "its default"), reason, name) for name in names if name in changed]

@@ -28,6 +28,13 @@ Values = Mapping[str, Value]
 
 CLUSTER, BROKER, TOPIC, GROUP = "cluster", "broker", "topic", "group"
 
+COARSER_UNITS = {
+    "log.retention.minutes": ("log.retention.ms", 60_000),
+    "log.retention.hours": ("log.retention.ms", 3_600_000),
+    "log.roll.hours": ("log.roll.ms", 3_600_000),
+}
+"""Settings that stand for one in milliseconds, with its name and the factor. As in Kafka, the finest unit wins."""
+
 
 @dataclass(frozen=True, slots=True)
 class Validator(Generic[T]):
@@ -119,10 +126,11 @@ class ConfigDef:
                 near = self.nearest(name, scope)
                 reason = "there is no such setting" + (f"; did you mean {near}?" if near else "")
                 rejected.append(Rejected(name, text, reason, near))
+            elif not setting.scopes:
+                reason = "it is read-only, because brokerdemo configures how its brokers start; leave it out"
+                rejected.append(Rejected(name, text, reason))
             elif scope not in setting.scopes:
                 where = f"for a {scope}, only for a {' or '.join(sorted(setting.scopes))}"
-                if not setting.scopes:
-                    where = "while the broker runs"
                 rejected.append(Rejected(name, text, f"it cannot be set {where}"))
             else:
                 try:
@@ -174,12 +182,21 @@ class Settings:
         topics = {path.removeprefix(prefix): values for path, values in by_znode.items() if path.startswith(prefix)}
         return cls(
             start,
-            by_znode.get(znodes.CONFIG_CLUSTER, {}),
-            by_znode.get(znodes.broker_config_path(broker_id), {}),
+            _with_milliseconds(by_znode.get(znodes.CONFIG_CLUSTER, {})),
+            _with_milliseconds(by_znode.get(znodes.broker_config_path(broker_id), {})),
             # Coordinators compact their topics themselves, so report the policy that administrators expect.
             topics | {name: {"cleanup.policy": "compact", **topics.get(name, {})} for name in INTERNAL_TOPICS},
             {group: values for path, values in by_znode.items() if (group := znodes.group_of_config(path))},
         )
+
+
+def _with_milliseconds(values: Values) -> Values:
+    """Add the settings in milliseconds that `values` gives only in a coarser unit."""
+    result = dict(values)
+    for name, (in_ms, unit_ms) in COARSER_UNITS.items():
+        if name in values:
+            result.setdefault(in_ms, max(-1, int(values[name]) * unit_ms))
+    return result
 
 
 # --- validators

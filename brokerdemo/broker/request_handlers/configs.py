@@ -256,7 +256,7 @@ async def _write(apis: KafkaApis, scope: str, znode: str, change: Callable[[Conf
         # Validate only what this request changes: hand-written values in the znode may be invalid.
         check_config(scope, {name: text for name, text in changed.items() if present.get(name) != text})
         different = {name for name, _ in changed.items() ^ present.items()}
-        if conflicts := check_timing(scope, changed, different, apis.live.present.cluster):
+        if scope == GROUP and (conflicts := check_timing(scope, changed, different, apis.live.present.cluster)):
             raise KafkaError(ErrorCode.INVALID_CONFIG, conflicts[0].reason)
         return changed
 

@@ -52,10 +52,10 @@ from brokerdemo.replication.leader_epochs import NO_OFFSET
 from brokerdemo.replication.partition import Role
 from brokerdemo.settings.definitions import (
     CLEANUP_POLICY,
-    DEFAULT_REPLICATION_FACTOR,
     NUM_PARTITIONS,
     OFFSETS_TOPIC_NUM_PARTITIONS,
     TRANSACTIONS_TOPIC_NUM_PARTITIONS,
+    replication_factor_of,
 )
 from brokerdemo.settings.model import TOPIC
 from brokerdemo.znodes import Config, ReplicaAssignment, Topic, TopicRequest, ZnodeValueError
@@ -113,7 +113,7 @@ def check_topic(
         partitions = present.get(INTERNAL_NUM_PARTITIONS.get(name, NUM_PARTITIONS))
     if replication_factor == DEFAULT:
         # Cap the default at the cluster's size instead of rejecting the request.
-        replication_factor = min(present.get(DEFAULT_REPLICATION_FACTOR), max(1, len(live)))
+        replication_factor = min(replication_factor_of(present, name), max(1, len(live)))
     if 1 <= replication_factor <= len(live):
         _check_size(apis, name, partitions, replication_factor)
         return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))

@@ -56,6 +56,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import TxnMarker
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.replication.partition import Acknowledge
+from brokerdemo.settings.definitions import TRANSACTION_MAX_TIMEOUT_MS
 
 # The first versions with PRODUCER_FENCED, for InitProducerId and the other APIs. Earlier: INVALID_PRODUCER_EPOCH.
 INIT_FENCED_SINCE, PRODUCER_FENCED_SINCE = 4, 2
@@ -79,6 +80,8 @@ async def init_producer_id(apis: KafkaApis, request: Request, pending: PendingRe
         return
     if body.transactional_id is None:
         answer(ErrorCode.NONE, Producer(unused_id, 0))
+    elif body.transaction_timeout_ms > apis.live.present.get(TRANSACTION_MAX_TIMEOUT_MS):
+        answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
     else:
         _ask(apis, request, answer, Transaction.init_producer, body.transaction_timeout_ms, unused_id)
 

@@ -6,7 +6,7 @@ every live broker of this host has reported that it applied the new version.
 
 import shlex
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import trio
@@ -85,19 +85,20 @@ async def config_set(context: ClusterContext, request: Request) -> ConfigSetRepl
     given = {name: value for name, value in asked.items() if value is not None}
     texts = checked(scope, given) if request.flag("check", True) else as_texts(given)
     wanted = {name: None for name, value in asked.items() if value is None} | texts
-    if request.flag("check", True) and scope.partition(":")[0] in (CLUSTER, GROUP):
-        await _check_timing(context, scope, wanted)
-    return await _change(context, scope, wanted, within_ms)
+    result = await _change(context, scope, wanted, within_ms)
+    if scope.partition(":")[0] in (CLUSTER, GROUP):
+        conflicts = {one.reason for one in await _timing_conflicts(context, scope, wanted)}
+        for reason in conflicts - {one["reason"] for one in result["rejected"]}:
+            result["warning"] = f"{reason}; the brokers use a shorter interval until you change one of the two"
+    return result
 
 
-async def _check_timing(context: ClusterContext, scope: str, wanted: Mapping[str, str | None]) -> None:
-    """Raise a usage error if the change would leave consumers with a heartbeat interval above their session timeout."""
+async def _timing_conflicts(context: ClusterContext, scope: str, changed: Collection[str]) -> list[Rejected]:
+    """Return the changed settings that leave consumers with a heartbeat interval above their session timeout."""
     async with context.coordination.client("config set") as zk:
-        present = (await read_config(zk, znode_of(scope)))[0].config
+        config = (await read_config(zk, znode_of(scope)))[0].config
         cluster = (await _in_force(context, zk, CLUSTER)).cluster
-    config = {name: text for name, text in {**present, **wanted}.items() if text is not None}
-    if conflicts := check_timing(scope.partition(":")[0], config, wanted, cluster):
-        raise _usage(scope, conflicts[0])
+    return check_timing(scope.partition(":")[0], config, changed, cluster)
 
 
 async def _change(

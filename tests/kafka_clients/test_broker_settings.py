@@ -1,0 +1,38 @@
+"""Broker settings that people copy from an embedded Kafka take effect, and related ones can be set one at a time."""
+
+import pytest
+from confluent_kafka import KafkaException, Producer
+
+from brokerdemo.scenario import Brokers
+
+EMBEDDED = {
+    "transaction.max.timeout.ms": 3_600_000,
+    "transaction.state.log.replication.factor": 1,
+    "transaction.state.log.min.isr": 1,
+    "offsets.topic.replication.factor": 1,
+    "group.min.session.timeout.ms": 100,
+    "log.retention.hours": 1,
+    "num.network.threads": 2,
+    "delete.topic.enable": True,
+}
+pytestmark = pytest.mark.brokers(n=2, session_timeout="8s", settings=EMBEDDED)
+
+
+def test_settings_of_an_embedded_kafka_take_effect(brokers: Brokers, run_command) -> None:
+    settings = {"bootstrap.servers": brokers.bootstrap, "transactional.id": "flink", "log_level": 0}
+    Producer({**settings, "transaction.timeout.ms": 3_600_000}).init_transactions(30)
+    with pytest.raises(KafkaException, match="INVALID_TRANSACTION_TIMEOUT"):
+        Producer({**settings, "transaction.timeout.ms": 3_600_001}).init_transactions(30)
+    (transactions,) = brokers.view().status["internal_topics"]
+    assert {len(partition["replicas"]) for partition in transactions["partitions"]} == {1}
+    assert run_command("--cluster", brokers.name, "config", "get", "topic:demo", "retention.ms").stdout == "3600000\n"
+
+
+@pytest.mark.parametrize(("scope", "prefix"), [("cluster", "group."), ("group:shop", "")])
+def test_group_timeouts_can_be_set_one_at_a_time(scope: str, prefix: str, brokers: Brokers, run_command) -> None:
+    command = ("--cluster", brokers.name, "config", "set", scope)
+    first = run_command(*command, f"{prefix}consumer.session.timeout.ms=600")
+    assert (first.returncode, "the brokers use a shorter interval" in first.stderr) == (0, True), first.stderr
+    assert brokers.view().status["config_rejected"] == []
+    second = run_command(*command, f"{prefix}consumer.heartbeat.interval.ms=100")
+    assert (second.returncode, second.stderr) == (0, "")
