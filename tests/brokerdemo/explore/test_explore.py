@@ -15,7 +15,8 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 BILLING = (Path(__file__).parents[3] / "examples/explore/billing.py").read_text()
 COMMAND = [
     sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} billing.py {{bootstrap}}",
-    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "60s", "--junit", "new/junit.xml",
+    "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "60s",
+    "--junit", "new/junit.xml",
 ]  # fmt: skip
 # The long delay lets the commit overtake the held request on a busy machine, too.
 POINT = "Produce#1:before:kill_client=2s"

@@ -20,7 +20,7 @@ JAVA = (
     + "Caused by: java.lang.IllegalStateException: order 7 has no price\n\t... 9 more\n"
     + "[shutdown-hook] INFO closing\n" * 9
 )
-PYTHON = 'Traceback (most recent call last):\n  File "app.py", line 3, in bill\n    bill()\nValueError: order 7 has no price\n'
+PYTHON = 'Traceback (most recent call last):\n  File "app.py", line 3\n    bill()\nValueError: order 7 has no price\n'
 
 
 @pytest.mark.parametrize(
