@@ -1,11 +1,12 @@
-"""Computes from events the cluster state that the dashboard shows, and the headline that summarises it.
+"""Computes from events the cluster state that the dashboard shows.
 
 The state is a flat dict, so a change is a dict too: it has the new value of each changed key, or None if the key was
 deleted.
 
-    cluster             {name, state, session_timeout_ms}        state: starting, up, stopping or stopped
+    cluster             {name, state, started_ms, ...}           state: starting, up, stopping or stopped
     server NAME         {state}                                  a coordination server: starting, live, paused or dead;
                         {role, epoch, leader, vote, zxid}        in an ensemble: looking, leader, follower or observer
+                        {observes}                               true for an observer, also while it has no leader
     controller          {broker, epoch}                          broker is None if /master does not exist
     broker N            {state, port, session, faults, away}     state: starting, live, paused, stale, fenced or dead
     partition TOPIC/P   {leader, epoch, serving, isr, replicas}  user topics only; leader is -1 if it is offline
@@ -18,18 +19,21 @@ that it still leads the partitions in `led`. A partition's `serving` is false wh
 not taken over yet.
 
 Znodes are also derived from events. That needs no session with the coordination service, so it works for recordings.
+Some changes have no event, for example when no controller is left to report them. The live page therefore corrects the
+state with each reply to `status`.
 """
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from brokerdemo.cluster.health import partitions_of
+from brokerdemo.cluster.replies import BrokerStatus, Status
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
 from brokerdemo.observe.event_types import (
     AssignmentWritten,
     ClusterStarting,
     ConfigWritten,
-    ControllerElected,
     CoordinationVoted,
     Event,
     FaultHealed,
@@ -74,6 +78,34 @@ class PageState:
         self._apply_to_sessions(event)
         self._apply_to_partitions(event)
         return self._changes
+
+    def correct(self, status: Status) -> Values:
+        """Correct the state with a status that is newer than every applied event, and return the changed values."""
+        self._changes = {}
+        for broker in status["brokers"]:
+            self._correct_broker(broker)
+        broker_id, epoch = status["controller"]["id"], status["controller"]["epoch"]
+        if broker_id is None or epoch is None:
+            self._no_controller()
+        else:
+            self._controller(broker_id, epoch)
+        for name, partition in partitions_of(status["topics"]).items():
+            leader, known = partition["leader"], self._known(name)["leader"]
+            if leader == OFFLINE and self.values.get(f"broker {known}", _NEW_BROKER)["state"] != "live":
+                leader = known  # `status` hides a leader that cannot serve, but the znode still names it
+            self._partition(
+                name, leader=leader, epoch=partition["leader_epoch"], serving=partition["leader"] != OFFLINE,
+                isr=partition["isr"], replicas=sorted(partition["replicas"]),
+            )  # fmt: skip
+        return self._changes
+
+    def _correct_broker(self, broker: BrokerStatus) -> None:
+        if broker["state"] != "suspect":  # for a suspect broker, events know more: starting, fenced or dead
+            self._broker(broker["id"], state=broker["state"], port=broker["port"])
+        if broker["epoch"] is None:
+            self._forget_session(broker["id"])
+        else:
+            self._set(f"znode /workers/{broker['id']}", f"{broker['host']}:{broker['port']}")
 
     def _safety(self, event: Event) -> None:
         """Update the cluster's `unsafe` warning, which is None while all safety mechanisms are enabled."""
@@ -150,8 +182,8 @@ class PageState:
     def _on_cluster_starting(self, event: ClusterStarting) -> None:
         for key in list(self.values):
             self._set(key, None)
-        timeout_ms = event["session_timeout_ms"]
-        self._set("cluster", {"name": event["cluster"], "state": "starting", "session_timeout_ms": timeout_ms})
+        cluster = {"name": event["cluster"], "state": "starting", "session_timeout_ms": event["session_timeout_ms"]}
+        self._set("cluster", {**cluster, "started_ms": ms_of(event)})
         self._safety(event)
         for broker in event.get("brokers", ()):
             self._broker(broker, state="starting")
@@ -160,7 +192,7 @@ class PageState:
         if "broker" in event:
             self._broker(event["broker"], state="starting", port=event.get("port", 0), session=None)
         elif event["process"].startswith("coordination"):
-            self._set(f"server {event['process']}", {"state": "starting"})
+            self._server_process(event["process"], "starting")
 
     def _on_process_exited(self, event: ProcessExited) -> None:
         if "broker" in event:
@@ -170,7 +202,12 @@ class PageState:
                 self._forget_session(event["broker"])  # the broker has closed its own session
             self._broker(event["broker"], state="dead")
         elif event["process"].startswith("coordination"):
-            self._set(f"server {event['process']}", {"state": "dead"})
+            self._server_process(event["process"], "dead")
+
+    def _server_process(self, server: str, state: str) -> None:
+        """Record that a server's process has started or exited. It has no role then, but an observer stays one."""
+        observes = self.values.get(f"server {server}", {}).get("observes", False)
+        self._set(f"server {server}", {"state": state, "observes": observes})
 
     def _on_coordination_voted(self, event: CoordinationVoted) -> None:
         fields: Values = {"role": "looking", "leader": None, "vote": event["leader"]}
@@ -179,7 +216,7 @@ class PageState:
         self._update(f"server {event['process']}", **fields)
 
     def _server_role(self, server: str, role: str, leader: str, epoch: int) -> None:
-        self._update(f"server {server}", role=role, leader=leader, vote=None, epoch=epoch)
+        self._update(f"server {server}", role=role, leader=leader, vote=None, epoch=epoch, observes=role == "observer")
 
     def _on_fault_injected(self, event: FaultInjected) -> None:
         target = event["target"]
@@ -201,18 +238,19 @@ class PageState:
             self._broker(target, **fields)
 
     def _on_fault_healed(self, event: FaultHealed) -> None:
-        target = event["target"]
+        target, resumes = event["target"], event.get("kind", "pause") == "pause"
         if isinstance(target, str):
-            if self.values.get(f"server {target}", {}).get("state") == "paused":
+            if resumes and self.values.get(f"server {target}", {}).get("state") == "paused":
                 self._update(f"server {target}", state="live")
             return
         known = self.values.get(f"broker {target}", _NEW_BROKER)
         faults = {fault: text for fault, text in known["faults"].items() if fault != event["fault"]}
         state = known["state"]
-        if state == "paused":
+        if resumes and state == "paused":
             has_session = f"znode /workers/{target}" in self.values
             state = "live" if has_session else "stale" if known.get("led") else "fenced"
-        self._broker(target, state=state, session=None, faults=faults)
+        session = known["session"] if state in ("paused", "dead") else None
+        self._broker(target, state=state, session=session, faults=faults)
 
     # --- sessions and the controller
 
@@ -231,7 +269,7 @@ class PageState:
             case "broker_lost" if event.get("by") != "bounced":  # a bounced broker has registered again already
                 self._forget_session(event["broker"])
             case "controller_elected":
-                self._on_controller_elected(event)
+                self._controller(event["broker"], event["controller_epoch"])
             case "controller_resigned" if self.values.get("controller", {}).get("broker") == event["broker"]:
                 self._no_controller()
 
@@ -243,8 +281,7 @@ class PageState:
         if self.values.get("controller", {}).get("broker") == broker:
             self._no_controller()
 
-    def _on_controller_elected(self, event: ControllerElected) -> None:
-        broker, epoch = event["broker"], event["controller_epoch"]
+    def _controller(self, broker: int, epoch: int) -> None:
         if epoch < self.values.get("controller", {}).get("epoch", 0):
             return
         self._set("controller", {"broker": broker, "epoch": epoch})
@@ -285,7 +322,7 @@ class PageState:
         now = {**self._known(name), **fields}
         self._set(f"partition {name}", now)
         leader = "no leader" if now["leader"] == OFFLINE else f"leader {now['leader']}"
-        isr = ",".join(map(str, now["isr"]))
+        isr = ",".join(map(str, sorted(now["isr"])))
         self._set(f"znode /topics/{topic}/partitions/{number}/state", f"{leader}, epoch {now['epoch']}, isr {isr}")
 
     def _replica_started(self, event: LeaderStarted | FollowerStarted, **fields: Any) -> None:
@@ -335,6 +372,11 @@ def entries(values: Mapping[str, Any], kind: str) -> Values:
     return {key.removeprefix(f"{kind} "): value for key, value in values.items() if key.startswith(f"{kind} ")}
 
 
+def voters(values: Mapping[str, Any]) -> list[str]:
+    """Return the names of the coordination servers that are not observers."""
+    return sorted(name for name, server in entries(values, "server").items() if not server.get("observes"))
+
+
 def is_silenced(injected: FaultInjected) -> bool:
     """Return True if this fault stops its target's heartbeats from reaching the coordination service."""
     from_service = any(str(peer).startswith("coordination") for peer in injected.get("peers", ()))
@@ -350,57 +392,7 @@ def fault_label(injected: FaultInjected) -> str | None:
     return fill(kind_of(injected).label, injected) or None
 
 
-# --- the headline
-
-
-def headline(values: Values) -> dict[str, str]:
-    """Return the page's headline: a `title` about the current state, and a `detail` that suggests what to do next."""
-    title, detail = _headline(values)
-    return {"title": title, "detail": detail}
-
-
-def _headline(values: Values) -> tuple[str, str]:
-    cluster = values.get("cluster")
-    if cluster is None:
-        return "There is no cluster.", "Start one: brokerdemo up"
-    if cluster["state"] == "stopped":
-        return "The cluster is stopped.", "Start it again: brokerdemo up. This page goes on by itself."
-    if cluster["state"] in ("starting", "stopping"):
-        return ("The cluster starts.", "") if cluster["state"] == "starting" else ("The cluster stops.", "")
-    brokers = {int(broker): value for broker, value in entries(values, "broker").items()}
-    partitions = entries(values, "partition")
-    away = [broker for broker, value in sorted(brokers.items()) if value["away"]]
-    servers = [server["state"] == "live" for server in entries(values, "server").values()]
-    if servers and 2 * sum(servers) <= len(servers):  # an ensemble needs a majority
-        title = "Most coordination servers are away." if len(servers) > 1 else "The coordination server is away."
-        if all(value["state"] in ("fenced", "dead", "paused") for value in brokers.values()):
-            return title, "Brokers may not lead for long without it: all writes wait."
-        return title, "Records flow on. Until it is back, no new leader can be chosen."
-    if waiting := [broker for broker in away if brokers[broker]["session"] is not None]:
-        return f"{_brokers_are(waiting)} silent.", "The others wait for the end of the session."
-    if offline := [name for name, value in partitions.items() if value["leader"] == OFFLINE]:
-        how_many = f"{len(offline)} partitions are" if len(offline) > 1 else "1 partition is"
-        return f"{how_many} offline.", f"No live replica has all records. Restart {listed(away)}."
-    served = "Every partition is served." if partitions else "The cluster has no topic yet."
-    if away:
-        states = {brokers[broker]["state"] for broker in away}
-        how = "Restart" if "dead" in states else "Resume" if "paused" in states else "Heal"
-        them = "them" if len(away) > 1 else "it"
-        return f"{_brokers_are(away)} away. {served}", f"{how} {them}, or wait: the replicas move."
-    if faulty := [
-        f"Broker {broker}: {fault}" for broker, value in brokers.items() for fault in value["faults"].values()
-    ]:
-        return served, f"{', '.join(faulty)}. Clients may have to wait."
-    if any(set(value["replicas"]) - set(value["isr"]) for value in partitions.values()):
-        return served, "Some replicas still catch up."
-    return served, "Kill a broker, and see how long that stays true."
-
-
 def listed(names: Sequence[object]) -> str:
     """Join names as in English: `1, 2 and 3`."""
     *first, last = map(str, names) if names else [""]
     return f"{', '.join(first)} and {last}" if first else last
-
-
-def _brokers_are(brokers: list[int]) -> str:
-    return f"Brokers {listed(brokers)} are" if len(brokers) > 1 else f"Broker {listed(brokers)} is"

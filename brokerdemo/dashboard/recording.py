@@ -11,14 +11,18 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, cast
 
+from brokerdemo.cluster.replies import Status
 from brokerdemo.dashboard import page_state
 from brokerdemo.dashboard.page_state import PageState, Values
-from brokerdemo.dashboard.replay import opening, steps
+from brokerdemo.dashboard.replay import duration, opening, steps
+from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Event, FaultInjected
 from brokerdemo.observe.events import JSON
-from brokerdemo.observe.fault_chart import chart_of
+from brokerdemo.observe.fault_chart import Chart, chart_of, records_of
+from brokerdemo.observe.fault_kinds import kind_of, process_name
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.recovery_stages import timeline_of
+from brokerdemo.observe.timeline import GRACEFUL
 from brokerdemo.observe.visible_text import visible_line
 
 FAULTS_MAX: Final = 200
@@ -30,7 +34,8 @@ class _Replay:
     """The data for replaying one fault: the state before it, and its events until the prober has checked its records.
 
     A replay has up to two parts, called acts. The first is the failover. The second is the return of a broker that was
-    replaced while it was paused or cut off, and lasts until that broker has registered again.
+    replaced while it was paused or cut off, and lasts until that broker has registered again. If partitions stay
+    offline, the first act can be played after the prober's first check, and grows until they are served again.
     """
 
     def __init__(self, injected: FaultInjected, before: Values) -> None:
@@ -40,6 +45,8 @@ class _Replay:
         self.acts = 0
         """The number of acts that are complete and can be played: 0, 1 or 2."""
         self._is_healed = False
+        self._is_checked = False
+        """True if no further check by the prober is expected."""
         self._end_ns: int | None = None
 
     @property
@@ -59,19 +66,22 @@ class _Replay:
 
     def feed(self, event: Event) -> bool:
         """Add an event to the replay, and return True if the replay's summary has changed."""
-        changed = self.fault.feed(event)
+        was_recovered, acts = self.fault.recovered, self.acts
+        is_own, is_of_target = event.get("fault") == self.fault.fault, event.get("broker") == self.fault.target
+        changed = self.fault.feed(event) or is_own or self.fault.recovered != was_recovered
         if self._end_ns is not None:
-            if event["t_ns"] < self._end_ns:  # it happened before the end, but arrived late
+            # An event from before the end may arrive late, and a later check may find a loss.
+            if event["t_ns"] < self._end_ns or (is_own and event["event"] == "records_checked"):
                 self.events.append(event)
             return changed
         self.events.append(event)
-        acts = self.acts
-        is_own, is_of_target = event.get("fault") == self.fault.fault, event.get("broker") == self.fault.target
         match event["event"]:
             case "records_checked" if is_own:
                 self.acts = self.acts or 1
-            case "fault_recovered" if is_own and not event.get("checking"):
-                self.acts = 1  # without a prober there is nothing to check
+                self._is_checked = not event.get("unreadable") and event.get("waiting_ms") is None
+            case "fault_recovered" if is_own:
+                self._is_checked = not event.get("checking")  # without a prober there is nothing to check
+                self.acts = self.acts or int(self._is_checked)
             case "fault_healed" if is_own:
                 self._is_healed = True
             case "broker_registered" if is_of_target and self._is_healed and self._returns:
@@ -79,7 +89,7 @@ class _Replay:
             case "process_exited" if is_of_target and self.acts:
                 self._end_ns = event["t_ns"]
         is_full = len(self.events) >= EVENTS_PER_FAULT_MAX
-        if self.acts == 2 or is_full or (self.acts == 1 and not self._returns):
+        if self.acts == 2 or is_full or (self._is_checked and self.fault.recovered and not self._returns):
             self.acts = self.acts or 1
             self._end_ns = event["t_ns"]
         return changed or self.acts > acts
@@ -90,12 +100,16 @@ class _Replay:
         chart = chart_of(report)
         return {
             "kind": report["kind"],
+            "name": _name(report),
+            "outcome": _outcome(chart),
+            "lost": report["acked_lost"],
+            "harm": records_of(report) if report["acked_lost"] or report["duplicates"] or report["unreadable"] else "",
             "happened": opening(self.fault, self.before),
             "target": report["target"],
             "t_ms": round(self.fault.t0_ns / 1e6, 3),
             "total_ms": chart.total_ms,
             "recovered": report["recovered"],
-            "verdict": _verdict(chart.total_ms, report) if self.acts < 2 else _second_verdict(report),
+            "verdict": _verdict(chart, report) if self.acts < 2 else _second_verdict(report),
             "complete": self.acts > 0,
             "acts": self.acts,
             "questions": questions(report, self.before),
@@ -107,23 +121,37 @@ class _Replay:
         }
 
 
-def _verdict(total_ms: float, report: FaultReport) -> dict[str, str]:
+def _name(report: FaultReport) -> str:
+    """Return the fault's name in the list of faults, such as `kill broker 3` or `power cut of broker 3`."""
+    kind, target = kind_of(report), process_name(report["target"])
+    if report["signal"] in GRACEFUL and report["kind"] == "kill":
+        return f"stop {target}"
+    is_command = kind.name.startswith("SIG") or kind.name == report["kind"]
+    return f"{report['kind']} {target}" if is_command else f"{kind.name} of {target}"
+
+
+def _outcome(chart: Chart) -> str:
+    """Return the fault's recovery time, or the reason why it has none."""
+    if chart.recovered:
+        return duration(chart.total_ms) if chart.total_ms else "no failover"
+    return "active" if chart.harmless else "not recovered"
+
+
+def _verdict(chart: Chart, report: FaultReport) -> dict[str, str]:
     """Return the headline (`title` and `detail`) that the page shows between a fault and its replay."""
-    if not report["recovered"]:
+    if not chart.recovered:
         return {"title": "It is not over.", "detail": "Here is what happened so far."}
-    if not total_ms and "strike" in report:
-        return {"title": f"{report['at']} struck.", "detail": f"{report['strike']}."}
-    if not total_ms:
+    if not chart.total_ms and "strike" in report:
+        return {"title": f"{report['at']} was triggered.", "detail": f"{report['strike']}."}
+    if not chart.total_ms:
         waited_ms = report["unavailable_ms"] or 0.0
-        title = f"Clients waited for {waited_ms / 1000:.1f} s." if waited_ms >= VISIBLE_MS else "Nobody noticed."
-        return {"title": title, "detail": "It was over before any broker was replaced."}
-    if total_ms < VISIBLE_MS:
-        return {"title": f"That took {total_ms:.0f} ms.", "detail": "Too fast to see. Here it is in slow motion."}
-    waiting = report["detected_by"] == "session_timeout"
-    return {
-        "title": f"That took {total_ms / 1000:.1f} s.",
-        "detail": "Nearly all of it was waiting for the session to end." if waiting else "Here it is in slow motion.",
-    }
+        if waited_ms >= VISIBLE_MS:
+            return {"title": f"Clients waited up to {duration(waited_ms)}.", "detail": "There was no failover."}
+        return {"title": "There was no failover.", "detail": ""}
+    detail = ("Too fast to see. " if chart.total_ms < VISIBLE_MS else "") + "Here it is in slow motion."
+    if report["detected_by"] == "session_timeout":
+        detail = f"{dict(chart.shares).get('detection', 0):.0%} of it was waiting for the session to expire."
+    return {"title": f"That took {duration(chart.total_ms)}.", "detail": detail}
 
 
 def _second_verdict(report: FaultReport) -> dict[str, str]:
@@ -174,6 +202,12 @@ class Recording:
             changes[f"fault {replay.fault.fault}"] = self._summaries[f"fault {replay.fault.fault}"] = replay.summary()
         return changes
 
+    def correct(self, status: Status) -> Values:
+        """Correct the current state with a reply to `status`, unless it is outdated. Return the changed values."""
+        is_current = status["last_seq"] == self.last_seq and status["coordination"]["state"] == "connected"
+        is_up = self._state.values.get("cluster", {}).get("state") == "up"
+        return self._state.correct(status) if is_current and is_up else {}
+
     def stopped(self) -> bool:
         """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""
         return self._state.stopped()
@@ -189,11 +223,13 @@ class Recording:
         replay = self._replays.get(fault)
         if replay is None:
             return None
-        checks = [event for event in replay.events if event["event"] == "records_checked"]
+        checks = [one for one in replay.events if one["event"] == "records_checked" and one.get("fault") == fault]
         return {
             "fault": fault,
             "t0_ms": round(replay.fault.t0_ns / 1e6, 3),
             "acks": next((check["acks"] for check in reversed(checks) if check.get("acks")), []),
+            "topic": checks[0].get("topic") if checks else PROBER_TOPIC,
+            "waited_ms": replay.fault.report()["unavailable_ms"],
             "before": replay.before,
             "steps": steps(replay.fault, replay.before, replay.events),
         }
@@ -232,10 +268,11 @@ def _who_leads(report: FaultReport, before: Mapping[str, Any]) -> dict[str, Any]
     leader = report["coordination_leader_before"]
     if leader is None or leader["process"] != report["target"]:
         return None
-    others = [server for server in sorted(page_state.entries(before, "server")) if server != report["target"]]
+    others = [server for server in page_state.voters(before) if server != report["target"]]
     new = report["new_coordination_leader"]
     answers = [*(f"server {name.partition(':')[2]}" for name in others), "the same one again"]
-    truth = None if new is None else [*others, report["target"]].index(new["process"])
+    candidates = [*others, report["target"]]
+    truth = candidates.index(new["process"]) if new and new["process"] in candidates else None
     return _question("Which coordination server leads next?", answers, truth)
 
 
@@ -253,14 +290,15 @@ def _how_long(report: FaultReport) -> dict[str, Any]:
     if waited_ms is None:
         return _question("How long do clients wait, at most?", answers, None)
     truth = sum(waited_ms / 1000 >= limit for limit in limits)
-    return _question("How long do clients wait, at most?", answers, truth, f"{waited_ms / 1000:.2f} s")
+    return _question("How long do clients wait, at most?", answers, truth, duration(waited_ms))
 
 
 def _how_many(report: FaultReport) -> dict[str, Any]:
     lost = report["acked_lost"]
     truth = None if lost is None else int(lost > 0) + int(lost > _FEW)
     answers = ["none", f"up to {_FEW}", "more"]
-    return _question("How many acknowledged records are lost?", answers, truth, f"{lost} of {report['acked']}")
+    ask = "How many of the prober's acknowledged records are lost?"
+    return _question(ask, answers, truth, f"{lost} of {report['acked']}")
 
 
 def _question(ask: str, answers: list[str], truth: int | None, was: str = "") -> dict[str, Any]:

@@ -38,9 +38,11 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.dashboard.page_state import headline
+from brokerdemo.cluster.replies import Status
+from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import PAGE, Recording, page_with
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.observe.event_types import Ack, Event
 from brokerdemo.observe.fault_kinds import KINDS, ControlRequest
 
@@ -69,6 +71,11 @@ COALESCE_S: Final = 0.03
 HEARTBEAT_S: Final = 2.0
 ACKS_EVERY_S: Final = 0.25
 ACKS_WINDOW_NS: Final = 20_000_000_000
+STATUS_EVERY_S: Final = 0.25
+STATUS_EVERY_MAX_S: Final = 2.0
+PAUSE_PER_STATUS: Final = 10
+"""A slow `status` request is followed by a pause this many times as long, so that the supervisor stays responsive."""
+STATUS_WITHIN_S: Final = 10.0
 RECHECK_S: Final = 0.3
 """How often the feed checks whether a stopped cluster has been started again. There is no notification for that."""
 
@@ -110,6 +117,7 @@ class Feed:
         self.place = state_dir.layout(cluster)
         self.client = AsyncControlClient(self.place.socket_path)
         self.recording = Recording()
+        self._status: Status | None = None
         self._viewers: set[Viewer] = set()
         self._has_viewers = trio.Event()
 
@@ -126,11 +134,12 @@ class Feed:
             self._viewers.discard(viewer)
             if not self._viewers:
                 self._has_viewers = trio.Event()
+                self._status = None  # it is not polled any more
 
     def _values(self) -> dict[str, Any]:
         values = self.recording.values
         buttons = {name: kind.button for name, kind in KINDS.items() if kind.button}
-        return {**values, "headline": headline(values), "fault_kinds": buttons}
+        return {**values, "headline": headline(values, self._status), "fault_kinds": buttons}
 
     def _notify(self, **message: Any) -> None:
         for viewer in self._viewers:
@@ -141,11 +150,13 @@ class Feed:
         self.recording = Recording(state_dir.recorded_events(self.place))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._count_acks)
+            nursery.start_soon(self._poll_status)
             while True:
                 while await self._is_up():
                     self.recording = Recording(state_dir.recorded_events(self.place))
                     with suppress(ClusterError):  # the cluster is stopped, or this reader fell behind
                         await self._follow()
+                self._status = None
                 if self.recording.stopped():
                     self._notify(values=self._values())
                 if until_down:
@@ -171,9 +182,24 @@ class Feed:
                 event: Event = answer["event"]
                 changes = self.recording.apply(event)
                 if changes and self._viewers:
-                    changes["headline"] = headline(self.recording.values)
+                    if "cluster" in changes:
+                        changes["headline"] = headline(changes, self._status)
                     causes = {key: event["event"] for key in changes if key.startswith("znode ")}
                     self._notify(changes=changes, causes=causes)
+
+    async def _poll_status(self) -> None:
+        """Poll the supervisor's status while any page is open, and send the headline and any corrections."""
+        while True:
+            await self._has_viewers.wait()
+            began_s, status = trio.current_time(), None
+            with suppress(ClusterError), trio.move_on_after(STATUS_WITHIN_S):
+                status = await self.client.call("status")
+            if self._viewers:
+                self._status = status
+                changes = self.recording.correct(status) if status else {}
+                self._notify(changes={**changes, "headline": headline(self.recording.values, status)})
+            pause_s = PAUSE_PER_STATUS * (trio.current_time() - began_s)
+            await trio.sleep(min(max(pause_s, STATUS_EVERY_S), STATUS_EVERY_MAX_S))
 
     async def _count_acks(self) -> None:
         """Poll the prober's recent acknowledgements and send them to the viewers, while any page is open."""
@@ -183,7 +209,9 @@ class Feed:
             partitions: list[list[Ack]] = []
             with suppress(ClusterError):
                 partitions = (await self.client.call("acks", since_ns=since_ns))["partitions"]
-            self._notify(acks={"since_ms": since_ns / 1e6, "partitions": partitions})
+            prober = self._status.get("prober") if self._status else None
+            topic = prober["topic"] if prober else PROBER_TOPIC
+            self._notify(acks={"since_ms": since_ns / 1e6, "topic": topic, "partitions": partitions})
             await trio.sleep(ACKS_EVERY_S)
 
 

@@ -6,12 +6,12 @@
 
 const CROWN = "M20 8L18 -6l8 6l6 -9l6 9l8 -6l-2 14z";
 const RING = 2 * Math.PI * 27;
-const ROWS_MAX = 12; // a longer table scrolls
+const ROWS_MAX = 6; // a longer table has lower rows, and scrolls
 const ROLES = {
   leader: "leader",
   next: "takes over",
   stale: "thinks it leads",
-  lost: "leader, gone",
+  lost: "leader, unavailable",
   sync: "in sync",
   stuck: "in sync, gone",
   behind: "not in sync",
@@ -213,7 +213,7 @@ function roleOf(id, name, values) {
   const { away: gone, state, led } = values[`broker ${id}`];
   const partition = values[`partition ${name}`];
   if (state === "stale" && led.includes(name)) return "stale";
-  if (partition.leader === id) return gone ? "lost" : partition.serving ? "leader" : "next";
+  if (partition.leader === id) return gone || state === "fenced" ? "lost" : partition.serving ? "leader" : "next";
   if (partition.isr.includes(id)) return gone ? "stuck" : "sync";
   if (partition.replicas.includes(id)) return gone ? "down" : "behind";
   return "";

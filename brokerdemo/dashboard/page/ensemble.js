@@ -3,7 +3,7 @@
 // The bar in a server shows the length of its history. The longest history wins, and the highest id breaks ties.
 "use strict";
 
-const [WIDE, HIGH, NODE, BAR] = [400, 224, 27, 30];
+const [WIDE, HIGH, NODE, BAR] = [400, 240, 27, 30];
 
 class Ensemble {
   constructor(section) {
@@ -22,7 +22,7 @@ class Ensemble {
     this.drawn = now;
     const members = servers.map((name, index) => {
       const angle = (2 * Math.PI * index) / servers.length - Math.PI / 2;
-      const at = { x: WIDE / 2 + Math.cos(angle) * 150, y: HIGH / 2 + 2 + Math.sin(angle) * 78 };
+      const at = { x: WIDE / 2 + Math.cos(angle) * 150, y: HIGH / 2 + Math.sin(angle) * 74 };
       return { name, ...values[`server ${name}`], ...at };
     });
     const text = sentence(members);
@@ -37,12 +37,13 @@ class Ensemble {
   }
 
   /** Draw one server. Its last zxid comes from its first vote, so it is shown only during an election. */
-  node({ name, state, role, zxid, x, y }, newest) {
-    const hasHistory = isLooking({ state, role }) && zxid !== undefined;
+  node({ name, state, role, observes, zxid, x, y }, newest) {
+    const hasHistory = isLooking({ state, role }) && !observes && zxid !== undefined;
     return shape(
       "g",
       { class: `member ${["dead", "paused"].includes(state) ? state : (role ?? state)}`, transform: `translate(${x} ${y})` },
       shape("circle", { r: NODE }),
+      observes && shape("text", { class: "note", y: NODE + 15 }, "observer"),
       shape("text", { y: hasHistory ? 5 : 9 }, name.split(":")[1]),
       hasHistory && [
         shape("rect", { class: "room", x: -BAR / 2, y: 10, width: BAR, height: 6 }),
@@ -56,19 +57,19 @@ const isLooking = (member) => !["dead", "paused"].includes(member.state) && memb
 const takesPart = (member) => !["dead", "paused"].includes(member.state) && (member.vote || member.leader);
 
 /** Describe the progress or the result of the election in a sentence. */
-function sentence(members) {
+function sentence(servers) {
+  const members = servers.filter((server) => !server.observes);
   const number = (name) => name.split(":")[1];
-  const voters = members.filter((member) => member.role !== "observer").length;
+  const voters = members.length;
   const leader = members.findLast((member) => member.state === "live" && member.role === "leader");
-  if (leader && !members.every((member) => member === leader || isLooking(member)))
+  if (leader && (voters === 1 || !members.every((member) => member === leader || isLooking(member))))
     return `Server ${number(leader.name)} leads, epoch ${leader.epoch}`;
   const counts = new Map();
   for (const { vote } of members.filter(isLooking)) if (vote) counts.set(vote, (counts.get(vote) ?? 0) + 1);
   if (!counts.size) return "No leader";
   const [first, ...others] = [...counts].sort((a, b) => b[1] - a[1] || naturally(b[0], a[0]));
   const more = others.map(([name, count]) => `, ${count} for ${number(name)}`).join("");
-  const plural = first[1] > 1 ? "s" : "";
-  return `${first[1]} vote${plural} for ${number(first[0])}${more} (a quorum is ${Math.floor(voters / 2) + 1})`;
+  return `${first[1]} ${first[1] === 1 ? "vote" : "votes"} for ${number(first[0])}${more} (a quorum is ${Math.floor(voters / 2) + 1})`;
 }
 
 /** Draw an arrow from a voter to its candidate, or from a follower to its leader. */

@@ -6,9 +6,12 @@
 const at = (id) => document.getElementById(id);
 const recording = JSON.parse(at("recording")?.textContent ?? null);
 
+const VERDICT_MS = 2400; // how long the result of a fault is shown before its replay
+const LAST_STEP_MS = 6000; // how long a finished replay stays before the page returns to the live view
+
 const present = { values: {}, acks: { partitions: [], since_ms: 0 }, clockMs: 0 };
 let connected = false;
-let opened = new Map(); // by fault: how many of its acts predate this page or were played automatically
+let opened = null; // by fault: how many of its acts predate this page or were played automatically
 let upcoming = null; // {id, timer} of the replay that is about to start
 let awaited = null; // the fault whose replay should start as soon as it is complete
 let notice = null; // a {title, detail} that replaces the headline for a few seconds
@@ -23,7 +26,7 @@ const player = new Player(at("track"), at("controls"), {
   show: drawMoment,
   leave: live && leave,
   save: live && "report.html",
-  ended: (id) => predict.compare(id, faultOf(id).questions),
+  ended: (id) => predict.compare(id, faultOf(id).questions, leaveSoon),
 });
 const predict = new Predict();
 
@@ -35,13 +38,18 @@ const faultOf = (id) => present.values[`fault ${id}`];
 
 function heard(message) {
   present.clockMs = message.now_ms - performance.now();
-  if (message.values) {
-    present.values = message.values;
-    opened = new Map(keysOf(message.values, "fault ").map((id) => [id, faultOf(id).acts]));
-  }
+  const before = present.values.cluster;
+  if (message.values) present.values = message.values;
   apply(present.values, message.changes ?? {});
   if (message.acks) present.acks = message.acks;
-  for (const id of keysOf(message.changes ?? {}, "fault ")) if (faultOf(id)) heardOf(id);
+  opened ??= new Map(keysOf(present.values, "fault ").map((id) => [id, faultOf(id).acts]));
+  const now = present.values.cluster;
+  if (before && now?.started_ms !== before.started_ms) {
+    opened.clear(); // a new cluster numbers its faults from the start
+    predict.answers.clear();
+    interrupt();
+  } else if (before && now.state !== before.state) interrupt();
+  for (const id of keysOf({ ...message.values, ...message.changes }, "fault ")) if (faultOf(id)) heardOf(id);
   if (player.open) waterfall.draw(present.values, player.replay.fault);
   else {
     if (message.values || message.changes) drawPresent(message.causes);
@@ -49,25 +57,37 @@ function heard(message) {
   }
 }
 
+/** Return to the live view and cancel what was about to be shown, because something newer has happened. */
+function interrupt() {
+  clearTimeout(upcoming?.timer);
+  [upcoming, awaited, notice] = [null, null, null];
+  predict.dismiss();
+  if (player.open) leave();
+}
+
 /** Handle an update of a fault. When one of its acts is complete, start the replay automatically. */
 function heardOf(id) {
   const { acts, total_ms, verdict } = faultOf(id);
-  const shown = opened.get(id) ?? 0;
-  if (predict.isOn && !predict.answers.has(id) && !player.open && !shown) watch(id);
+  if (!opened.has(id)) {
+    opened.set(id, 0);
+    interrupt();
+    if (predict.isOn) watch(id);
+  }
+  const shown = opened.get(id);
   if (acts <= shown) return;
   opened.set(id, acts);
   if (player.open && player.replay.fault === id) extend(id);
-  if (still.matches || player.open || upcoming?.id === id) return; // the upcoming replay will show both acts
   if (awaited === id) watch(id);
-  if (predict.isOn && !shown) return; // the replay starts once the questions are answered
-  announce(verdict, total_ms ? 2400 : 5000);
+  if (still.matches || player.open || upcoming?.id === id) return; // the upcoming replay will show both acts
+  if (predict.dialog.open || (predict.isOn && !shown)) return; // the replay starts once the questions are answered
+  announce(verdict, total_ms ? VERDICT_MS : 2 * VERDICT_MS);
   if (!total_ms) return; // no broker was replaced
   clearTimeout(upcoming?.timer);
   const open = () => {
     upcoming = null;
     if (!player.open) watch(id, shown);
   };
-  upcoming = { id, timer: setTimeout(open, 2400) };
+  upcoming = { id, timer: setTimeout(open, VERDICT_MS) };
 }
 
 function drawPresent(causes) {
@@ -84,11 +104,24 @@ function drawPresent(causes) {
   znodes.draw(values, causes);
   waterfall.draw(values, null);
   at("clock").hidden = true;
-  const { title = "", detail = "" } = notice ?? values.headline ?? {};
-  setText(at("title"), title);
-  setText(at("detail"), detail);
+  drawHarm();
+  drawHeadline(notice ?? values.headline ?? {});
   at("watch").hidden = !lastFault();
   if (live) drawConnection(connected);
+}
+
+function drawHeadline({ title = "", detail = "", more = [] }) {
+  setText(at("title"), title);
+  setText(at("detail"), detail);
+  setText(at("more"), more.join("; "));
+}
+
+/** Show the latest fault that lost records, or else the latest whose records are duplicated or cannot be read. */
+function drawHarm() {
+  const harmful = faultsInOrder().map(faultOf).filter((fault) => fault.harm);
+  const fault = harmful.findLast(({ lost }) => lost) ?? harmful.at(-1);
+  at("harm").hidden = !fault;
+  setText(at("harm"), fault ? `${fault.harm} (${fault.name})` : "");
 }
 
 function drawName(name = "default") {
@@ -96,13 +129,11 @@ function drawName(name = "default") {
 }
 
 function drawWrites() {
-  writes.drawLive(present.acks.partitions, present.acks.since_ms, nowMs());
+  writes.drawLive(present.acks, nowMs());
 }
 
-function lastFault() {
-  const complete = keysOf(present.values, "fault ").filter((id) => faultOf(id).complete);
-  return complete.sort((a, b) => faultOf(a).t_ms - faultOf(b).t_ms).at(-1);
-}
+const faultsInOrder = () => keysOf(present.values, "fault ").sort((a, b) => faultOf(a).t_ms - faultOf(b).t_ms);
+const lastFault = () => faultsInOrder().findLast((id) => faultOf(id).complete);
 
 function drawConnection(isConnected) {
   connected = isConnected;
@@ -112,8 +143,10 @@ function drawConnection(isConnected) {
   if (connected || performance.now() < 1000) return; // give a newly opened page time for its first message
   const state = present.values.cluster?.state;
   const isStopped = state && state !== "up"; // with `up --dashboard`, the server exits with the cluster
-  setText(at("title"), isStopped ? "The cluster is stopped." : "The dashboard does not answer.");
-  setText(at("detail"), `Start it again: brokerdemo ${isStopped ? "up --dashboard" : "dashboard"}`);
+  drawHeadline({
+    title: isStopped ? "The cluster is stopped." : "The dashboard does not answer.",
+    detail: `Start it again: brokerdemo ${isStopped ? "up --dashboard" : "dashboard"}`,
+  });
 }
 
 async function act(verb, target) {
@@ -144,14 +177,23 @@ async function watch(id, act = 0) {
   }
   awaited = complete ? null : id;
   if (awaited) return;
+  const known = opened?.size;
   const replay = recording ? recording.replays[id] : await live.replay(id);
-  if (replay) player.load(replay, act && replay.steps.find((step) => step.event === "fault_healed")?.at_s);
+  if (!replay || opened?.size !== known) return; // a newer fault has occurred meanwhile
+  player.load(replay, act && replay.steps.find((step) => step.event === "fault_healed")?.at_s);
 }
 
 /** Reload the open replay, because its second act is now complete. */
 async function extend(id) {
   const replay = await live.replay(id);
-  if (replay && player.open && player.replay.fault === id) player.load(replay, player.atS, player.playing);
+  if (!replay || !player.open || player.replay.fault !== id) return;
+  player.load(replay, player.atS, player.playing || (player.isFinished && !predict.dialog.open));
+}
+
+/** Return to the live view in a few seconds, if the replay has played to its end and the user leaves it there. */
+function leaveSoon() {
+  const { run } = player;
+  if (live) setTimeout(() => player.open && player.isFinished && player.run === run && leave(), LAST_STEP_MS);
 }
 
 function leave() {
@@ -171,13 +213,13 @@ function drawMoment({ causes, step, ms }) {
     znodes.draw(values, causes);
     waterfall.draw(present.values, replay.fault);
   } else brokers.tick(replay.t0_ms + ms);
-  writes.drawFault(replay.acks, ms, endMs);
+  writes.drawFault(replay, ms, endMs);
   at("clock").hidden = false;
+  at("harm").hidden = true; // the replay reveals a loss at its end
   at("watch").hidden = true;
   setText(at("connection"), "slow motion");
   setText(at("clock"), duration(ms));
-  setText(at("title"), step.title);
-  setText(at("detail"), step.detail);
+  drawHeadline(step);
 }
 
 // ---- the buttons and keys of the page -------------------------------------------------------------------------------

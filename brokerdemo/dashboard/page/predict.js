@@ -33,11 +33,11 @@ class Predict {
     );
   }
 
-  /** Show the predictions next to the actual outcome. */
-  compare(id, questions) {
+  /** Show the actual outcome above each prediction, and call `then` once that is closed or if nothing was predicted. */
+  compare(id, questions, then) {
     const chosen = this.answers.get(id) ?? [];
     const answered = questions.filter(({ truth }, number) => truth !== null && chosen[number] !== undefined);
-    if (!answered.length) return;
+    if (!answered.length) return then();
     this.answers.set(id, []); // compare only once
     this.open(
       "Was it so?",
@@ -50,14 +50,21 @@ class Predict {
           "p",
           { class: isRight ? "passed" : "failed" },
           element("span", {}, ask),
-          element("b", {}, `${isRight ? "✓" : "✗"} ${answers[index]}`),
-          !(isRight && was === answers[index]) && element("span", {}, `It was: ${was}`),
+          element("strong", {}, was === answers[truth] ? was : `${answers[truth]}: ${was}`),
+          element("small", {}, element("b", {}, isRight ? "✓" : "✗"), ` You predicted: ${answers[index]}`),
         );
       }),
+      then,
     );
   }
 
-  open(title, next, lines, then = () => {}) {
+  /** Close the dialog without continuing, because what it asks about is outdated. */
+  dismiss() {
+    this.dialog.onclose = null;
+    this.dialog.close();
+  }
+
+  open(title, next, lines, then) {
     setText(this.title, title);
     setText(this.next, next);
     this.list.replaceChildren(...lines);

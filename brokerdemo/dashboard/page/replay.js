@@ -41,10 +41,12 @@ class Player {
   /** Load a replay and go to the playback time `atS`. */
   load(replay, atS = 0, plays = !still.matches) {
     this.replay = replay;
+    this.isFinished = false;
     const last = replay.steps.at(-1);
     this.endS = last.at_s + last.stands_s;
     const served = replay.steps.findLast((step) => step.title && step.event === "first_ack");
-    this.endMs = served ? served.ms * 1.25 : last.ms; // the end of the time range of the writes chart
+    // The time range of the writes chart includes the longest wait.
+    this.endMs = served ? Math.max(served.ms, replay.waited_ms ?? 0) * 1.25 : last.ms;
     this.slider.max = this.endS;
     this.captioned = replay.steps.filter((step) => step.title);
     this.moved = movedIn(replay);
@@ -86,12 +88,14 @@ class Player {
     if (this.atS >= this.endS) this.seek(0);
     this.setPlaying(true);
     let before = performance.now();
+    const run = (this.run = Symbol()); // a frame of an earlier call may still be pending
     const frame = (now) => {
-      if (!this.playing) return;
+      if (!this.playing || run !== this.run) return;
       this.seek(this.atS + ((now - before) / 1000) * SPEEDS[this.speed.textContent]);
       before = now;
       if (this.atS < this.endS) return requestAnimationFrame(frame);
       this.stop();
+      this.isFinished = true;
       this.ended(this.replay.fault);
     };
     requestAnimationFrame(frame);
@@ -134,6 +138,7 @@ class Player {
 
   /** Show the replay at the playback time `atS`. */
   seek(atS) {
+    this.isFinished &&= atS === this.atS; // true from when it has played to its end until the user moves it
     this.atS = Math.max(0, Math.min(atS, this.endS));
     this.slider.value = this.atS;
     const { steps } = this.replay;

@@ -20,12 +20,13 @@ class Waterfall {
       { class: "legend", "aria-hidden": "true" },
       Object.entries(STAGES).map(([name, text]) => element("span", {}, element("i", { class: `stage ${name}` }), text)),
     );
-    section.append(element("h2", { id: "faults-title" }, "Time to recover"), this.list, this.empty, this.legend);
+    const rows = element("div", { class: "rows" }, this.list, this.empty);
+    section.append(element("h2", { id: "faults-title" }, "Time to recover"), rows, this.legend);
   }
 
   draw(values, chosen) {
     const faults = keysOf(values, "fault ").map((id) => ({ id, ...values[`fault ${id}`] }));
-    const now = JSON.stringify([faults.map(({ id, total_ms, complete }) => [id, total_ms, complete]), chosen]);
+    const now = JSON.stringify([faults, chosen]);
     if (now === this.drawn) return;
     this.drawn = now;
     this.empty.hidden = faults.length > 0;
@@ -36,8 +37,8 @@ class Waterfall {
   }
 
   row(fault, isChosen, longestMs) {
-    const took = outcome(fault);
-    const name = `${fault.run ? `run ${fault.run}: ` : ""}${fault.kind} ${targetName(fault.target)}`;
+    const took = fault.lost ? `${fault.lost} lost, ${fault.outcome}` : fault.outcome;
+    const name = `${fault.run ? `run ${fault.run}: ` : ""}${fault.name}`;
     const bar = fault.stages.map((stage) => {
       const part = element("i", { class: `stage ${stage.name}` });
       part.style.width = `${((stage.to_ms - stage.from_ms) / longestMs) * 100}%`;
@@ -49,13 +50,8 @@ class Waterfall {
       disabled: !fault.complete,
       onclick: () => this.choose(fault.id),
     };
-    const [title, time] = [element("span", { class: "name" }, name), element("span", { class: "took" }, took)];
+    const title = element("span", { class: "name" }, name);
+    const time = element("span", { class: fault.lost ? "took harmed" : "took" }, took);
     return element("li", {}, button(attributes, title, time, element("span", { class: "bar" }, bar)));
   }
-}
-
-/** Return a fault's recovery time as text, or the reason why it has none. */
-function outcome(fault) {
-  if (fault.recovered) return fault.total_ms ? duration(fault.total_ms) : "no failover";
-  return ["slow", "disk"].includes(fault.kind) ? "lasts" : "not recovered";
 }

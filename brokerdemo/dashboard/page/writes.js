@@ -3,6 +3,7 @@
 
 const LIVE_WINDOW_MS = 20_000;
 const NEWS_EVERY_MS = 250;
+const LABEL_HEIGHT = 14; // in pixels; if rows are lower, only some of them are labelled
 const WAIT_MIN_MS = 15; // shorter waits are normal and are not highlighted
 
 /** A chart with a row for each partition of the prober. A red line before a dot shows how long that write waited. */
@@ -12,13 +13,9 @@ class Writes {
     this.records = shape("svg", { role: "img", "aria-label": "Acknowledged records over time" });
     this.hand = element("i", { class: "hand" });
     this.drawing = element("div", { class: "writes" }, this.records, this.hand);
-    this.axis = element(
-      "p",
-      { class: "axis" },
-      element("span"),
-      element("span", { class: "wide" }, "a row for each partition, a dot for each record"),
-      element("span"),
-    );
+    this.names = element("div", { class: "names" });
+    this.chart = element("div", { class: "chart" }, this.names, this.drawing);
+    this.axis = element("p", { class: "axis" }, element("span"), element("span"));
     this.empty = element(
       "p",
       { class: "empty", hidden: true },
@@ -27,14 +24,14 @@ class Writes {
     );
     section.append(
       element("h2", { id: "writes-title" }, "Acknowledged records", this.rate),
-      this.drawing,
+      this.chart,
       this.axis,
       this.empty,
     );
   }
 
   /** Draw the last seconds of a running cluster. The chart scrolls left until the next call. */
-  drawLive(partitions, startMs, nowMs) {
+  drawLive({ topic, partitions, since_ms: startMs }, nowMs) {
     const counted = partitions.flat().filter(([, acked]) => startMs + acked > nowMs - 3000);
     setText(this.rate, `${Math.round(counted.reduce((sum, [, , records]) => sum + records, 0) / 3)} per second`);
     // Scale the threshold to this machine's usual latency. An entry with 0 records is a pending write.
@@ -42,7 +39,8 @@ class Writes {
     const usualMs = waits.sort((a, b) => a - b)[waits.length >> 2] ?? 0;
     const labels = [`${LIVE_WINDOW_MS / 1000} s ago`, "now"];
     const toMs = nowMs - startMs;
-    const width = this.draw(partitions, toMs - LIVE_WINDOW_MS, toMs, Math.max(WAIT_MIN_MS, 5 * usualMs), labels);
+    const longMs = Math.max(WAIT_MIN_MS, 5 * usualMs);
+    const width = this.draw(topic, partitions, [toMs - LIVE_WINDOW_MS, toMs], longMs, labels);
     this.hand.hidden = true;
     this.shownFault = null;
     if (still.matches) return;
@@ -54,15 +52,15 @@ class Writes {
   }
 
   /** Draw the writes around a fault, hiding everything later than `ms` after it, so that waits grow during playback. */
-  drawFault(partitions, ms, endMs) {
-    const { clientWidth } = this.drawing;
-    if (partitions !== this.shownFault || clientWidth !== this.shownWidth) {
+  drawFault({ topic, acks: partitions, waited_ms }, ms, endMs) {
+    const size = `${this.drawing.clientWidth} ${this.drawing.clientHeight}`;
+    if (partitions !== this.shownFault || size !== this.shownSize) {
       this.records.getAnimations().forEach((animation) => animation.cancel());
-      setText(this.rate, "");
       const longMs = Math.max(WAIT_MIN_MS, endMs / 10);
-      this.faultWidth = this.draw(partitions, -endMs / 40, endMs, longMs, ["fault", duration(endMs)]);
+      this.faultWidth = this.draw(topic, partitions, [-endMs / 40, endMs], longMs, ["fault", duration(endMs)]);
     }
-    [this.shownFault, this.shownWidth] = [partitions, clientWidth];
+    [this.shownFault, this.shownSize] = [partitions, size];
+    setText(this.rate, waited_ms !== null && ms >= waited_ms ? `longest wait ${duration(waited_ms)}` : "");
     this.hand.hidden = partitions.length === 0;
     const share = Math.min(1, (ms + endMs / 40) / (endMs * 1.025));
     this.hand.style.transform = `translateX(${this.faultWidth * share}px)`;
@@ -70,17 +68,17 @@ class Writes {
 
   /** Draw each partition's [due_ms, acked_ms, records] between two times. Waits of at least `longMs` are red.
    * Returns the width in pixels. */
-  draw(partitions, fromMs, toMs, longMs, labels) {
+  draw(topic, partitions, [fromMs, toMs], longMs, labels) {
     const has = partitions.length > 0;
-    this.drawing.hidden = !has;
+    this.chart.hidden = !has;
     this.axis.hidden = !has;
     this.empty.hidden = has;
+    this.drawNames(topic, partitions.length);
     const { width, height } = this.drawing.getBoundingClientRect();
     const rowHeight = height / Math.max(1, partitions.length);
     const x = (ms) => ((ms - fromMs) / (toMs - fromMs)) * width;
     const size = Math.max(1.5, Math.min(4.5, rowHeight / 5, fromMs < 0 ? 4.5 : width / 200));
     let [rows, dots, waits] = ["", "", ""];
-    let longest = null;
     partitions.forEach((acks, row) => {
       const y = ((row + 0.5) * rowHeight).toFixed(1);
       rows += `M0 ${y}H${width}`;
@@ -90,7 +88,6 @@ class Writes {
         if (records) dots += `M${x(acked).toFixed(1)} ${y}h0`; // a pending write has no dot
         if (acked - due < longMs) continue;
         waits += `M${Math.max(0, x(due)).toFixed(1)} ${y}H${x(acked).toFixed(1)}`;
-        if (!longest || acked - due > longest.ms) longest = { ms: acked - due, x: x(acked), y: Number(y) };
       }
     });
     this.records.replaceChildren(
@@ -98,13 +95,16 @@ class Writes {
       shape("path", { class: "wait", d: waits, "stroke-width": size * 1.6 }),
       shape("path", { class: "ack", d: dots, "stroke-width": size * 2 }),
     );
-    if (longest) {
-      const anchor = longest.x > width - 90 ? "end" : "start";
-      const y = longest.y > 24 ? longest.y - 9 : longest.y + 22;
-      this.records.append(shape("text", { class: "gap", x: longest.x, y, "text-anchor": anchor }, duration(longest.ms)));
-    }
     setText(this.axis.firstChild, labels[0]);
     setText(this.axis.lastChild, labels[1]);
     return width;
+  }
+
+  /** Label the rows with their partitions. */
+  drawNames(topic, rows) {
+    const every = Math.ceil((LABEL_HEIGHT * rows) / (this.drawing.clientHeight || 1));
+    const names = Array.from({ length: rows }, (_, row) => (row % every ? "" : `${topic}/${row}`));
+    if (`${names}` !== this.shownNames) this.names.replaceChildren(...names.map((name) => element("span", {}, name)));
+    this.shownNames = `${names}`;
   }
 }

@@ -10,7 +10,7 @@ class Znodes {
     this.title = element("span");
     section.append(element("h2", { id: "znodes-title" }, this.title, this.cause));
     this.ensemble = new Ensemble(section);
-    section.append(this.servers, this.tree);
+    section.append(this.servers, element("div", { class: "rows" }, this.tree));
     this.rows = new Map();
   }
 

@@ -1,12 +1,17 @@
-"""Fixtures that open pages in Chromium."""
+"""Fixtures that open pages in Chromium, and helpers that serve and inspect the dashboard."""
 
+import json
 import os
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+
+from brokerdemo.cluster.control_socket.client import ControlClient
 
 
 @pytest.fixture(scope="module")
@@ -37,3 +42,45 @@ def page(browser: Any) -> Iterator[Any]:
 
 def ours(url: str) -> bool:
     return urlsplit(url).hostname == "127.0.0.1" or url.startswith(("file:", "data:"))
+
+
+class Dashboard:
+    """A running `brokerdemo dashboard` process, and a control client for its cluster."""
+
+    def __init__(self) -> None:
+        self.cluster = ControlClient.find(timeout_s=50)
+        self.start()
+
+    def start(self) -> None:
+        command = [sys.executable, "-m", "brokerdemo", "dashboard", "--no-open", "--json"]
+        self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        assert self._process.stdout is not None
+        self.url: str = json.loads(self._process.stdout.readline())["url"]
+
+    def stop(self) -> None:
+        assert self._process.stdout is not None
+        self._process.terminate()
+        self._process.wait()
+        self._process.stdout.close()
+
+
+CUT = """() => [...document.querySelectorAll("body *")].filter((node) => {
+  const hasText = [...node.childNodes].some((child) => child.nodeType === Node.TEXT_NODE && child.data.trim());
+  if (!hasText || !node.checkVisibility() || node.closest(".hidden")) return false;
+  const range = document.createRange();
+  range.selectNodeContents(node);
+  const text = range.getBoundingClientRect();
+  const frames = [new DOMRect(0, 0, innerWidth, innerHeight)];
+  for (let outer = node; outer !== document.body; outer = outer.parentElement)
+    if (getComputedStyle(outer).overflow !== "visible" || outer.matches("section[aria-labelledby]"))
+      frames.push(outer.getBoundingClientRect());
+  const isInside = (f) =>
+    text.left > f.left - 2 && text.right < f.right + 2 && text.top > f.top - 2 && text.bottom < f.bottom + 2;
+  const isScrolledOut = node.closest(".rows") && frames.some((f) => text.top >= f.bottom - 2);
+  return !frames.every(isInside) && !isScrolledOut;
+}).map((node) => node.textContent)"""
+
+
+def cut_texts(page: Any) -> list[str]:
+    """Return the texts that the edge of the window or of a panel cuts. A list that scrolls may hide whole rows."""
+    return page.evaluate(CUT)

@@ -2,8 +2,6 @@
 
 import http.client
 import json
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,30 +9,10 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.harness.fresh_cluster import fresh_cluster
-
-
-class Dashboard:
-    """A running `brokerdemo dashboard` process, and a control client for its cluster."""
-
-    def __init__(self) -> None:
-        self.cluster = ControlClient.find(timeout_s=50)
-        self.start()
-
-    def start(self) -> None:
-        command = [sys.executable, "-m", "brokerdemo", "dashboard", "--no-open", "--json"]
-        self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        assert self._process.stdout is not None
-        self.url: str = json.loads(self._process.stdout.readline())["url"]
-
-    def stop(self) -> None:
-        assert self._process.stdout is not None
-        self._process.terminate()
-        self._process.wait()
-        self._process.stdout.close()
+from tests.brokerdemo.dashboard.conftest import Dashboard
 
 
 @pytest.fixture(scope="module")
@@ -166,7 +144,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     page.keyboard.press("q")
     page.evaluate("watch('f1')")
     expect(page.locator("#predict-title")).to_have_text("Broker 1 is killed. What will happen?")
-    page.get_by_role("button", name="the operating system").click()
+    page.get_by_role("button", name="nobody").click()
     page.get_by_role("button", name="Show it").click()
     places, titles = set(), []
     while not page.locator("#predict").is_visible():
@@ -180,7 +158,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     assert moved
     for name in moved:
         expect(page.get_by_role("rowheader", name=f"{name} epoch")).to_be_in_viewport(ratio=1)
-    expect(page.locator("#predict .passed")).to_contain_text("the operating system")
+    expect(page.locator("#predict .failed strong")).to_have_text("the operating system")  # the right answer stands out
 
 
 def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashboard: Dashboard) -> None:
@@ -192,7 +170,8 @@ def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashb
     page.get_by_role("button", name="Pause broker 1").click()
     expect(page.locator("th.paused")).to_be_visible()
     page.reload()  # in the middle of the failover
-    expect(page.locator("#title")).to_have_text("Broker 1 is away. Every partition is served.")
+    expect(page.locator("#title")).to_have_text("Every partition has a leader.")
+    expect(page.locator("#detail")).to_contain_text("Broker 1 is paused")
     expect(page.locator("#znodes .gone")).to_have_count(1)
     page.get_by_role("button", name="pause broker 1").click()  # in the list of faults, once its records are checked
     expect(page.locator("th.paused .state")).to_have_text("1.5 s left")  # its session begins to run down

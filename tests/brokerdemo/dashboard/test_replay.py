@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.dashboard.page_state import PageState, headline
+from brokerdemo.dashboard.page_state import PageState, voters
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.observe.recovery_stages import faults_in
 from brokerdemo.observe.timeline import FaultTimeline
@@ -16,8 +16,12 @@ from brokerdemo.observe.timeline import FaultTimeline
 GOLDEN = Path(__file__).parents[1] / "observe" / "golden"
 
 
+def golden(name: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in (GOLDEN / f"{name}.ndjson").read_text().splitlines()]
+
+
 def recording(name: str) -> Recording:
-    return Recording(json.loads(line) for line in (GOLDEN / f"{name}.ndjson").read_text().splitlines())
+    return Recording(golden(name))
 
 
 def sentences(replay: Any) -> list[str]:
@@ -83,13 +87,13 @@ def test_each_vote_of_an_ensemble_election_has_a_caption() -> None:
 
 
 def test_the_caption_of_the_first_ack_splits_the_wait() -> None:
-    injected, *events = [json.loads(line) for line in (GOLDEN / "pause_controller.ndjson").read_text().splitlines()]
+    injected, *events = golden("pause_controller")
     acked = {"event": "first_ack", "t_ns": injected["t_ns"] + 1_690_000_000, "topic": "demo", "partition": 3}
     before = [event for event in events if event["event"] != "fault_recovered"]  # it waits for the acknowledgement, too
     recorded = Recording([{**injected, "probed": {"demo/3": 0}}, *before, {**acked, "broker": 1, "leader_epoch": 99}])
     replay = recorded.replay("f5")
     (told,) = (step["detail"] for step in replay["steps"] if step["event"] == "first_ack")
-    assert told == "Clients waited 1.69 s: 1.37 s to notice, 318 ms to take over."
+    assert told == "That took 1.69 s: 1.37 s to notice, 318 ms to take over."
 
 
 def test_a_wait_without_a_failover_is_not_called_unnoticed() -> None:
@@ -97,7 +101,7 @@ def test_a_wait_without_a_failover_is_not_called_unnoticed() -> None:
     checked = {"event": "records_checked", "t_ns": 9, "fault": "f1", "acked": 5, "lost": 0, "unavailable_ms": 3700}
     healed = {"event": "fault_healed", "t_ns": 5, "fault": "f1", "target": "coordination"}
     values = Recording([{**paused, "signal": "STOP"}, healed, checked]).values
-    assert values["fault f1"]["verdict"]["title"] == "Clients waited for 3.7 s."
+    assert values["fault f1"]["verdict"]["title"] == "Clients waited up to 3.70 s."
 
 
 @pytest.mark.parametrize(("name", "fault"), STORIES)
@@ -150,7 +154,7 @@ def test_replay_steps_update_the_state() -> None:
 
 def test_a_resumed_broker_that_was_replaced_is_rejected() -> None:
     """The replay of a pause has a second act if the broker was replaced while it was paused."""
-    events = [json.loads(line) for line in (GOLDEN / "pause_controller.ndjson").read_text().splitlines()]
+    events = golden("pause_controller")
     recorded = Recording(events)
     assert recorded.values["fault f5"]["acts"] == 1
     names = ("fault_healed", "broker_fenced", "session_expired", "broker_registered")
@@ -244,42 +248,48 @@ def test_a_new_partition_has_a_full_isr_whichever_process_reports_first() -> Non
         assert state.values["znode /topics/demo/partitions/0/state"] == "leader 4, epoch 0, isr 1,4,5", order
 
 
-def test_the_headline_says_who_has_to_wait() -> None:
-    fenced = {"state": "fenced", "away": False, "session": None, "faults": {}}
-    values = {"cluster": {"state": "up"}, "server coordination": {"state": "paused"}, "broker 1": fenced}
-    assert headline(values)["detail"] == "Brokers may not lead for long without it: all writes wait."
-    slow = {**fenced, "state": "live", "faults": {"f1": "disk slow"}}
-    values = {"cluster": {"state": "up"}, "server coordination": {"state": "live"}, "broker 1": slow}
-    assert headline(values)["detail"] == "Broker 1: disk slow. Clients may have to wait."
+def test_a_death_without_a_certificate_is_not_called_proven() -> None:
+    registered = {"event": "broker_registered", "t_ns": 0, "broker": 1}
+    events = [event for event in golden("kill_controller") if event["event"] != "session_closed"]
+    second = sentences(Recording([registered, *events]).replay("f1"))[1]
+    assert second.startswith("Nobody tells the other brokers. They see only silence.")
 
 
-@pytest.mark.parametrize(
-    ("changes", "title"),
-    [
-        ({}, "Every partition is served."),
-        ({"cluster": None}, "There is no cluster."),
-        ({"cluster": {"state": "stopped"}}, "The cluster is stopped."),
-        ({"server coordination": {"state": "dead"}}, "The coordination server is away."),
-        (
-            {"server coordination:2": {"state": "live"}, "server coordination:3": {"state": "dead"}},
-            "Every partition is served.",
-        ),
-        ({"server coordination:2": {"state": "dead"}}, "Most coordination servers are away."),
-        ({"broker 1": {"state": "paused", "away": True, "session": {}}}, "Broker 1 is silent."),
-        (
-            {"broker 2": {"state": "dead", "away": True, "session": None}},
-            "Broker 2 is away. Every partition is served.",
-        ),
-        ({"partition demo/0": {"leader": -1, "isr": [1], "replicas": [1]}}, "1 partition is offline."),
-    ],
-)
-def test_headline(changes: dict[str, Any], title: str) -> None:
-    live = {"state": "live", "away": False, "session": None, "faults": {}}
-    values = {
-        "cluster": {"state": "up"}, "server coordination": {"state": "live"}, "broker 1": live, "broker 2": live,
-        "partition demo/0": {"leader": 1, "isr": [1, 2], "replicas": [1, 2]},
-    }  # fmt: skip
-    assert headline({key: value for key, value in (values | changes).items() if value is not None})["title"] == title
+def test_a_loss_that_a_later_check_finds_reaches_the_summary_and_the_replay() -> None:
+    injected, *events = golden("kill_controller")
+    check = {"event": "records_checked", "fault": "f1", "acked": 9, "unavailable_ms": 70, "unreadable": 0, "lost": 0}
+    checks = [{**check, "t_ns": injected["t_ns"] + 10**9 * n, "lost": lost} for n, lost in enumerate((0, 0, 4), 1)]
+    recorded = Recording([{**injected, "damage": "power-cut"}, *events, *checks])
+    summary = recorded.values["fault f1"]
+    assert (summary["name"], summary["harm"]) == ("power cut of broker 1", "4 of 9 acknowledged records lost")
+    assert sentences(recorded.replay("f1"))[-2:] == [
+        "The prober has lost no record. 9 records were read back (acks=all). Clients waited up to 70.0 ms.",
+        "4 of 9 acknowledged records are lost. Clients waited up to 70.0 ms.",
+    ]
+
+
+def test_a_pause_that_was_healed_in_time_is_not_listed_as_unrecovered() -> None:
+    paused = {"event": "fault_injected", "t_ns": 0, "fault": "f1", "kind": "pause", "signal": "STOP", "target": 1}
+    healed = {"event": "fault_healed", "t_ns": 10**9, "fault": "f1", "kind": "pause", "target": 1}
+    recorded = Recording([{**paused, "session_timeout_ms": 1500}, healed])
+    changes = recorded.apply({"event": "fault_unnoticed", "t_ns": 2 * 10**9, "fault": "f1"})
+    assert changes["fault f1"]["outcome"] == "no failover"
+
+
+def test_an_observer_does_not_become_a_voter_by_losing_its_leader_or_its_process() -> None:
+    state = PageState({})
+    server = {"process": "coordination:4", "t_ns": 0, "leader": "coordination:1", "epoch": 1}
+    state.apply({"event": "coordination_leading", **server, "process": "coordination:1"})
+    for name in ("coordination_observing", "coordination_looking", "process_exited", "process_started"):
+        state.apply({"event": name, **server})
+        assert voters(state.values) == ["coordination:1"], name
+
+
+def test_healing_a_link_does_not_resume_a_paused_broker() -> None:
+    state, fault = PageState({}), {"t_ns": 0, "target": 3, "session_timeout_ms": 1500}
+    state.apply({"event": "fault_injected", "fault": "f1", "kind": "pause", "signal": "STOP", **fault})
+    state.apply({"event": "fault_healed", "fault": "f2", "kind": "slow", **fault})
+    assert state.values["broker 3"]["state"] == "paused"
 
 
 def test_a_report_is_self_contained() -> None:

@@ -1,0 +1,72 @@
+"""The headline of the live page. It says what `brokerdemo status` says, from the same reply and the same code."""
+
+import re
+import textwrap
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, TypedDict
+
+from brokerdemo.cluster import health
+from brokerdemo.cluster.replies import Status
+from brokerdemo.dashboard.page_state import listed
+from brokerdemo.plurals import noun_for, plural
+
+DETAIL_MAX: Final = 150
+"""The number of characters that fit into two lines of the projector view."""
+_NOT_UP: Final = {
+    None: ("There is no cluster.", "Start one: brokerdemo up"),
+    "starting": ("The cluster starts.", ""),
+    "stopping": ("The cluster stops.", ""),
+    "stopped": ("The cluster is stopped.", "Start it again: brokerdemo up. This page reconnects by itself."),
+}
+
+
+class Headline(TypedDict):
+    """The state of the cluster in one sentence, and its problems."""
+
+    title: str
+    detail: str
+    """The first problems, or a suggestion if there are none."""
+    more: list[str]
+    """The problems that do not fit into `detail`."""
+
+
+def headline(values: Mapping[str, Any], status: Status | None) -> Headline:
+    """Return the headline for the page's `values` and the supervisor's latest `status`, which is None if unknown."""
+    state = values.get("cluster", {}).get("state")
+    if state != "up" or status is None:
+        title, detail = _NOT_UP.get(state, ("Waiting for the cluster's status.", ""))
+        return {"title": title, "detail": detail, "more": []}
+    problems = [problem.strip() for problem in health.problems(status) + health.under_replicated(status)]
+    title = _title(status, is_healthy=not problems)
+    if not problems:
+        detail = "Kill a broker, and see how long that stays true." if status["topics"] else ""
+        return {"title": title, "detail": detail, "more": []}
+    count = len(problems)
+    while count > 1 and len(_sentence(problems, count)) > DETAIL_MAX:
+        count -= 1
+    detail = _sentence(problems, count)
+    if len(detail) > DETAIL_MAX:
+        return {"title": title, "detail": textwrap.shorten(detail, DETAIL_MAX, placeholder=" …"), "more": problems}
+    return {"title": title, "detail": detail, "more": problems[count:]}
+
+
+def _title(status: Status, *, is_healthy: bool) -> str:
+    if status["coordination"]["state"] != "connected":
+        return "The coordination service does not answer."
+    partitions = health.partitions_of(status["topics"])
+    if offline := health.degraded(partitions.values())[1]:
+        return f"{offline} of {plural(len(partitions), 'partition')} {noun_for(offline, 'is', 'are')} offline."
+    # A broker that hangs or has died keeps its registration, and its partitions, until its session ends.
+    if silent := [one["id"] for one in status["brokers"] if one["state"] != "live" and one["epoch"] is not None]:
+        return f"{noun_for(len(silent), 'Broker')} {listed(silent)} {noun_for(len(silent), 'is', 'are')} silent."
+    if not partitions:
+        return "The cluster has no topic yet."
+    # A leader may be cut from its clients, or reject writes because too few replicas are in sync.
+    return "Every partition is served." if is_healthy else "Every partition has a leader."
+
+
+def _sentence(problems: Sequence[str], count: int) -> str:
+    """Join the first `count` problems, and count the others. A leading name such as `demo/0` keeps its case."""
+    others = [f"and {len(problems) - count} more"] if count < len(problems) else []
+    text = "; ".join([*problems[:count], *others])
+    return f"{text[0].upper() if re.match('[a-z]+ ', text) else text[0]}{text[1:]}."

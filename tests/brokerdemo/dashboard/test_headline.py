@@ -1,0 +1,64 @@
+"""The headline of the live page, and the corrections of its state. Both come from a reply to `status`."""
+
+import pytest
+
+from brokerdemo.dashboard.headline import DETAIL_MAX, headline
+from brokerdemo.dashboard.page_state import PageState
+from tests.brokerdemo.cli.conftest import STATUS
+
+UP = {"cluster": {"state": "up"}}
+
+
+def status(states=("live",) * 3, *, registered=(1, 2, 3), leaders=None, **fields):
+    brokers = [
+        {**broker, "state": state, "epoch": broker["epoch"] if broker["id"] in registered else None}
+        for broker, state in zip(STATUS["brokers"], states, strict=True)
+    ]
+    partitions = [{**one, "leader": leaders or one["leader"]} for one in STATUS["topics"][0]["partitions"]]
+    return STATUS | {"brokers": brokers, "topics": [{"name": "demo", "partitions": partitions}]} | fields
+
+
+ALL_DEAD = status(("dead",) * 3, registered=(), leaders=-1, controller={"id": None, "epoch": None})
+CUT = {"fault": "f1", "kind": "cut", "target": 2, "peers": ["clients"], "direction": "both"}
+
+
+@pytest.mark.parametrize(
+    ("reply", "title", "detail"),
+    [
+        (status(), "Every partition is served.", "Kill a broker"),
+        (None, "Waiting for the cluster's status.", ""),
+        (ALL_DEAD, "6 of 6 partitions are offline.", "Brokers 1,2,3 are dead; there is no controller; demo/0"),
+        (status(("paused", "live", "live")), "Broker 1 is silent.", "Broker 1 is paused."),
+        (status(("dead", "live", "live"), registered=(2, 3), leaders=2), "Every partition has a leader.", "Broker 1"),
+        (status(faults=[CUT]), "Every partition has a leader.", "Broker 2 is cut from clients (f1)."),
+        (status(coordination={"state": "unreachable"}), "The coordination service does not answer.", "The coord"),
+    ],
+)
+def test_the_headline_follows_the_status(reply, title, detail):
+    shown = headline(UP, reply)
+    assert shown["title"] == title
+    assert shown["detail"].startswith(detail)
+
+
+@pytest.mark.parametrize(
+    ("values", "title"), [({}, "There is no cluster."), ({"cluster": {"state": "stopped"}}, "The cluster is stopped.")]
+)
+def test_a_cluster_that_is_not_up_has_no_health(values, title):
+    assert headline(values, status())["title"] == title
+
+
+def test_problems_that_do_not_fit_are_counted_and_kept():
+    shown = headline(UP, status(faults=[{**CUT, "fault": f"f{number}"} for number in range(9)]))
+    assert len(shown["detail"]) <= DETAIL_MAX
+    assert shown["detail"].endswith(f"; and {len(shown['more'])} more.")
+    assert shown["detail"].count("is cut") + len(shown["more"]) == 9
+
+
+def test_the_status_corrects_what_no_event_reports():
+    """When all brokers are dead, no controller is left to report that their sessions have ended."""
+    state = PageState({})
+    state.correct(status())
+    assert (state.values["znode /master"], state.values["partition demo/0"]["serving"]) == ("broker 2", True)
+    state.correct(ALL_DEAD)
+    assert [key for key in state.values if key.startswith("znode /workers") or key == "znode /master"] == []
+    assert not state.values["partition demo/0"]["serving"]
