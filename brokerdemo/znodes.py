@@ -12,6 +12,8 @@
     /admin/delete_topics/<topic>            a request to delete a topic
     /admin/stopping/<id>                    a broker's request for a controlled shutdown
     /admin/lost_brokers/<id>                created when a broker that has replicas goes down
+    /admin/draining/<id>                    a request to move all replicas off a broker, and to give it no others
+    /admin/balanced_brokers                 the brokers that are not waiting for a share of the replicas
     /producer_ids                           the next free producer id
     /cluster_id                             the cluster id, which brokers also store with their data
     /data_directories/<id>                  every broker that has joined, and which process last used its data
@@ -48,6 +50,8 @@ PREFERRED_REPLICA_ELECTION = "/admin/preferred_replica_election"
 DELETE_TOPICS = "/admin/delete_topics"
 STOPPING = "/admin/stopping"
 LOST_BROKERS = "/admin/lost_brokers"
+DRAINING = "/admin/draining"
+BALANCED_BROKERS = "/admin/balanced_brokers"
 PRODUCER_IDS = "/producer_ids"
 CLUSTER_ID = "/cluster_id"
 DATA_DIRECTORIES = "/data_directories"
@@ -55,7 +59,7 @@ DATA_DIRECTORIES = "/data_directories"
 # The first broker of a cluster creates them in this order, parents first.
 PERSISTENT_PARENTS = (
     WORKERS, TOPICS, CONFIG, CONFIG_BROKERS, CONFIG_TOPICS, ADMIN, DELETE_TOPICS, STOPPING, LOST_BROKERS,
-    DATA_DIRECTORIES,
+    DATA_DIRECTORIES, DRAINING,
 )  # fmt: skip
 
 NO_LEADER = -1
@@ -130,6 +134,10 @@ def lost_broker_path(broker_id: int) -> str:
     return f"{LOST_BROKERS}/{broker_id}"
 
 
+def draining_path(broker_id: int) -> str:
+    return f"{DRAINING}/{broker_id}"
+
+
 def data_directory_path(broker_id: int) -> str:
     return f"{DATA_DIRECTORIES}/{broker_id}"
 
@@ -140,6 +148,11 @@ def parse_id(name: str) -> int | None:
     if not (name.isascii() and name.isdigit() and len(name) <= 10) or (name[0] == "0" and name != "0"):
         return None
     return int(name)
+
+
+def parse_ids(names: Iterable[str]) -> list[int]:
+    """Return the znode names that are valid broker ids or partition numbers, as integers."""
+    return [number for name in names if (number := parse_id(name)) is not None]
 
 
 def check_topic_name(name: str, others: Iterable[str] = ()) -> None:
@@ -448,12 +461,7 @@ class PartitionState:
         read = Reader(znode, value)
         leader, leader_epoch = read.whole("leader", NO_LEADER), read.whole("leader_epoch", 0)
         isr, controller_epoch = read.ids("isr"), read.whole("controller_epoch", 0)
-        epochs: dict[int, int] = {}
-        for name, epoch in read.objects("broker_epochs", {}).items():
-            broker = parse_id(name)
-            if broker is None or not isinstance(epoch, int) or isinstance(epoch, bool):
-                raise ZnodeValueError(znode, f"broker_epochs.{name}", epoch, "broker ids map to whole numbers")
-            epochs[broker] = epoch
+        epochs = _broker_epochs(znode, read)
         if leader != NO_LEADER and leader not in isr:
             raise ZnodeValueError(znode, "leader", leader, f"not in the ISR {list(isr)}")
         if not isr:
@@ -465,6 +473,16 @@ class PartitionState:
 
 
 _Record = TypeVar("_Record", FormerMember, LogEnd)
+
+
+def _broker_epochs(znode: str, read: Reader) -> dict[int, int]:
+    epochs: dict[int, int] = {}
+    for name, epoch in read.objects("broker_epochs", {}).items():
+        broker = parse_id(name)
+        if broker is None or not isinstance(epoch, int) or isinstance(epoch, bool):
+            raise ZnodeValueError(znode, f"broker_epochs.{name}", epoch, "broker ids map to whole numbers")
+        epochs[broker] = epoch
+    return epochs
 
 
 def _by_broker_to_json(records: Mapping[int, _Record]) -> dict[str, object]:
@@ -496,6 +514,25 @@ class DeletedTopics:
     def decode(cls, value: bytes, znode: str = DELETE_TOPICS) -> "DeletedTopics":
         read = Reader(znode, value or b"{}")  # it is empty until a topic is deleted
         return cls(read.whole("next_leader_epoch", 0, 0), read.rest())
+
+
+@dataclass(frozen=True, slots=True)
+class BalancedBrokers:
+    """The value of /admin/balanced_brokers: the brokers that need no rebalance, each with its last known broker epoch.
+
+    Only the controller writes it. Any other broker is due a share of the replicas (`auto.replica.rebalance.enable`).
+    """
+
+    broker_epochs: Mapping[int, int] = field(default_factory=dict)
+    extra: Mapping[str, object] = field(default_factory=dict)
+
+    def encode(self) -> bytes:
+        return to_json(self.extra, broker_epochs={str(b): epoch for b, epoch in sorted(self.broker_epochs.items())})
+
+    @classmethod
+    def decode(cls, value: bytes, znode: str = BALANCED_BROKERS) -> "BalancedBrokers":
+        read = Reader(znode, value)
+        return cls(_broker_epochs(znode, read), read.rest())
 
 
 @dataclass(frozen=True, slots=True)

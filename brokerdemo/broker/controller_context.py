@@ -14,15 +14,26 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import partial
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import trio
 
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
-from brokerdemo.controller.model import Broker, Check, ControllerView, Create, Delete, Operation, Set, TopicView
+from brokerdemo.controller.model import (
+    Broker,
+    Check,
+    ControllerView,
+    Create,
+    Delete,
+    Draining,
+    Operation,
+    Set,
+    TopicView,
+)
 from brokerdemo.znodes import (
+    BalancedBrokers,
     DeletedTopics,
     ElectionRequest,
     PartitionState,
@@ -35,7 +46,8 @@ from brokerdemo.znodes import (
 T = TypeVar("T")
 # Enough to keep the connection busy. With thousands in flight, handling the replies would stall the event loop.
 READS_IN_FLIGHT = 128
-# More partition states than this are read with multiRead, which is several times cheaper but needs ZooKeeper 3.6.
+# More partition states than this are read with multiRead. It is several times cheaper, but costs a reconnect on
+# ZooKeeper 3.5, which lacks it.
 SINGLE_READS_MAX = 500
 READS_PER_BATCH = 250
 
@@ -62,11 +74,8 @@ class ControllerContext:
         # For each topic that is being read, the states that the metadata watch has delivered meanwhile.
         self._overtaking: dict[str, dict[int, tuple[PartitionState, int]]] = {}
         self.view = ControllerView(version, topics=self._topics)
-        self.topic_mzxids: dict[str, int] = {}
-        """The mzxid of each topic's znode when it was last read.
-
-        Unlike a version, it also reveals a recreated topic.
-        """
+        self.topic_stats: dict[str, coordination.Stat] = {}
+        """The stat of each topic's znode when it was last read. Its mzxid also reveals a recreated topic."""
         self.worker_mzxids: dict[str, int] = {}
         """The mzxid of each broker's registration when it was last read."""
 
@@ -81,6 +90,7 @@ class ControllerContext:
         """
         self._topics.clear()
         reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_next_leader_epoch]
+        reads += [self.read_joined, self.read_draining, self._read_balanced]
         await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
         await self.read_topics(self.view.deletions & self._topics.keys())
 
@@ -117,7 +127,7 @@ class ControllerContext:
                 if worker is not None:
                     found[broker_id] = Broker(broker_id, stat.czxid, worker)
 
-        await side_by_side([partial(read, broker_id) for broker_id in _ids(names)])
+        await side_by_side([partial(read, broker_id) for broker_id in znodes.parse_ids(names)])
         self.view = replace(self.view, brokers=found)
 
     async def read_all_topics(self) -> None:
@@ -153,9 +163,23 @@ class ControllerContext:
         if deleted is not None:
             self.view = replace(self.view, next_leader_epoch=deleted.next_leader_epoch)
 
+    async def read_joined(self) -> None:
+        names = await self._children(znodes.DATA_DIRECTORIES)
+        self.view = replace(self.view, joined=frozenset(znodes.parse_ids(names)))
+
+    async def read_draining(self) -> None:
+        draining = await read_draining(self._zk)
+        self.view = replace(self.view, draining=draining)
+
+    async def _read_balanced(self) -> None:
+        balanced, stat = await self._read(znodes.BALANCED_BROKERS, BalancedBrokers.decode)
+        if balanced is None and stat is not None:
+            balanced = BalancedBrokers()  # so that the controller overwrites an unreadable value
+        self.view = replace(self.view, balanced=balanced)
+
     async def _read_stopping(self) -> None:
         names = await self._children(znodes.STOPPING)  # await first: concurrent reads replace `self.view`
-        self.view = replace(self.view, stopping=frozenset(_ids(names)))
+        self.view = replace(self.view, stopping=frozenset(znodes.parse_ids(names)))
 
     async def _read_moves(self) -> None:
         request: ReassignRequest | ZnodeValueError | None = None
@@ -165,8 +189,9 @@ class ControllerContext:
             pass
         except ZnodeValueError as error:
             request = error  # the controller reports and deletes an invalid request
-        joined = _ids(await self._children(znodes.DATA_DIRECTORIES)) if request is not None else ()
-        self.view = replace(self.view, reassign=request, joined=frozenset(joined))
+        if request is not None:
+            await self.read_joined()  # the request may name a broker whose watch event is still on its way
+        self.view = replace(self.view, reassign=request)
 
     async def _read_elections(self) -> None:
         request, stat = await self._read(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest.decode)
@@ -184,7 +209,7 @@ class ControllerContext:
             nonlocal topic, version
             topic, stat = await self._read(znodes.topic_path(name), Topic.decode)
             if stat is not None:
-                version, self.topic_mzxids[name] = stat.version, stat.mzxid
+                version, self.topic_stats[name] = stat.version, stat
 
         def add_state(partition: int, item: _ReadResult) -> None:
             state, stat = self._decode(item, znodes.state_path(name, partition), PartitionState.decode)
@@ -225,7 +250,7 @@ class ControllerContext:
                 listed = await self._zk.children(znodes.partitions_path(name))
             except coordination.NoNodeError:
                 partitions_node, listed = False, []
-            partition_nodes = frozenset(_ids(listed))
+            partition_nodes = frozenset(znodes.parse_ids(listed))
             await read_states(sorted(partition_nodes - found))
         self._topics[name] = TopicView(
             topic, version, partitions_node, partition_nodes, dict(sorted(states.items())), frozenset(unreadable)
@@ -305,7 +330,9 @@ class ControllerContext:
                     self._topics[name] = replace(
                         self._topics[name], topic=Topic.decode(value, path), version=result.version
                     )
-                    self.topic_mzxids[name] = result.mzxid
+                    self.topic_stats[name] = result
+                case Set(znodes.BALANCED_BROKERS, value, _) | Create(znodes.BALANCED_BROKERS, value):
+                    self.view = replace(self.view, balanced=BalancedBrokers.decode(value))
                 case Set() | Delete():
                     known = False
                 case _:
@@ -318,9 +345,20 @@ class ControllerContext:
         return known
 
 
-def _ids(names: Iterable[str]) -> list[int]:
-    """Return the znode names that are valid broker or partition ids, as integers."""
-    return [number for name in names if (number := znodes.parse_id(name)) is not None]
+async def read_draining(zk: "coordination.Client") -> Draining:
+    """Return the brokers that are being drained."""
+    try:
+        names, stat = await zk.children_with_stat(znodes.DRAINING)
+    except coordination.NoNodeError:
+        return Draining(version=None)
+    return Draining(frozenset(znodes.parse_ids(names)), stat.version)
+
+
+def translate(operation: Operation) -> Any:
+    """Convert a plan's operation to the coordination client's class with the same name and fields."""
+    return getattr(coordination, type(operation).__name__)(
+        *(getattr(operation, name) for name in operation.__match_args__)
+    )
 
 
 def in_batches(items: Sequence[T]) -> Iterator[Sequence[T]]:

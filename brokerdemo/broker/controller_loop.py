@@ -19,18 +19,18 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.controller_context import ControllerContext, LostBrokers
+from brokerdemo.broker.controller_context import ControllerContext, LostBrokers, translate
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN, Fence
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.controller.controller import Controller
-from brokerdemo.controller.model import Fact, Multi, Operation
+from brokerdemo.controller.model import Fact, Multi
 from brokerdemo.settings.definitions import controller_settings
 from brokerdemo.znodes import Master, MasterEpoch, PartitionState, Worker, ZnodeValueError
 
@@ -275,8 +275,10 @@ class ControllerLoop:
             # delivering the current state, so no change is missed.
             nursery.start_soon(self._watch_master)
             nursery.start_soon(self._watch_workers, nursery, context)
-            nursery.start_soon(self._watch_children, znodes.DELETE_TOPICS, context)
-            nursery.start_soon(self._watch_children, znodes.STOPPING, context)
+            nursery.start_soon(self._watch_children, znodes.DELETE_TOPICS, context.read_requests)
+            nursery.start_soon(self._watch_children, znodes.STOPPING, context.read_requests)
+            nursery.start_soon(self._watch_children, znodes.DATA_DIRECTORIES, context.read_joined)
+            nursery.start_soon(self._watch_children, znodes.DRAINING, context.read_draining)
             nursery.start_soon(self._watch_request, znodes.REASSIGN_PARTITIONS, context)
             nursery.start_soon(self._watch_request, znodes.PREFERRED_REPLICA_ELECTION, context)
             nursery.start_soon(self._watch_topics, context)
@@ -332,14 +334,15 @@ class ControllerLoop:
         with scope:
             async with self._zk.watch_exists(znodes.topic_path(name)) as changes:
                 async for stat in changes:
-                    if stat is not None and stat.mzxid != context.topic_mzxids.get(name):
+                    known = context.topic_stats.get(name)
+                    if stat is not None and (known is None or stat.mzxid != known.mzxid):
                         self._unread_topics.add(name)
                         self._changed.set()
 
-    async def _watch_children(self, path: str, context: ControllerContext) -> None:
+    async def _watch_children(self, path: str, read: Callable[[], Awaitable[None]]) -> None:
         async with self._zk.watch_children(path) as changes:
             async for _ in changes:
-                self._read_soon(context.read_requests)
+                self._read_soon(read)
 
     async def _watch_request(self, path: str, context: ControllerContext) -> None:
         async with self._zk.watch_exists(path) as changes:
@@ -442,10 +445,3 @@ class ControllerLoop:
     def _rejected(self, error: ZnodeValueError) -> None:
         shown = error.value if isinstance(error.value, str | int | float) else repr(error.value)
         self._channel.emit("config_rejected", znode=error.znode, key=error.key, value=shown, reason=error.reason)
-
-
-def translate(operation: Operation) -> Any:
-    """Convert a plan's operation to the coordination client's class with the same name and fields."""
-    return getattr(coordination, type(operation).__name__)(
-        *(getattr(operation, name) for name in operation.__match_args__)
-    )

@@ -344,6 +344,7 @@ class Broker:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._controller_loop.run)
                 nursery.start_soon(metadata.run)
+                nursery.start_soon(self.metadata.watch_draining, zk)
                 nursery.start_soon(self.replicas.isr_writer.run, zk)
                 nursery.start_soon(config.run)
                 await watch_registration(zk, self._fence, path, epoch, self._owner, unfenced)

@@ -12,7 +12,9 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.controller_context import read_draining
 from brokerdemo.broker.timers import wall_ms
+from brokerdemo.controller.model import Draining
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.znodes import NO_LEADER, PartitionState, ReplicaAssignment, Topic, Worker, ZnodeValueError
 
@@ -80,6 +82,7 @@ class MetadataCache:
         self.epochs: dict[int, int] = {}  # broker epoch by id, for the partitions that this broker leads
         self.joined: frozenset[int] = frozenset()
         """The brokers that have ever joined the cluster, and were not removed."""
+        self.draining = Draining()
         self.controller = -1
         self.cluster_id = ""
         self.unreachable: set[int] = set()
@@ -112,6 +115,18 @@ class MetadataCache:
         """Return the cluster's brokers that are down. Brokers of earlier releases are found through their replicas."""
         holders = {b for topic in self.topics.values() for one in topic.partitions.values() for b in one.replicas}
         return sorted((self.joined | holders) - self.brokers.keys())
+
+    def placement_candidates(self) -> tuple[dict[int, str], list[int]]:
+        """Return the brokers that may receive replicas: the live ones with their racks, and those that are down."""
+        draining = self.draining.brokers
+        racks = {broker: one.worker.rack for broker, one in self.brokers.items() if broker not in draining}
+        return racks, [broker for broker in self.absent_brokers() if broker not in draining]
+
+    async def watch_draining(self, zk: "coordination.Client") -> None:
+        """Keep `draining` up to date until cancelled."""
+        async with zk.watch_children(znodes.DRAINING) as changes:
+            async for _ in changes:
+                self.draining = await read_draining(zk)
 
     def listed_brokers(self, *, with_departed: bool = True) -> list[tuple[int, Worker]]:
         """Return the brokers to list in a response: the live ones and, if `with_departed`, those that just left.

@@ -6,6 +6,7 @@ output and for resolving targets, never for decisions about partitions. Znodes t
 """
 
 import time
+from collections import deque
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
@@ -15,14 +16,16 @@ from brokerdemo import znodes
 from brokerdemo.broker.controller_context import ControllerContext, side_by_side
 from brokerdemo.cluster.replies import PartitionStatus, RejectedSetting, ScheduledMove, TopicStatus
 from brokerdemo.controller import log_recovery
+from brokerdemo.controller.model import Draining
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.internal_topics import OWN_TOPICS
-from brokerdemo.observe.event_types import ConfigRejected, Controller, Event
+from brokerdemo.observe.event_types import BrokerFenced, ConfigRejected, Controller, Event
 from brokerdemo.observe.events import partition_name
 from brokerdemo.observe.fault_report import Degraded
 
 Key = tuple[str, int]
 NO_STATE = znodes.PartitionState(znodes.NO_LEADER, 0, (), 0)
+FENCINGS_KEPT = 3
 _SETTINGS, _REQUESTS = "/config/", "/admin/"
 
 
@@ -66,6 +69,11 @@ class Partition:
         """True while a reassignment of this partition is in progress."""
         return bool(self.adding or self.removing)
 
+    @property
+    def target(self) -> tuple[int, ...]:
+        """The replicas that the partition has once its reassignment, if any, is complete."""
+        return tuple(broker for broker in self.replicas if broker not in self.removing)
+
     def to_json(self, number: int) -> PartitionStatus:
         """Return the partition as `brokerdemo.status/1` lists it."""
         return {
@@ -92,6 +100,21 @@ class ClusterState:
     problems: list[str] = field(default_factory=list)
     unreadable: set[str] = field(default_factory=set)
     """The paths of the znodes that could not be parsed."""
+    draining: Draining = field(default_factory=Draining)
+    unplaced: dict[str, znodes.TopicRequest] = field(default_factory=dict)
+    """The topics to which the controller has not given partitions yet."""
+    assigned_ms: dict[str, int] = field(default_factory=dict)
+    """When each topic's replica assignment last changed, in milliseconds since the Unix epoch."""
+
+    @property
+    def racks(self) -> dict[int, str]:
+        """The rack of each broker that may receive replicas: those that are registered and are not being drained."""
+        return {b: worker.rack for b, (worker, _epoch) in self.workers.items() if b not in self.draining.brokers}
+
+    @property
+    def targets(self) -> dict[Key, tuple[int, ...]]:
+        """The replicas that each partition has once its reassignment, if any, is complete."""
+        return {key: partition.target for key, partition in self.partitions.items()}
 
     def users(self) -> "ClusterState":
         """Return a copy of this state without the internal topics."""
@@ -157,7 +180,7 @@ class ClusterState:
 
 
 async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda: None) -> ClusterState:
-    """Read /master, /workers and /topics, calling `after_read` as replies arrive. Client errors propagate."""
+    """Read the znodes, calling `after_read` as replies arrive. Client errors propagate."""
     state = ClusterState(read_ns=time.monotonic_ns())
 
     def reject(error: znodes.ZnodeValueError) -> None:
@@ -175,13 +198,18 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
 
     reader = ControllerContext(zk, reject, known=lambda _topic: ())
     reader.after_read = after_read
+    await reader.read_draining()  # first, so that the topics include every assignment that preceded a drain
     await side_by_side([master, reader.read_workers, reader.read_all_topics])
+    state.draining = reader.view.draining
     state.workers = {
         broker_id: Registration(broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()
     }
     state.topics = sorted(reader.view.topics)
     live, intact_since = reader.view.live, reader.view.intact_since
     for name, topic in reader.view.topics.items():
+        state.assigned_ms[name] = reader.topic_stats[name].mtime_ms
+        if topic.topic.request is not None and not topic.topic.partitions:
+            state.unplaced[name] = topic.topic.request
         for number, assigned in topic.topic.partitions.items():
             its, _version = topic.states.get(number, (NO_STATE, 0))
             state.partitions[name, number] = Partition(
@@ -207,6 +235,8 @@ class StateFromEvents:
         self._roles: dict[Key, Leadership] = {}
         self._following: dict[Key, set[int]] = {}
         self._moves_due: dict[int, _MoveDue] = {}
+        self.fencings: dict[int, deque[BrokerFenced]] = {}
+        """The latest times at which each broker fenced itself, since a fault was last injected or healed."""
 
     def replica_moves_due(self, registered: Container[int] = ()) -> list[ScheduledMove]:
         """Return the scheduled replica moves.
@@ -244,6 +274,10 @@ class StateFromEvents:
                     following.discard(broker)
             case "replica_moves_scheduled":
                 self._moves_due[event["broker"]] = _MoveDue(event["t_ns"] + event["in_ms"] * NS_PER_MS, event["reason"])
+            case "broker_fenced":
+                self.fencings.setdefault(event["broker"], deque(maxlen=FENCINGS_KEPT)).append(event)
+            case "fault_injected" | "fault_healed":
+                self.fencings.clear()
             case "broker_registered":
                 self._moves_begun([event["broker"]])
             case "assignment_planned" if event["moves"]:

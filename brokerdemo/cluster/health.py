@@ -37,6 +37,7 @@ def problems(status: "Status") -> list[str]:
         *_of_processes(status),
         *waits(status),
         *_offline(status),
+        *status.get("stalls", ()),
         *_rejected_settings(status),
     ]
 

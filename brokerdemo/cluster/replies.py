@@ -65,6 +65,8 @@ class BrokerStatus(BrokerSummary):
     """The number of user partitions that it leads."""
     follows: int
     """The number of user partitions in which it is an in-sync follower."""
+    draining: bool
+    """Whether it is being drained, and so receives no replicas."""
     out_of_sync: list[str]
     """The partitions in which it is a replica outside the ISR."""
     local: bool
@@ -180,6 +182,9 @@ class Status(TypedDict):
     faults: list[ActiveFault]
     problems: list[str]
     """A message for each znode that cannot be parsed."""
+    stalls: list[str]
+    """A message for each topic without partitions, reassignment that makes no progress, and broker that keeps fencing
+    itself."""
     unsafe: list[str]
     """A warning for each safety mechanism that is disabled."""
     config_rejected: list[RejectedSetting]

@@ -22,7 +22,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.cluster_state import Leadership
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.data_directories import up_arguments
-from brokerdemo.cluster.operations import load, topics
+from brokerdemo.cluster.operations import drain, load, topics
 from brokerdemo.cluster.operations.brokers import wait_registered
 from brokerdemo.cluster.processes import host, security_files
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
@@ -117,6 +117,7 @@ class Startup:
         brokers = [context.new_broker(broker_id) for broker_id in options.ids]
         await self._connect()
         controller = await self._start_brokers(brokers, since)
+        await drain.clean_up(context, options.ids)  # the last supervisor may have ended during a drain
         topics = await self._create_topics(since)
         if self._secure:
             addresses = [host_and_port(self._address, broker.options["secure_port"]) for broker in brokers]

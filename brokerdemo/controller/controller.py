@@ -16,11 +16,11 @@ Kafka counterpart: KafkaController.
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple
 
 from brokerdemo import znodes
-from brokerdemo.controller import elections, placement, replica_moves
+from brokerdemo.controller import balanced_brokers, elections, placement, replica_moves
 from brokerdemo.controller.model import (
     ANY_VERSION,
     ControllerView,
@@ -36,8 +36,9 @@ from brokerdemo.controller.model import (
     bundle,
     names,
 )
-from brokerdemo.controller.replica_moves import ReplicaMoves, targets_of
-from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment
+from brokerdemo.controller.replica_moves import ReplicaMoves, Targets, targets_of
+from brokerdemo.internal_topics import INTERNAL_TOPICS
+from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
 
 STEPS_MAX = 2000
 # Placing a topic looks at every partition of the cluster, so one plan places only a few.
@@ -76,17 +77,19 @@ class Controller:
         facts = self._membership(view, now_ms)
         topics = {name: topic for name, topic in sorted(view.topics.items()) if name not in view.deletions}
 
-        moves, move_facts = self.replica_moves.plan(view, topics, now_ms)
+        creations = list(islice(self._creations(view, topics), STEPS_MAX))
+        moves, move_facts = self.replica_moves.plan(view, topics, now_ms, has_new_partitions=bool(creations))
         facts += move_facts
         groups = [
             list(islice(self._elections(view, topics, now_ms), STEPS_MAX)),
-            list(islice(self._creations(view, topics), STEPS_MAX)),
+            creations,
             list(replica_moves.steps(view, topics, moves.targets)),
         ]
         groups += self._deletions(view)
         touched = {where for group in groups for step in group for where in step.partitions}
+        balanced = balanced_brokers.multis(view, self.replica_moves.balanced)
         if not any(groups):
-            return Plan(tuple(facts))
+            return Plan(tuple(facts), balanced)
         planned: dict[str, object] = {
             "controller_epoch": self.controller_epoch,
             "moves": moves.moves,
@@ -97,8 +100,9 @@ class Controller:
             planned |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
         # Each group gets its own multis, so that a rejected deletion does not block an election.
         fence = {"controller_epoch": self.controller_epoch, "master_epoch_version": view.master_epoch_version}
-        multis = tuple(multi for group in groups for multi in bundle(group, **fence))
-        return Plan((*facts, Fact("assignment_planned", planned)), multis)
+        elected, *later = (bundle(group, **fence) for group in groups)
+        # A broker that is down is recorded as due a share before any replica is placed without it.
+        return Plan((*facts, Fact("assignment_planned", planned)), tuple(chain(elected, balanced, *later)))
 
     # --- registered brokers
 
@@ -118,8 +122,6 @@ class Controller:
             for broker, epoch in self._seen.items():
                 if live.get(broker) != epoch:
                     lost[broker] = broker in live
-        joined = frozenset() if self._seen is None else frozenset(live.keys() - self._seen.keys())
-        self.replica_moves.see_brokers(view, joined, now_ms)
         known = self._seen or {}
         self._seen_since_ms = {
             broker: self._seen_since_ms[broker] if known.get(broker) == epoch else now_ms
@@ -206,21 +208,20 @@ class Controller:
         live, placements = view.live, 0
         for name, topic in topics.items():
             if topic.topic.request is not None and not topic.topic.partitions:
-                request = topic.topic.request
-                if not view.brokers or request.replication_factor > len(view.brokers):
-                    continue  # wait for more brokers; a registration triggers the next step
                 if placements == PLACEMENTS_MAX:
                     continue
-                placements += 1
                 taken = taken or targets_of(topics)
-                placed = placement.assign_new_topic(request.partitions, request.replication_factor, view.racks, taken)
+                placed = _place(view, name, topic.topic.request, taken)
+                if not placed:
+                    continue  # wait for more brokers; a registration triggers the next step
+                placements += 1
                 taken.update({(name, p): replicas for p, replicas in placed.items()})
                 assigned = {p: ReplicaAssignment(replicas) for p, replicas in placed.items()}
                 placed_topic = replace(
                     topic.topic, partitions=assigned, request=None, first_leader_epoch=view.next_leader_epoch
                 )
                 write = Set(znodes.topic_path(name), placed_topic.encode(), topic.version)
-                yield Step((write,), replicas=tuple((name, p, a.replicas) for p, a in assigned.items()))
+                yield Step((*view.draining.checks, write), replicas=tuple((name, *each) for each in placed.items()))
                 continue
             missing = [p for p in topic.topic.partitions if p not in topic.states and p not in topic.unreadable]
             if not missing:
@@ -279,3 +280,18 @@ class Controller:
             last.append(Delete(znodes.delete_topic_path(name)))
             deleted = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
             yield [*steps, Step(tuple(last), deleted)]
+
+
+def _place(view: ControllerView, name: str, request: TopicRequest, existing: Targets) -> dict[int, tuple[int, ...]]:
+    """Return the replicas of a requested topic's partitions, or none if the cluster has too few brokers.
+
+    Brokers may have died since the request was checked. As in KRaft, they still get replicas if the live ones are too
+    few. An internal topic does not wait for brokers that were removed, because it gains replicas when others join.
+    """
+    racks = view.racks
+    known = view.joined.union(*existing.values())
+    absent = sorted(known - view.brokers.keys() - view.draining.brokers)
+    factor = min(request.replication_factor, len(racks) + len(absent))
+    if not racks or (factor < request.replication_factor and name not in INTERNAL_TOPICS):
+        return {}
+    return placement.assign_new_topic(request.partitions, factor, racks, existing, absent)

@@ -15,7 +15,15 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from brokerdemo import znodes
-from brokerdemo.znodes import ElectionRequest, PartitionState, ReassignRequest, Topic, Worker, ZnodeValueError
+from brokerdemo.znodes import (
+    BalancedBrokers,
+    ElectionRequest,
+    PartitionState,
+    ReassignRequest,
+    Topic,
+    Worker,
+    ZnodeValueError,
+)
 
 # ZooKeeper's packet limit is 1 MiB (jute.maxbuffer). Using half of it leaves room for the resulting txn.
 MULTI_OPERATIONS_MAX = 500
@@ -61,6 +69,23 @@ class TopicView:
 
 
 @dataclass(frozen=True, slots=True)
+class Draining:
+    """The brokers that are being drained, which must not receive a replica, and the data version of /admin/draining.
+
+    Each drain increments the version, and every write that assigns replicas checks it, so an assignment that was
+    planned before the drain began is rejected. The version is None if the znode does not exist.
+    """
+
+    brokers: frozenset[int] = frozenset()
+    version: int | None = 0
+
+    @property
+    def checks(self) -> "tuple[Check, ...]":
+        """The operations to add to a multi that assigns replicas."""
+        return () if self.version is None else (Check(znodes.DRAINING, self.version),)
+
+
+@dataclass(frozen=True, slots=True)
 class ControllerSettings:
     """The controller's dynamic settings. The `topic_*` mappings hold per-topic overrides."""
 
@@ -92,6 +117,8 @@ class ControllerView:
         stopping: Brokers that have requested a controlled shutdown.
         elections: An operator's pending request for leader elections.
         next_leader_epoch: The first leader epoch of new topics.
+        joined: All brokers that have ever joined the cluster and were not removed.
+        balanced: The value of /admin/balanced_brokers, or None if the znode does not exist.
     """
 
     master_epoch_version: int
@@ -105,7 +132,8 @@ class ControllerView:
     elections: ElectionRequest | None = None
     next_leader_epoch: int = 0
     joined: frozenset[int] = frozenset()
-    """All brokers that have ever joined the cluster. Only filled in while a reassignment request is pending."""
+    draining: Draining = Draining()
+    balanced: BalancedBrokers | None = None
 
     @property
     def is_on_loopback(self) -> bool:
@@ -129,7 +157,8 @@ class ControllerView:
 
     @property
     def racks(self) -> dict[int, str]:
-        return {broker_id: broker.rack for broker_id, broker in sorted(self.brokers.items())}
+        """The rack of each broker that may receive replicas: those that are live and are not being drained."""
+        return {b: broker.rack for b, broker in sorted(self.brokers.items()) if b not in self.draining.brokers}
 
 
 # --- the plan

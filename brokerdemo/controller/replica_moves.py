@@ -1,11 +1,12 @@
 """Partition reassignment: decides which replicas move and when, and drives each move to completion.
 
-Replicas move for four reasons. Only the first one that applies is planned:
+Replicas move for five reasons. Only the first one that applies is planned:
 
     requested         an operator wrote /admin/reassign_partitions
     broker_lost       a broker has been down for `reassign.delay.ms`
+    requested         a broker is listed in /admin/draining
     too_few_replicas  an internal topic was created while brokers were down, and can now be fully replicated
-    broker_joined     a broker without replicas joined and gets its share (`auto.replica.rebalance.enable`)
+    broker_joined     a broker is due a share (`balanced_brokers.py`), and the replicas are spread unevenly
 
 A move adds the new replicas, waits until they are in sync, and removes the old ones. Each step is derived from the
 persisted assignment, so a new controller continues where the old one stopped:
@@ -19,12 +20,13 @@ persisted assignment, so a new controller continues where the old one stopped:
 Kafka counterpart: KIP-455 and KafkaController.onPartitionReassignment; Cruise Control for the automatic moves.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
 from brokerdemo import znodes
-from brokerdemo.controller import placement
+from brokerdemo.controller import balanced_brokers, placement
 from brokerdemo.controller.model import ControllerView, Delete, Fact, Set, Step, TopicView, names
 from brokerdemo.internal_topics import INTERNAL_TOPICS, OWN_TOPICS
 from brokerdemo.znodes import (
@@ -33,6 +35,7 @@ from brokerdemo.znodes import (
     PartitionState,
     ReassignRequest,
     ReplicaAssignment,
+    TopicRequest,
     ZnodeValueError,
 )
 
@@ -79,7 +82,10 @@ def finish(
 
 
 def reject(
-    request: ReassignRequest, partitions: Mapping[tuple[str, int], ReplicaAssignment], known: AbstractSet[int]
+    request: ReassignRequest,
+    partitions: Mapping[tuple[str, int], ReplicaAssignment],
+    known: AbstractSet[int],
+    draining: AbstractSet[int],
 ) -> ZnodeValueError | None:
     """Return why a reassignment request is invalid, or None. `known` holds all brokers, live or not."""
     for (topic, partition), replicas in sorted(request.partitions.items()):
@@ -88,6 +94,9 @@ def reject(
             return ZnodeValueError(REASSIGN_PARTITIONS, where, list(replicas), "there is no such partition")
         if unknown := [b for b in replicas if b not in known]:
             reason = f"there is no broker {unknown[0]}: use {', '.join(map(str, sorted(known)))}"
+            return ZnodeValueError(REASSIGN_PARTITIONS, where, list(replicas), reason)
+        if leaving := draining & (set(replicas) - set(partitions[topic, partition].replicas)):
+            reason = f"broker {min(leaving)} is being drained: use another broker"
             return ZnodeValueError(REASSIGN_PARTITIONS, where, list(replicas), reason)
     return None
 
@@ -115,17 +124,18 @@ class Moves:
 
 
 class ReplicaMoves:
-    """Plans replica moves for one controller. It remembers which brokers have joined or are down, and since when."""
+    """Plans replica moves for one controller. It remembers only when delays began, and what it has reported."""
 
     def __init__(self) -> None:
         self.lost_since_ms: dict[int, int] = {}
         """For each broker that is down and still has replicas, the time when it went down."""
         self.deadline_ms: int | None = None
         """When `plan` must be called again even if nothing changes, because a delay expires."""
-        self._joined: set[int] = set()
-        self._joined_ms = 0
-        self._joined_reported: set[int] = set()
-        self._share: Targets = {}
+        self.balanced: dict[int, int] = {}
+        """The value that /admin/balanced_brokers must have before the moves of the last `plan` begin."""
+        self._joined: AbstractSet[int] = frozenset()  # the brokers that the rebalance at `_rebalance_ms` is for
+        self._rebalance_ms = 0
+        self._is_rebalance_pending = False  # it was reported as scheduled, and has not begun
         self._scheduled: dict[int, int] = {}
 
     def remember_lost(self, since_ms: Mapping[int, int]) -> None:
@@ -133,32 +143,35 @@ class ReplicaMoves:
         for broker in self.lost_since_ms.keys() & since_ms.keys():
             self.lost_since_ms[broker] = min(self.lost_since_ms[broker], since_ms[broker])
 
-    def see_brokers(self, view: ControllerView, joined: frozenset[int], now_ms: int) -> None:
-        """Record which brokers are down, and which have joined since the previous view."""
+    def plan(
+        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int, *, has_new_partitions: bool
+    ) -> tuple[Moves, list[Fact]]:
+        """Return the moves to start now and the events to report. Also update the public attributes."""
         holders = {broker for replicas in targets_of(view.topics).values() for broker in replicas}
         self.lost_since_ms = {b: self.lost_since_ms.get(b, now_ms) for b in sorted(holders - view.brokers.keys())}
-        self._joined &= view.brokers.keys()
-        if newcomers := joined - holders:
-            self._joined |= newcomers
-            self._joined_ms = now_ms
-
-    def plan(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> tuple[Moves, list[Fact]]:
-        """Return the moves to start now and the events to report. Also update `deadline_ms`."""
+        self.balanced = balanced_brokers.current(view, holders, has_new_partitions=has_new_partitions)
         self.deadline_ms = None
         moves, facts = self._of_lost_brokers(view, topics, now_ms)
         if view.reassign is not None:
             requested = _requested(view, topics)
             if isinstance(requested, Moves):
                 # An operator's request has priority. Automatic moves that are still needed follow in the next plan.
-                # A new broker that gets replicas this way needs no rebalance, which could refill a drained broker.
-                self._joined -= {broker for replicas in requested.targets.values() for broker in replicas}
+                # A new broker that gets replicas this way needs no rebalance, which would undo the request.
+                named = {broker for replicas in requested.targets.values() for broker in replicas}
+                self.balanced |= {broker: epoch for broker, epoch in view.live.items() if broker in named}
                 return requested, facts
             facts.append(_rejected(requested))
+        if not moves.moves and holders & view.draining.brokers:
+            moves = _of_draining_brokers(view, topics)
         if not moves.moves:
             moves = _of_internal_topics(view, topics)
+        joined = view.racks.keys() - self.balanced.keys()
         if not moves.moves:
-            moves, move_facts = self._of_joined_brokers(view, topics, now_ms)
+            moves, move_facts = self._of_joined_brokers(view, topics, joined, now_ms)
             facts += move_facts
+        if moves.moves or joined:
+            # These decisions leave out the brokers that are down, so the balance is checked again when they return.
+            self.balanced = {broker: epoch for broker, epoch in self.balanced.items() if broker in view.brokers}
         return moves, facts
 
     def _due(self, due_ms: int) -> None:
@@ -202,38 +215,79 @@ class ReplicaMoves:
         return Moves(wished, moves, lower_bound, "broker_lost", tuple(sorted(relieved))), facts
 
     def _of_joined_brokers(
-        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
+        self, view: ControllerView, topics: Mapping[str, TopicView], joined: AbstractSet[int], now_ms: int
     ) -> tuple[Moves, list[Fact]]:
-        """Plan moves that give newly joined, empty brokers their share of the replicas."""
-        targets = targets_of(topics) if self._joined else {}
-        if self._share and all(targets.get(where) == replicas for where, replicas in self._share.items()):
-            self._joined.clear()  # the plan was written
-        self._share = {}
-        if not view.settings.auto_replica_rebalance:
-            self._joined.clear()
-        nothing_moved = Fact("replica_moves_finished", {"partitions": []})
-        if not self._joined:
-            move_facts = [nothing_moved] if self._joined_reported else []  # disabled, or the broker has left again
-            self._joined_reported.clear()
-            return Moves(), move_facts
-        if now_ms < (due_ms := self._joined_ms + JOIN_DELAY_MS):
-            self._due(due_ms)
-            news, self._joined_reported = self._joined - self._joined_reported, set(self._joined)
-            fields = {"in_ms": due_ms - now_ms, "reason": "broker_joined"}
-            return Moves(), [Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in sorted(news)]
-        self._joined_reported.clear()
-        plan = spread_evenly(targets, view.racks)
-        if not plan.moves:
-            self._joined.clear()
-            return Moves(), [nothing_moved]
-        self._share = plan.assignments
-        joined = tuple(sorted(self._joined))
-        return Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", joined), []
+        """Plan moves that give brokers the share that they are due. If none is needed, add them to `balanced`."""
+        racks = view.racks
+        uneven = _uneven(targets_of(topics), racks) if joined and view.settings.auto_replica_rebalance else {}
+        if uneven:
+            news, self._joined = sorted(joined - self._joined), joined
+            if news:
+                self._rebalance_ms, self._is_rebalance_pending = now_ms + JOIN_DELAY_MS, True
+            if now_ms < self._rebalance_ms:
+                self._due(self._rebalance_ms)
+                fields = {"in_ms": JOIN_DELAY_MS, "reason": "broker_joined"}
+                return Moves(), [Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in news]
+            plan = spread_evenly(uneven, racks)
+            if plan.moves:
+                self._is_rebalance_pending = False
+                return Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", tuple(sorted(joined))), []
+        self.balanced |= {broker: view.brokers[broker].epoch for broker in joined}
+        was_pending, self._is_rebalance_pending, self._joined = self._is_rebalance_pending, False, frozenset()
+        return Moves(), [Fact("replica_moves_finished", {"partitions": []})] if was_pending else []
+
+
+def _uneven(targets: Targets, racks: Mapping[int, str]) -> Targets:
+    """Return the partitions of each group in which one broker of `racks` has two replicas more than another."""
+    uneven: dict[tuple[str, int], tuple[int, ...]] = {}
+    for group in _groups(targets):
+        held = Counter(broker for replicas in group.values() for broker in replicas)
+        if max(held[broker] for broker in racks) - min(held[broker] for broker in racks) > 1:
+            uneven.update(group)
+    return uneven
+
+
+def _groups(targets: Targets) -> list[Targets]:
+    """Split the partitions into those of user topics and those of internal topics.
+
+    The two are balanced separately: a broker with only internal partitions would look idle.
+    """
+    return [{(t, p): r for (t, p), r in targets.items() if (t in OWN_TOPICS) == own} for own in (False, True)]
+
+
+def _of_draining_brokers(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves:
+    """Plan moves off the brokers that are being drained. If the drain cannot be completed, plan none."""
+    targets = targets_of(topics)
+    requests = {name: one.topic.request for name, one in topics.items() if one.topic.request is not None}
+    if drain_obstacle(targets, requests, view.racks.keys(), view.draining.brokers):
+        return Moves()
+    return off_brokers(targets, view.racks, view.draining.brokers)
+
+
+def drain_obstacle(
+    targets: Targets, requests: Mapping[str, TopicRequest], left: AbstractSet[int], brokers: AbstractSet[int]
+) -> str:
+    """Return why the live brokers `left` are too few to replace `brokers`, or "". `requests` are unplaced topics."""
+    too_few = f"replicas, and only {len(left)} live brokers would be left"
+    for (topic, partition), replicas in targets.items():
+        if len(brokers & set(replicas)) > len(left - set(replicas)):
+            return f"{topic}/{partition} has {len(replicas)} {too_few}"
+    for topic, request in requests.items():
+        if len(left) < request.replication_factor <= len(left) + len(brokers):
+            return f"{topic} is being created with {request.replication_factor} {too_few}"
+    return ""
+
+
+def off_brokers(targets: Targets, racks: Mapping[int, str], brokers: frozenset[int]) -> Moves:
+    """Plan the moves that drain `brokers` onto those in `racks`, and change no other partition."""
+    plan = placement.plan_moves(targets, racks, gone=brokers)
+    moved = {where: replicas for where, replicas in plan.assignments.items() if set(replicas) != set(targets[where])}
+    return Moves(moved, plan.moves, plan.lower_bound, "requested")
 
 
 def _movable(targets: Targets, view: ControllerView) -> set[int]:
     """Return the brokers that hold a replica which another live broker could take over."""
-    live = view.brokers.keys()
+    live = view.racks.keys()
     return {broker for replicas in set(targets.values()) if live - set(replicas) for broker in replicas}
 
 
@@ -260,7 +314,7 @@ def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves |
     assert isinstance(request, ReassignRequest), "only called when a request is pending"
     partitions = {(t, p): a for t, topic in topics.items() for p, a in topic.topic.partitions.items()}
     known = {*view.brokers, *view.joined, *(b for assignment in partitions.values() for b in assignment.replicas)}
-    if (rejection := reject(request, partitions, known)) is not None:
+    if (rejection := reject(request, partitions, known, view.draining.brokers)) is not None:
         return rejection
     targets = targets_of(topics)
     wished = {where: r for where, r in sorted(request.partitions.items()) if targets[where] != r}
@@ -274,15 +328,8 @@ def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves |
 
 
 def spread_evenly(targets: Targets, racks: Mapping[int, str], gone: frozenset[int] = frozenset()) -> placement.MovePlan:
-    """Plan the fewest moves that balance the replicas over the brokers.
-
-    User topics and internal topics are balanced separately: a broker with only internal partitions would look idle.
-    """
-    plans = []
-    for internal in (False, True):
-        group = {(t, p): replicas for (t, p), replicas in targets.items() if (t in OWN_TOPICS) == internal}
-        plans.append(placement.plan_moves(group, racks, gone=gone, rebalance=True))
-    users, others = plans
+    """Plan the fewest moves that balance the replicas over the brokers, for user and internal topics separately."""
+    users, others = (placement.plan_moves(group, racks, gone=gone, rebalance=True) for group in _groups(targets))
     assignments = {**users.assignments, **others.assignments}
     return placement.MovePlan(assignments, users.moves + others.moves, users.lower_bound + others.lower_bound)
 
@@ -316,7 +363,10 @@ def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets
             value = replace(topic.topic, partitions=partitions).encode()
             facts = (Fact("replica_moves_finished", {"partitions": names(finished)}),) if finished else ()
             write = Set(znodes.topic_path(name), value, topic.version)
-            yield Step((write,), facts, replicas=tuple((name, p, a.replicas) for p, a in sorted(changed.items())))
+            checks = view.draining.checks if len(finished) < len(changed) else ()
+            yield Step(
+                (*checks, write), facts, replicas=tuple((name, p, a.replicas) for p, a in sorted(changed.items()))
+            )
     if view.reassign is not None:
         yield Step((Delete(znodes.REASSIGN_PARTITIONS),))
 

@@ -66,7 +66,7 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
         for one in asked.partitions:
             result = results[one.partition_index] = ReassignablePartitionResponse(partition_index=one.partition_index)
             with errors_in(result):
-                moved = _moved(topic.partitions, one, known)
+                moved = _moved(topic.partitions, one, known, apis.metadata.draining.brokers)
                 if moved != topic.partitions[one.partition_index]:
                     begun[one.partition_index] = moved
         return replace(topic, partitions={**topic.partitions, **begun})
@@ -90,7 +90,10 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
 
 
 def _moved(
-    partitions: Mapping[int, ReplicaAssignment], asked: ReassignablePartition, known: Collection[int]
+    partitions: Mapping[int, ReplicaAssignment],
+    asked: ReassignablePartition,
+    known: Collection[int],
+    draining: frozenset[int],
 ) -> ReplicaAssignment:
     """Return the assignment that starts or cancels a reassignment. Raise `KafkaError` if the request is invalid."""
     assignment = partitions.get(asked.partition_index)
@@ -100,7 +103,7 @@ def _moved(
         if not assignment.moving:
             raise KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
         return replica_moves.cancel(assignment)
-    check_replicas(asked.partition_index, tuple(asked.replicas), known)
+    check_replicas(asked.partition_index, tuple(asked.replicas), known, draining - set(assignment.replicas))
     return replica_moves.begin(assignment, tuple(asked.replicas))
 
 

@@ -16,6 +16,7 @@ import trio
 import coordination
 from brokerdemo import znodes
 from brokerdemo.broker.connection import PendingResponse, handles
+from brokerdemo.broker.controller_context import read_draining, translate
 from brokerdemo.broker.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.replica import Replica
@@ -98,7 +99,7 @@ def check_topic(
         raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, str(error)) from None
     if name in apis.metadata.topics:
         raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
-    live = apis.metadata.brokers
+    live, absent = apis.metadata.placement_candidates()
     if assignment:
         if partitions != DEFAULT or replication_factor != DEFAULT:
             raise KafkaError(
@@ -117,8 +118,8 @@ def check_topic(
     if 1 <= replication_factor <= len(live):
         _check_size(apis, name, partitions, replication_factor)
         return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))
-    _check_size(apis, name, partitions, min(replication_factor, len(live) + len(apis.metadata.absent_brokers())))
-    placed = _place(apis, partitions, replication_factor)  # the controller would wait for enough live brokers
+    _check_size(apis, name, partitions, min(replication_factor, len(live) + len(absent)))
+    placed = _place(apis, partitions, replication_factor)  # rejects a replication factor that is too high
     return Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})
 
 
@@ -142,9 +143,9 @@ def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[in
     existing = {
         (one.name, p): found.replicas for one in metadata.topics.values() for p, found in one.partitions.items()
     }
-    racks = {broker: one.worker.rack for broker, one in metadata.brokers.items()}
+    racks, absent = metadata.placement_candidates()
     try:
-        return assign_new_topic(partitions, replication_factor, racks, existing, metadata.absent_brokers())
+        return assign_new_topic(partitions, replication_factor, racks, existing, absent)
     except ValueError as error:
         raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, str(error)) from None
 
@@ -155,7 +156,7 @@ def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]]
     live = apis.metadata.brokers.keys()
     known = {*live, *apis.metadata.absent_brokers()}
     for partition, replicas in assignment.items():
-        check_replicas(partition, replicas, known)
+        check_replicas(partition, replicas, known, apis.metadata.draining.brokers)
     if sorted(assignment) != list(range(first, first + len(assignment))):
         problem = f"the partitions are {some(sorted(assignment), 10)}; number them from {first} without gaps"
     elif len({len(replicas) for replicas in assignment.values()}) > 1:
@@ -166,13 +167,20 @@ def _check_assignment(apis: KafkaApis, assignment: Mapping[int, tuple[int, ...]]
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
 
 
-def check_replicas(partition: int, replicas: tuple[int, ...], known: Collection[int]) -> None:
-    """Raise `KafkaError` if a partition's replica list is invalid. `known` holds all brokers, live or not."""
+def check_replicas(
+    partition: int, replicas: tuple[int, ...], known: Collection[int], draining: Collection[int]
+) -> None:
+    """Raise `KafkaError` if a partition's replica list is invalid.
+
+    `known` holds all brokers, live or not, and `draining` those that must not receive a replica.
+    """
     problem = ""
     if not replicas or len(set(replicas)) != len(replicas):
         problem = f"partition {partition} needs replicas on different brokers, not {list(replicas)}"
     elif unknown := [broker for broker in replicas if broker not in known]:
         problem = f"partition {partition}: there is no broker {unknown[0]}; use {', '.join(map(str, sorted(known)))}"
+    elif leaving := [broker for broker in replicas if broker in draining]:
+        problem = f"partition {partition}: broker {leaving[0]} is being drained; use another broker"
     if problem:
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, problem)
 
@@ -182,7 +190,7 @@ async def create_topic(
 ) -> None:
     """Create the topic's znodes and wait until every partition has a leader. May raise `KafkaError`."""
     zk = apis.session_for_writes()
-    operations: list[coordination.Create | coordination.Set | coordination.Delete | coordination.Check] = []
+    operations = [translate(check) for check in apis.metadata.draining.checks]
     if config:
         operations.append(coordination.Create(znodes.topic_config_path(name), Config(config).encode()))
     operations.append(coordination.Create(znodes.topic_path(name), topic.encode()))
@@ -194,6 +202,8 @@ async def create_topic(
         if not await apis.metadata.until(lambda: name in topics and topics[name].led, timeout_s):
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has no leaders after {timeout_s:g} s")
     except coordination.MultiError as rejected:
+        if isinstance(rejected.error, coordination.BadVersionError):
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the drain of a broker has just begun: try again") from None
         if not isinstance(rejected.error, coordination.NodeExistsError):
             raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected
         raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists") from None
@@ -215,10 +225,13 @@ async def change_topic(apis: KafkaApis, name: str, change: Callable[[Topic], Top
             topic = Topic.decode(value, path)
             changed = change(topic)
             if write and changed != topic:
-                await zk.set(path, changed.encode(), stat.version)
+                checks = map(translate, apis.metadata.draining.checks)
+                await zk.multi([*checks, coordination.Set(path, changed.encode(), stat.version)])
             return topic
-        except coordination.BadVersionError:
-            pass
+        except coordination.MultiError as rejected:
+            if not isinstance(rejected.error, coordination.BadVersionError | coordination.NoNodeError):
+                raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected
+            apis.metadata.draining = await read_draining(zk)
         except coordination.NoNodeError:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}") from None
         except OUTCOME_UNKNOWN as error:

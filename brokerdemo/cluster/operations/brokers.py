@@ -5,23 +5,21 @@ Each handler replies once its effect has been observed: the broker is registered
 
 import signal
 import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias, TypeVar
 
 import trio
 
-import coordination
-from brokerdemo import errors, znodes
-from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo import errors
 from brokerdemo.cluster.context import GRACE_S, ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import overdue
+from brokerdemo.cluster.operations.drain import clean_up, drained
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, start_failed
-from brokerdemo.cluster.processes.child import Child
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.replies import (
     AddedBroker,
@@ -34,14 +32,13 @@ from brokerdemo.cluster.replies import (
 )
 from brokerdemo.cluster.targets import brokers_among
 from brokerdemo.cluster.up_options import BROKERS_MAX
-from brokerdemo.controller.placement import plan_moves
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import BrokerRegistered, BrokerUnfenced, ProcessExited
 
 SHARE_SCHEDULED_WITHIN_S = 0.5
-FORGET_WITHIN_S = 5.0
 DRAIN_WITHIN_MS = 120_000.0
 
+T = TypeVar("T")
 Returned: TypeAlias = BrokerRegistered | BrokerUnfenced | ProcessExited
 """An event that ends the wait for a broker."""
 
@@ -100,11 +97,10 @@ async def restart(context: ClusterContext, request: Request) -> RestartReply:
             await restart.coordination(server)
     ids = brokers_among(targets)
     for group in [[broker_id] for broker_id in ids] if request.flag("rolling") else [ids] if ids else []:
-        async with context.brokers.changing(group, "restart", restart.within_ms / 1000):
-            # A client that disconnects now must not leave the brokers stopped.
-            with trio.CancelScope(shield=True):
-                await restart.brokers([context.brokers.by_id[broker_id] for broker_id in group])
+        await restart.brokers(group)
         restart.asked_ns = time.monotonic_ns()  # in a rolling restart, each broker's times count from its own turn
+    if ids and not restart.done:
+        raise ClusterError(Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status")
     return {"restarted": restart.done}
 
 
@@ -136,29 +132,39 @@ class _Restart:
             entry["fault"] = fault.fault
         self.done.append(entry)
 
-    async def brokers(self, brokers: list[LocalBroker]) -> None:
-        """Stop these brokers, then start them concurrently. If one fails to start, the others still start."""
+    async def brokers(self, ids: list[int]) -> None:
+        """Stop these brokers, start them concurrently, and wait until they are in sync. One failure stops no other."""
         failed: list[ClusterError] = []
+        started: list[_Started] = []
 
-        async def start(broker: LocalBroker) -> None:
+        async def attempt(step: Callable[[T], Awaitable[None]], argument: T) -> None:
             try:
-                await self._start(broker)
+                await step(argument)
             except Exception as error:
                 if (known := errors.cause(error)) is None:
                     raise
                 failed.append(known)
-            else:
-                self.request.step("in sync", f"broker {broker.broker_id}")
 
-        await _stop(self.context, brokers, self.request)
+        async def start(broker: LocalBroker) -> None:
+            started.append(await self._start(broker))
+
+        async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as brokers:
+            # A client that disconnects now must not leave the brokers stopped.
+            with trio.CancelScope(shield=True):
+                await _stop(self.context, brokers, self.request)
+                async with trio.open_nursery() as nursery:
+                    for broker in brokers:
+                        nursery.start_soon(attempt, start, broker)
+        # The locks are released first, because getting in sync may take another `restart`.
         async with trio.open_nursery() as nursery:
-            for broker in brokers:
-                nursery.start_soon(start, broker)
+            for each in started:
+                nursery.start_soon(attempt, self._wait_in_sync, each)
         if failed:
             failed[0].result = {"restarted": self.done}
             raise failed[0]
 
-    async def _start(self, broker: LocalBroker) -> None:
+    async def _start(self, broker: LocalBroker) -> "_Started":
+        """Start a broker, and wait until it has registered."""
         if self.request.flag("clean"):
             broker.remove_data()
         since = self.context.log.last_seq
@@ -166,47 +172,59 @@ class _Restart:
         self.context.write_cluster_json()
         entry = RestartedBroker(broker=broker.broker_id, pid=child.pid, registered_ms=None, in_sync_ms=None)
         self.done.append(entry)
-        with trio.move_on_after(self.within_ms / 1000):
+        with trio.move_on_after(self.within_ms / 1000) as scope:
             registered = await wait_registered(self.context.log, [broker], since)
             entry["registered_ms"] = round((registered[broker.broker_id] - self.asked_ns) / 1e6, 3)
-            await self._wait_in_sync(broker, child, entry)
-            if entry["in_sync_ms"] is None:
-                async for record in self.context.log.follow(since):
-                    if record.event["event"] == "process_exited" and record.event["pid"] == child.pid:
-                        raise start_failed(broker, record.event)
-        if entry["in_sync_ms"] is None:
-            why = "registered" if entry["registered_ms"] is not None else "it did not register"
-            held = [
-                p for p in self.context.coordination.last_known.partitions.values() if broker.broker_id in p.replicas
-            ]
-            if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker.broker_id}):
-                why += (
-                    f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"
-                )
-            raise ClusterError(
-                Code.TIMED_OUT,
-                f"broker {broker.broker_id} is not in sync within {self.within_ms:.0f} ms",
-                why,
-                "brokerdemo status --wide",
-            )
+            return _Started(broker, entry, since, scope.deadline)
+        raise self._not_in_sync(broker, "it did not register")
 
-    async def _wait_in_sync(self, broker: LocalBroker, child: Child, entry: RestartedBroker) -> None:
-        """Wait until the broker is in sync and record the time in `entry`. Return early if the broker exits."""
-        log = self.context.log
-        while child.alive:
-            before = log.last_seq
-            state, fresh = await self.context.coordination.read_or_last_known()
-            if fresh and not state.out_of_sync(broker.broker_id):
-                entry["in_sync_ms"] = round((time.monotonic_ns() - self.asked_ns) / 1e6, 3)
-                if not any(broker.broker_id in partition.replicas for partition in state.partitions.values()):
-                    # Wait until `status` shows that the broker is due to receive replicas. The timeout is short,
-                    # because nothing is scheduled if `auto.replica.rebalance.enable` is off.
-                    with trio.move_on_after(SHARE_SCHEDULED_WITHIN_S):
-                        seen = self.context.from_events
-                        while all(due["broker"] != broker.broker_id for due in seen.replica_moves_due()):
-                            await log.wait_change()
-                return
-            await self.context.coordination.wait_for_change(before)
+    async def _wait_in_sync(self, started: "_Started") -> None:
+        """Wait until the broker is in sync, and record the time. Raise ClusterError if it exits or takes too long."""
+        broker, entry, log = started.broker, started.entry, self.context.log
+        with trio.move_on_at(started.deadline):
+            while True:
+                async with broker.change:  # a later `restart` replaces the process, and this wait continues
+                    child = broker.child
+                assert child is not None
+                if self.context.brokers.by_id.get(broker.broker_id) is not broker:
+                    break  # a drain that was waiting for this restart has removed the broker
+                if not child.alive:
+                    async for record in log.follow(started.since):
+                        if record.event["event"] == "process_exited" and record.event["pid"] == child.pid:
+                            raise start_failed(broker, record.event)
+                before = log.last_seq
+                state, fresh = await self.context.coordination.read_or_last_known()
+                if fresh and not state.out_of_sync(broker.broker_id):
+                    break
+                await self.context.coordination.wait_for_change(before)
+            entry["in_sync_ms"] = round((time.monotonic_ns() - self.asked_ns) / 1e6, 3)
+            partitions = self.context.coordination.last_known.partitions.values()
+            if child.alive and not any(broker.broker_id in partition.replicas for partition in partitions):
+                # Wait until `status` shows that the broker is due to receive replicas. The timeout is short, because
+                # nothing is scheduled if `auto.replica.rebalance.enable` is off.
+                with trio.move_on_after(SHARE_SCHEDULED_WITHIN_S):
+                    seen = self.context.from_events
+                    while all(due["broker"] != broker.broker_id for due in seen.replica_moves_due()):
+                        await log.wait_change()
+        if entry["in_sync_ms"] is None:
+            raise self._not_in_sync(broker, "registered")
+        self.request.step("in sync", f"broker {broker.broker_id}")
+
+    def _not_in_sync(self, broker: LocalBroker, why: str) -> ClusterError:
+        held = [p for p in self.context.coordination.last_known.partitions.values() if broker.broker_id in p.replicas]
+        if awaited := sorted({other for partition in held for other in partition.waiting_for} - {broker.broker_id}):
+            why += f"; some of its partitions are offline until these brokers return: {', '.join(map(str, awaited))}"
+        what = f"broker {broker.broker_id} is not in sync within {self.within_ms:.0f} ms"
+        return ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status --wide")
+
+
+class _Started(NamedTuple):
+    """A restarted broker that has registered. `since` is the `seq` before its start; `deadline` is on trio's clock."""
+
+    broker: LocalBroker
+    entry: RestartedBroker
+    since: int
+    deadline: float
 
 
 async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Request) -> None:
@@ -231,18 +249,23 @@ async def add(context: ClusterContext, request: Request) -> AddReply:
     state = await context.coordination.read()
     first = max(local.keys() | state.workers.keys() | context.remote_brokers.seen.keys(), default=0) + 1
     brokers = [context.new_broker(broker_id) for broker_id in range(first, first + count)]
+    had_data = {broker.broker_id for broker in brokers if broker.data_dir.exists()}
     added: list[AddedBroker] = []
     # A client that disconnects now must not leave brokers that are neither started nor removed.
     with trio.CancelScope(shield=True):
-        for broker in brokers:
-            try:
-                added.append(await _start_new(context, broker, within_ms))
-            except ClusterError:
-                await broker.stop(grace_s=0)
-                for failed in brokers[len(added) :]:
-                    del local[failed.broker_id]
-                raise
-            request.step("registered", f"broker {broker.broker_id}")
+        async with context.brokers.changing((broker.broker_id for broker in brokers), "add", within_ms / 1000):
+            for broker in brokers:
+                try:
+                    added.append(await _start_new(context, broker, within_ms))
+                except ClusterError:
+                    await broker.stop(grace_s=0)
+                    for failed in brokers[len(added) :]:
+                        local.pop(failed.broker_id, None)
+                    context.write_cluster_json()
+                    if broker.broker_id not in had_data:
+                        await clean_up(context, [broker.broker_id])
+                    raise
+                request.step("registered", f"broker {broker.broker_id}")
     return {"added": added}
 
 
@@ -269,41 +292,37 @@ async def remove(context: ClusterContext, request: Request) -> RemoveReply:
     """Stop brokers permanently and delete their data. With `drain`, move their replicas to other brokers first."""
     within_ms, drain = request.ms("within_ms", DRAIN_WITHIN_MS), request.flag("drain")
     if forgotten := _forget_remote(context, request.targets()):
-        await _forget_data_directories(context, forgotten)
+        await clean_up(context, forgotten)
         return {"removed": forgotten}
     targets, _state = await context.find_targets(request.targets())
     ids = brokers_among(targets)
     if len(ids) < len(targets):
         raise ClusterError(Code.USAGE, "only brokers can be removed", "", "brokerdemo remove 3 --drain")
-    local = context.brokers.by_id
-    if len(ids) == len(local):
-        raise ClusterError(
-            Code.CONFLICT, "the last broker of this host cannot be removed", "", "brokerdemo down  (stops everything)"
-        )
-    async with context.brokers.changing(ids, "remove", within_ms / 1000):
-        if drain:
-            await _drain(context, frozenset(ids), within_ms, request)
+    _check_not_last(context, ids)
+    async with (
+        drained(context, frozenset(ids), within_ms, request) if drain else nullcontext(),
+        context.brokers.changing(ids, "remove", within_ms / 1000) as brokers,
+    ):
+        _check_not_last(context, ids)  # another command may have removed the others
         with trio.CancelScope(shield=True):
             present = context.fault_registry.present
             await context.faults.heal([name for name, one in present.items() if one["target"] in ids])
-            brokers = [local[broker_id] for broker_id in ids]
             await _stop(context, brokers, request)
             for broker in brokers:
                 broker.remove_data()
-                del local[broker.broker_id]
+                del context.brokers.by_id[broker.broker_id]
                 context.log.emit({"event": "broker_removed", "broker": broker.broker_id})
             context.write_cluster_json()
-            await _forget_data_directories(context, ids)
+            if not drain:
+                await clean_up(context, ids)
     return {"removed": ids}
 
 
-async def _forget_data_directories(context: ClusterContext, ids: list[int]) -> None:
-    """Delete the data directory znodes of removed brokers, so that new topics no longer place replicas on them."""
-    with suppress(ClusterError), trio.move_on_after(FORGET_WITHIN_S):  # the brokers are removed in any case
-        async with context.coordination.client("remove") as zk:
-            for broker_id in ids:
-                with suppress(coordination.NoNodeError):
-                    await zk.delete(znodes.data_directory_path(broker_id))
+def _check_not_last(context: ClusterContext, ids: list[int]) -> None:
+    if context.brokers.by_id.keys() <= set(ids):
+        raise ClusterError(
+            Code.CONFLICT, "the last broker of this host cannot be removed", "", "brokerdemo down  (stops everything)"
+        )
 
 
 def _forget_remote(context: ClusterContext, targets: list[str | int]) -> list[int]:
@@ -315,61 +334,6 @@ def _forget_remote(context: ClusterContext, targets: list[str | int]) -> list[in
     for broker_id in ids:
         remote.forget(broker_id)
     return ids
-
-
-async def _drain(context: ClusterContext, ids: frozenset[int], within_ms: float, request: Request) -> None:
-    """Ask the controller to move all replicas off these brokers, and wait until it has finished."""
-    asked = False
-    with trio.move_on_after(within_ms / 1000):
-        while True:
-            before = context.log.last_seq
-            state = await context.coordination.read()
-            held = {key: p.replicas for key, p in state.partitions.items() if ids & set(p.replicas)}
-            if not held:
-                return
-            if not asked:
-                asked = await _request_moves(context, _moves_off(state, ids))
-                if asked:
-                    request.step("moving", f"{len(held)} replicas")
-            # Also poll, because changes on remote brokers cause no local event.
-            with trio.move_on_after(0.5):
-                await context.log.wait_change(after=before)
-    raise ClusterError(
-        Code.TIMED_OUT,
-        f"{len(held)} partitions still have replicas on the brokers to remove after {within_ms:.0f} ms",
-        "no broker was stopped; the reassignment continues",
-        "brokerdemo status --wide, then run the same command again",
-    )
-
-
-async def _request_moves(context: ClusterContext, moves: dict[tuple[str, int], tuple[int, ...]]) -> bool:
-    """Create the reassignment request znode. Return False if an earlier request is still pending."""
-    async with context.coordination.client("remove") as zk:
-        try:
-            await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(moves).encode())
-        except coordination.NodeExistsError:
-            return False
-    return True
-
-
-def _moves_off(state: ClusterState, ids: frozenset[int]) -> dict[tuple[str, int], tuple[int, ...]]:
-    """Plan new replicas for each partition stored on the brokers `ids`.
-
-    Raise ClusterError if too few brokers remain.
-    """
-    racks = {broker_id: worker.rack for broker_id, (worker, _epoch) in state.workers.items() if broker_id not in ids}
-    assignments = {key: p.replicas for key, p in state.partitions.items()}
-    moves = dict(plan_moves(assignments, racks, gone=ids).assignments)
-    stuck = [key for key, replicas in assignments.items() if ids & set(moves.get(key, replicas))]
-    if stuck:
-        (topic, partition), needed = stuck[0], len(assignments[stuck[0]])
-        raise ClusterError(
-            Code.CONFLICT,
-            f"{topic}/{partition} has {needed} replicas, and only {len(racks)} live brokers would be left",
-            "no replica was moved and no broker was stopped",
-            "brokerdemo add",
-        )
-    return {key: replicas for key, replicas in moves.items() if ids & set(assignments[key])}
 
 
 # --- down

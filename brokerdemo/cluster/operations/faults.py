@@ -70,12 +70,12 @@ async def _kill_with_damage(
             Code.USAGE, f"--{damage} applies to brokers only", "a coordination server syncs every write",
             f"brokerdemo kill leader --{damage}",
         )  # fmt: skip
-    async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000):
+    async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000) as brokers:
         fields = {target: FaultCause(damage=damage) for target in targets}
         faults = context.faults.inject(targets, "kill", signal.SIGKILL, state, fields=fields)
         with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
-            for broker in ids:
-                await context.brokers.by_id[broker].damage_data(damage)
+            for broker in brokers:
+                await broker.damage_data(damage)
     return faults
 
 

@@ -5,8 +5,8 @@
 
 import os
 import time
-from collections import Counter
 
+from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
@@ -14,7 +14,7 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
 from brokerdemo.cluster.processes.prober import TOPIC
-from brokerdemo.cluster.replies import BrokerState, BrokerStatus, MemberStatus, PingReply, ScheduledMove, Status
+from brokerdemo.cluster.replies import BrokerState, BrokerStatus, MemberStatus, PingReply, Status
 
 STATUS_SCHEMA = "brokerdemo.status/1"
 
@@ -34,6 +34,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
     state = as_served(context, state, fresh)
     controller, last, prober = state.controller, context.fault_registry.last, context.prober.running
     servers = {server.name: _coordination(server) for server in context.coordination_servers}
+    brokers = _brokers(context, state, fresh)
     reply: Status = {
         "schema": STATUS_SCHEMA,
         "cluster": context.options.name,
@@ -48,9 +49,9 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "controller": {"id": controller.broker, "epoch": controller.epoch}
         if controller
         else {"id": None, "epoch": None},
-        "brokers": _brokers(context, state, fresh),
+        "brokers": brokers,
         "topics": state.topics_json(),
-        "replica_moves_due": _replica_moves_due(context, state),
+        "replica_moves_due": context.from_events.replica_moves_due(state.workers),
         "internal_topics": state.topics_json(internal=True),
         "prober": None
         if prober is None
@@ -68,6 +69,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         "supervisor": {"pid": os.getpid(), "zygote_pid": context.zygote_pid, "rss_mib": _mib(os.getpid())},
         "faults": context.fault_registry.present_json(time.monotonic_ns()) + context.request_faults.present_json(),
         "problems": list(state.problems),
+        "stalls": _stalls(context, state, brokers) if fresh else [],
         "unsafe": context.safety_off.now,
         "config_rejected": context.rejected_settings.now(state.unreadable if fresh else None),
         "as_of_ms": round((time.monotonic_ns() - state.read_ns) / 1e6, 3) if not fresh else 0.0,
@@ -79,18 +81,13 @@ async def status(context: ClusterContext, request: Request) -> Status:
     return reply
 
 
-def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[ScheduledMove]:
-    """Return the scheduled replica moves that will really move a replica.
-
-    The controller schedules a check for every broker that joins without replicas, as all brokers of a new cluster do.
-    The check leads to a move only if that broker still has no replica and another broker has more than one.
-    """
-    held = Counter(broker for partition in state.users().partitions.values() for broker in partition.replicas)
-    has_spare = max(held.values(), default=0) > 1
+def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerStatus]) -> list[str]:
+    live = {broker["id"] for broker in brokers if broker["state"] == "live"}
+    data_dirs = {broker_id: broker.data_dir for broker_id, broker in context.brokers.by_id.items()}
     return [
-        due
-        for due in context.from_events.replica_moves_due(state.workers)
-        if due["reason"] != "broker_joined" or (has_spare and not held[due["broker"]])
+        *stalls.topics_without_partitions(state),
+        *stalls.stalled_moves(state, live, data_dirs),
+        *stalls.repeated_fencing(context.from_events.fencings, context.faults.session_timeout_ms),
     ]
 
 
@@ -113,6 +110,7 @@ def _brokers(context: ClusterContext, state: ClusterState, fresh: bool) -> list[
             "rack": worker.rack if worker else (broker.options.get("rack", "") if broker else ""),
             "leads": len(users.led_by(broker_id)),
             "follows": 0 if its_state == "dead" else len(users.followed_by(broker_id)),
+            "draining": broker_id in state.draining.brokers,
             "out_of_sync": state.out_of_sync(broker_id),
             "local": broker is not None,
             "data_dir": None if broker is None else str(broker.data_dir),

@@ -14,6 +14,7 @@ import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.controller_context import translate
 from brokerdemo.broker.request_handlers.topics import check_new_name
 from brokerdemo.broker.settings_watch import read_config
 from brokerdemo.cluster.context import ClusterContext
@@ -42,8 +43,8 @@ async def create(
     except ValueError as error:
         raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics create orders") from None
     config = checked(f"topic:{name}", configs or {})
-    racks = {broker: worker.rack for broker, (worker, _czxid) in state.workers.items()}
-    absent = sorted({*context.brokers.by_id, *context.remote_brokers.lost} - racks.keys())
+    racks = state.racks
+    absent = sorted({*context.brokers.by_id, *context.remote_brokers.lost} - racks.keys() - state.draining.brokers)
     try:
         check_partitions(name, partitions, rf, Counter(topic for topic, _ in state.partitions))
     except ValueError as error:
@@ -66,8 +67,11 @@ async def create(
         if config:
             creations.append(coordination.Create(znodes.topic_config_path(name), znodes.Config(config).encode()))
         try:
-            await zk.multi(creations)
+            await zk.multi([*creations, *map(translate, state.draining.checks)])
         except coordination.MultiError as error:
+            if error.index == len(creations):  # a drain has just begun
+                await create(context, name, partitions, rf, configs)
+                return
             if not isinstance(error.error, coordination.NodeExistsError):
                 raise
             there = "topic" if error.index == 0 else "a configuration for topic"

@@ -12,6 +12,7 @@ import json
 import shutil
 import sys
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -258,6 +259,8 @@ class LocalBrokers:
         self.connect = ""
         """The connect string of the coordination service."""
         self.by_id: dict[int, LocalBroker] = {}
+        self.drains = Counter[int]()
+        """For each broker, the number of commands that are draining it."""
         self.stopping = False
         """True once the cluster is stopping. No process may be started after that."""
         self.note_unexpected_exit: Callable[[LocalBroker, Child, int], None]
@@ -290,21 +293,26 @@ class LocalBrokers:
             event.setdefault("by", "unknown")
 
     @asynccontextmanager
-    async def changing(self, broker_ids: Iterable[int], command: str, within_s: float) -> AsyncIterator[None]:
-        """Lock these brokers, so that no other command stops or starts them.
+    async def changing(
+        self, broker_ids: Iterable[int], command: str, within_s: float
+    ) -> AsyncIterator[list[LocalBroker]]:
+        """Lock these brokers, so that no other command stops or starts them. Yield those that were not removed.
+
+        Never wait for another broker inside the block: the command that would end the wait may need these locks.
 
         Raises ClusterError (CONFLICT) if a lock is not free within `within_s`. Locks are taken in the order of the
         broker ids, so two commands cannot deadlock.
         """
         async with AsyncExitStack() as stack:
-            for broker in [self.by_id[broker_id] for broker_id in sorted(set(broker_ids))]:
+            brokers = [self.by_id[broker_id] for broker_id in sorted(self.by_id.keys() & broker_ids)]
+            for broker in brokers:
                 with trio.move_on_after(within_s) as waiting:
                     await stack.enter_async_context(broker.change)
                 if waiting.cancelled_caught:
                     raise being_changed(broker)
                 broker.changed_by = command
                 stack.callback(setattr, broker, "changed_by", None)
-            yield
+            yield [broker for broker in brokers if self.by_id.get(broker.broker_id) is broker]
 
     async def stop(
         self, brokers: Iterable[LocalBroker], *, grace_s: float, on_stopped: Callable[[str], None]

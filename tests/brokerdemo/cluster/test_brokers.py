@@ -2,12 +2,18 @@
 
 import json
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
 
+from brokerdemo.cluster import health
+from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.errors import ClusterError, Code
-from tests.brokerdemo.cluster.conftest import Up
+from brokerdemo.znodes import Topic, TopicRequest
+from tests.brokerdemo.cluster.conftest import Cluster, Up
 
 
 def test_add_then_drain_the_first_ones(up: Up) -> None:
@@ -43,6 +49,61 @@ def test_add_then_drain_the_first_ones(up: Up) -> None:
     client.close()
     port = next(b["port"] for b in status["brokers"] if b["id"] == master["broker"])
     assert (master["host"], master["port"]) == ("127.0.0.1", port)
+
+
+def status_once(cluster: Cluster, event: str, since: int, **fields: object) -> Any:
+    """Wait for an event after the `seq` `since`, and return the status."""
+    cluster.call("await", event={"event": event, **fields}, since=since, within_ms=20_000)
+    return cluster.call("status")
+
+
+def test_a_waiting_drain_is_shown_and_does_not_block_the_restart_that_ends_it(up: Up) -> None:
+    cluster = up(topics=(TopicSpec(name="single", partitions=3, rf=1),))
+    cluster.call("kill", targets=1, wait=False)
+    since = status_once(cluster, "partition_offline", 0)["last_seq"]
+
+    with pytest.raises(ClusterError, match="1 partitions still have replicas"):
+        cluster.call("remove", targets=1, drain=True, within_ms=300)
+    assert not any(broker["draining"] for broker in status_once(cluster, "assignment_written", since)["brokers"])
+    cluster.call("topics_create", name="with-1", partitions=1, rf=3)
+    cluster.call("topics_delete", name="with-1")
+
+    with ThreadPoolExecutor() as pool:
+        is_moving = threading.Event()
+        drain = pool.submit(cluster.client.call, "remove", lambda _step: is_moving.set(), targets=1, drain=True)
+        assert is_moving.wait(20)
+        status = cluster.call("status")
+        assert [broker["draining"] for broker in status["brokers"]] == [True, False, False]
+        (stall,) = status["stalls"]
+        assert stall.endswith("makes no progress: there is no leader to copy from")
+        with pytest.raises(ClusterError, match="cannot be created"):
+            cluster.call("topics_create", name="with-1", partitions=1, rf=3)
+        cluster.call("restart", targets=1, within_ms=20_000)
+        assert drain.result(20)["removed"] == [1]
+
+
+@pytest.mark.long
+def test_a_restart_that_waits_for_another_broker_does_not_block_restart_all(up: Up) -> None:
+    cluster = up(topics=(TopicSpec(name="t", partitions=1, rf=3),))
+    cluster.call("kill", targets=1)
+    cluster.call("kill", targets="2,3", wait=False)
+    since = cluster.call("status")["last_seq"]
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(cluster.call, "restart", targets=1, within_ms=60_000)
+        status_once(cluster, "broker_registered", since, broker=1)
+        cluster.call("restart", targets="all", within_ms=20_000)
+        assert waiting.result(20)["restarted"][0]["in_sync_ms"]
+
+
+def test_status_shows_a_topic_without_partitions(up: Up) -> None:
+    cluster = up(brokers=1)
+    client = KazooClient(cluster.result["connect"])
+    client.start()
+    client.create("/topics/wide", Topic("id", request=TopicRequest(1, 2)).encode())
+    client.stop()
+    client.close()
+    (problem,) = health.problems(cluster.call("status"))
+    assert problem == "topic wide has no partitions: it needs 2 brokers, and 1 can take replicas"
 
 
 @pytest.mark.parametrize("coordination", [1, pytest.param(3, marks=pytest.mark.long)])

@@ -1,18 +1,55 @@
-"""Tests for which of the controller's scheduled replica moves `status` shows."""
+"""Tests for the unfinished work that `status` reports."""
 
-from types import SimpleNamespace
+import os
+import time
+from pathlib import Path
 
 import pytest
 
+from brokerdemo.cluster import stalls
 from brokerdemo.cluster.cluster_state import ClusterState, Partition, StateFromEvents
-from brokerdemo.cluster.operations.status import _replica_moves_due
+
+LONG_AGO_S = 60
 
 
 @pytest.mark.parametrize(
-    ("replicas", "is_announced"), [([], False), ([(1,)], False), ([(1, 2), (1, 2)], False), ([(1,), (1,)], True)]
+    ("leader", "adding", "begun_s_ago", "written_s_ago", "why"),
+    [
+        (1, 2, 0, None, ""),
+        (1, 2, LONG_AGO_S, 0, ""),
+        (1, 2, LONG_AGO_S, None, "broker 2 has copied nothing for more than 10 s"),
+        (1, 2, LONG_AGO_S, LONG_AGO_S, "broker 2 has copied nothing for more than 10 s"),
+        (1, 3, LONG_AGO_S, None, ""),  # on another host
+        (1, 4, 0, None, "broker 4 is not live"),
+        (-1, 2, 0, None, "there is no leader to copy from"),
+    ],
 )
-def test_a_share_is_announced_only_if_a_replica_will_move(replicas: list[tuple[int, ...]], is_announced: bool) -> None:
-    events = StateFromEvents()
-    events.listen({"event": "replica_moves_scheduled", "broker": 2, "t_ns": 0, "in_ms": 0, "reason": "broker_joined"})
-    state = ClusterState(partitions={("t", n): Partition(held, 1, 0, held) for n, held in enumerate(replicas)})
-    assert bool(_replica_moves_due(SimpleNamespace(from_events=events), state)) == is_announced
+def test_a_move_without_progress_is_reported(
+    tmp_path: Path, leader: int, adding: int, begun_s_ago: int, written_s_ago: int | None, why: str
+) -> None:
+    moving = Partition((adding, 1), leader, 0, isr=(1,), adding=(adding,), removing=(1,))
+    state = ClusterState(partitions={("t", 0): moving}, assigned_ms={"t": int((time.time() - begun_s_ago) * 1000)})
+    if written_s_ago is not None:
+        segment = tmp_path / "t-0" / "0.log"
+        segment.parent.mkdir()
+        segment.touch()
+        os.utime(segment, (0, time.time() - written_s_ago))
+    reported = list(stalls.stalled_moves(state, live={1, 2, 3}, data_dirs={2: tmp_path}))
+    assert reported == ([f"the reassignment of t/0 makes no progress: {why}"] if why else [])
+
+
+@pytest.mark.parametrize(
+    ("history", "is_reported"),
+    [([2, 1, 0], True), ([1, 0], False), ([LONG_AGO_S, 1, 0], False), ([2, "fault_injected", 1, 0], False)],
+)
+def test_a_broker_that_keeps_fencing_itself_is_reported(history: list[int | str], is_reported: bool) -> None:
+    """A number in the history is a fencing that many seconds ago."""
+    seen = StateFromEvents()
+    for entry in history:
+        if isinstance(entry, str):
+            seen.listen({"event": entry})
+        else:
+            t_ns = time.monotonic_ns() - entry * 10**9
+            seen.listen({"event": "broker_fenced", "broker": 2, "t_ns": t_ns, "reason": "not heard"})
+    reported = list(stalls.repeated_fencing(seen.fencings, 1500))
+    assert reported == ["broker 2 keeps fencing itself: not heard"] * is_reported

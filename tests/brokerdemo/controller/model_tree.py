@@ -8,10 +8,11 @@ import random
 from dataclasses import replace
 
 from brokerdemo import znodes
-from brokerdemo.broker.controller_loop import translate
+from brokerdemo.broker.controller_context import translate
 from brokerdemo.controller.controller import Controller
-from brokerdemo.controller.model import Broker, ControllerSettings, ControllerView, Multi, Plan, TopicView
+from brokerdemo.controller.model import Broker, ControllerSettings, ControllerView, Draining, Multi, Plan, TopicView
 from brokerdemo.znodes import (
+    BalancedBrokers,
     DeletedTopics,
     ElectionRequest,
     MasterEpoch,
@@ -44,6 +45,11 @@ class ModelTree(SimulatedZooKeeper):
     def start(self, broker_id: int, rack: str = "") -> None:
         self.czxid += 1
         self.workers[broker_id] = Broker(broker_id, self.czxid, Worker("h", 9092, rack, f"o{broker_id}", "i"))
+        self.put(znodes.data_directory_path(broker_id), b"")
+
+    def drain(self, broker_id: int) -> None:
+        self.put(znodes.DRAINING, b"")
+        self.put(znodes.draining_path(broker_id), b"")
 
     def stop(self, broker_id: int) -> None:
         self.workers.pop(broker_id, None)
@@ -93,6 +99,8 @@ class ModelTree(SimulatedZooKeeper):
             except ZnodeValueError as error:
                 reassign = error
         elections = self.nodes.get(znodes.PREFERRED_REPLICA_ELECTION)
+        balanced = self.nodes.get(znodes.BALANCED_BROKERS)
+        draining = frozenset(znodes.parse_ids(self.children(znodes.DRAINING)))
         return ControllerView(
             master_epoch_version,
             dict(self.workers),
@@ -103,6 +111,9 @@ class ModelTree(SimulatedZooKeeper):
             settings or ControllerSettings(),
             elections=ElectionRequest.decode(elections[0]) if elections is not None else None,
             next_leader_epoch=DeletedTopics.decode(self.nodes[znodes.DELETE_TOPICS][0]).next_leader_epoch,
+            joined=frozenset(znodes.parse_ids(self.children(znodes.DATA_DIRECTORIES))),
+            draining=Draining(draining, self.nodes[znodes.DRAINING][1].version),
+            balanced=BalancedBrokers.decode(balanced[0]) if balanced is not None else None,
         )
 
     def _topic(self, name: str) -> TopicView:

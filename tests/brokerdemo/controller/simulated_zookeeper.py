@@ -30,6 +30,9 @@ class SimulatedZooKeeper:
     sessions: int = 0
     changed: trio.Event = field(default_factory=trio.Event)
     now_s: Callable[[], float] = trio.current_time
+    paused_until_s: dict[int | None, float] = field(default_factory=dict)
+    """Until when the process that owns a session is paused, by session id. The key None stands for the server."""
+    messages: int = 0
 
     def apply(self, session_id: int, operations: Sequence[Operation]) -> list[Any]:
         """Apply the operations atomically and return their results. Raise `MultiError` if one fails."""
@@ -104,7 +107,11 @@ class SimulatedClient:
         self.session_id = session_id
 
     async def _travel(self) -> None:
-        await trio.sleep(self._server.rng.uniform(0, self._server.latency_s))
+        server = self._server
+        server.messages += 1
+        await trio.sleep(server.rng.uniform(0, server.latency_s))
+        for paused in server.paused_until_s.keys() & {None, self.session_id}:
+            await trio.sleep_until(server.paused_until_s[paused])
 
     async def _ask(self, look: Callable[[], Any]) -> Any:
         await self._travel()
@@ -123,12 +130,16 @@ class SimulatedClient:
         return None if found is None else found[1]
 
     async def children(self, path: str) -> list[str]:
-        names: list[str] | None = await self._ask(
-            lambda: self._server.children(path) if path in self._server.nodes else None
-        )
-        if names is None:
+        return (await self.children_with_stat(path))[0]
+
+    async def children_with_stat(self, path: str) -> tuple[list[str], Stat]:
+        names, node = await self._ask(lambda: (self._server.children(path), self._server.nodes.get(path)))
+        if node is None:
             raise coordination.NoNodeError(path)
-        return names
+        return names, node[1]
+
+    async def sync(self, path: str = "/") -> None:
+        await self._travel()
 
     async def multi(self, operations: Sequence[Operation]) -> list[Any]:
         await self._travel()

@@ -1,7 +1,10 @@
 """Examples of the controller's plans: what it writes and reports after each change to a model cluster."""
 
+from collections import Counter
+
 import pytest
 
+import coordination
 from brokerdemo import znodes
 from brokerdemo.controller import replica_moves
 from brokerdemo.controller.controller import Controller
@@ -24,10 +27,11 @@ def cluster(brokers: int = 3, topic: Topic | None = None) -> tuple[ModelTree, Co
     tree = ModelTree()
     for broker_id in range(1, brokers + 1):
         tree.start(broker_id)
-    if topic is not None:
-        tree.create_topic("t", topic)
     controller, version = tree.elect(1)
     run_until_idle(tree, controller, version)
+    if topic is not None:
+        tree.create_topic("t", topic)
+        run_until_idle(tree, controller, version)
     return tree, controller, version
 
 
@@ -76,9 +80,10 @@ def test_leadership_returns_only_after_the_replica_is_in_the_isr() -> None:
     tree.stop(1)
     run_until_idle(tree, controller, version)
     tree.start(1)
-    assert controller.step(tree.view(version), 0).multis == (), "it has to catch up first"
+    assert facts([controller.step(tree.view(version), 0)], "assignment_written") == [], "it has to catch up first"
     assert tree.catch_up()
-    assert run_until_idle(tree, controller, version, 9_999) == [], "its clients may not be able to connect yet"
+    plans = run_until_idle(tree, controller, version, 9_999)
+    assert facts(plans, "assignment_written") == [], "its clients may not be able to connect yet"
     assert controller.next_deadline() == 10_000
     (plan,) = run_until_idle(tree, controller, version, 10_000)
     assert facts([plan], "assignment_written")[0]["changes"] == [["t", 0, 1, 2]]
@@ -217,8 +222,7 @@ def test_a_requested_rebalance_evens_out_with_the_fewest_moves() -> None:
     plans = run_until_idle(tree, controller, version)
     planned = facts(plans, "assignment_planned")[0]
     assert planned["moves"] == planned["lower_bound"] == 4
-    held = [b for a in tree.topic("t").partitions.values() for b in a.replicas]
-    assert {held.count(b) for b in (1, 2, 3, 4)} == {4}
+    assert held(tree) == {1: 4, 2: 4, 3: 4, 4: 4}
 
 
 def test_brokers_that_join_together_get_their_shares_in_one_plan() -> None:
@@ -245,6 +249,90 @@ def test_a_broker_that_is_drained_onto_a_new_one_stays_empty() -> None:
     run_until_idle(tree, controller, version, 500)
     run_until_idle(tree, controller, version, 2_000)
     assert [sorted(one.replicas) for one in tree.topic("t").partitions.values()] == [[2, 3, 4]] * 2
+
+
+def held(tree: ModelTree) -> Counter[int]:
+    """Count each broker's replicas of the topic t."""
+    return Counter(broker for one in tree.topic("t").partitions.values() for broker in one.replicas)
+
+
+def hand_over(tree: ModelTree) -> None:
+    """Elect a controller that remembers nothing, and run it until its delay for joining brokers has passed."""
+    controller, version = tree.elect(2)
+    for now_ms in (0, replica_moves.JOIN_DELAY_MS):
+        run_until_idle(tree, controller, version, now_ms)
+
+
+@pytest.mark.parametrize("while_it_is_down", ["its replicas move", "partitions are added"])
+def test_a_new_controller_gives_a_broker_that_has_already_returned_its_share(while_it_is_down: str) -> None:
+    tree, controller, version = cluster(4, Topic("id", {}, TopicRequest(4, 2)))
+    tree.stop(1)
+    if while_it_is_down == "partitions are added":
+        for partition in range(4, 10):
+            tree.change_partition("t", partition, ReplicaAssignment((2 + partition % 3, 2 + (partition + 1) % 3)))
+    for now_ms in (0, 10_000 if while_it_is_down == "its replicas move" else 0):
+        run_until_idle(tree, controller, version, now_ms)
+    tree.start(1)
+    hand_over(tree)
+    assert len({held(tree)[broker] for broker in (1, 2, 3, 4)}) == 1
+
+
+def test_an_operators_placement_survives_a_restart_and_a_new_controller() -> None:
+    tree, _, _ = cluster(4, HOME)
+    tree.start(3)
+    hand_over(tree)
+    assert tree.topic("t") == HOME
+
+
+def test_the_placement_of_an_earlier_release_is_not_rebalanced() -> None:
+    tree, _, _ = cluster(3, Topic("id", {p: ReplicaAssignment((1, 2) if p else (3, 2)) for p in range(6)}))
+    del tree.nodes[znodes.BALANCED_BROKERS]
+    hand_over(tree)
+    assert held(tree) == {1: 5, 2: 6, 3: 1}
+
+
+def test_no_share_is_announced_while_the_replicas_are_balanced() -> None:
+    tree, controller, version = cluster(1, Topic("id", {0: ReplicaAssignment((1,))}))
+    tree.start(2)
+    assert facts(run_until_idle(tree, controller, version), "replica_moves_scheduled") == []
+
+
+def test_a_broker_that_is_being_drained_loses_its_replicas_and_receives_none() -> None:
+    tree, controller, version = cluster(3, Topic("id", {}, TopicRequest(8, 2)))
+    for broker in (4, 5):
+        tree.start(broker)
+    tree.drain(1)
+    tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({}, rebalance=True).encode())
+    run_until_idle(tree, controller, version)
+    hand_over(tree)
+    assert held(tree) == {2: 4, 3: 4, 4: 4, 5: 4}
+    controller, version = tree.elect(2)
+    tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (1, 2)}).encode())
+    (rejection,) = facts(run_until_idle(tree, controller, version), "config_rejected")
+    assert rejection["reason"] == "broker 1 is being drained: use another broker"
+
+
+def test_moves_that_were_planned_before_a_drain_are_rejected() -> None:
+    tree, controller, version = cluster(4, HOME)
+    tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("t", 0): (4, 2, 3)}).encode())
+    (multi,) = controller.step(tree.view(version), 0).multis
+    tree.drain(4)
+    with pytest.raises(coordination.MultiError):
+        tree.write(multi)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_removed", "replicas"), [("u", False, 3), (OFFSETS_TOPIC, False, 3), (OFFSETS_TOPIC, True, 2)]
+)
+def test_a_topic_is_placed_although_a_broker_died_after_the_request(name: str, is_removed: bool, replicas: int) -> None:
+    tree, _, _ = cluster(3)
+    tree.create_topic(name, Topic("id", {}, TopicRequest(4, 3)))
+    tree.stop(1)
+    if is_removed:
+        del tree.nodes[znodes.data_directory_path(1)]
+    hand_over(tree)
+    assert [len(one.replicas) for one in tree.topic(name).partitions.values()] == [replicas] * 4
+    assert [sorted(state.isr) for state in tree.states(name).values()] == [[2, 3]] * 4
 
 
 def test_a_move_ends_although_another_replica_is_away() -> None:
@@ -279,7 +367,7 @@ def test_deletion_removes_all_znodes_of_the_topic() -> None:
     tree.put(znodes.delete_topic_path("never-was"), b"")
     plans = run_until_idle(tree, controller, version)
     assert facts(plans, "topic_deleted") == [{"topic": "t"}]
-    assert set(tree.nodes) == set(ModelTree().nodes)
+    assert set(tree.nodes) == set(cluster(3)[0].nodes)
 
 
 @pytest.mark.parametrize(

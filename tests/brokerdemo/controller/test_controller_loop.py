@@ -37,6 +37,7 @@ class Cluster:
         self.events: list[dict[str, Any]] = []
         self.config: dict[str, Value] = {}
         self.live: dict[int, LiveSettings] = {}
+        self.loops: dict[int, ControllerLoop] = {}
         self.running: dict[int, tuple[trio.CancelScope, int]] = {}
         admin = [coordination.Create(path) for path in znodes.PERSISTENT_PARENTS]
         admin.append(coordination.Create(znodes.CONFIG_CLUSTER, Config().encode()))
@@ -53,7 +54,7 @@ class Cluster:
         live.put(znodes.CONFIG_CLUSTER, self.config)
         self.live[broker_id] = live
         channel.listeners.append(lambda event: self.events.append({**event, "at_s": trio.current_time()}))
-        controller_loop = ControllerLoop(
+        controller_loop = self.loops[broker_id] = ControllerLoop(
             client,  # type: ignore[arg-type]
             broker_id=broker_id, worker=worker, channel=channel,
             fence=Fence(lambda _: None, now_s=trio.current_time), live=live, known=MetadataCache().partitions_of,
