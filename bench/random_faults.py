@@ -5,7 +5,8 @@
     python -m bench.random_faults --seed 4711 --once     # repeat the choices of an earlier run
 
 Each run has a new cluster. It ends with a check of every acknowledged record, of the replicas byte for byte, and of the
-leaders of each epoch. The first run that fails ends the search; its events and logs are kept.
+leaders of each epoch, and checks that the cluster finishes its work and goes quiet. The first run that fails ends the
+search; its events and logs are kept.
 """
 
 import argparse
@@ -43,7 +44,7 @@ def main(argv: list[str] | None = None) -> int:
             print(f"again: python -m bench.random_faults --seed {seed} --once")
             return 1
         if options.once or time.monotonic() > end:
-            print(f"{runs} runs, no acknowledged record lost")
+            print(f"{runs} runs, no acknowledged record lost, and every cluster converged")
             return 0
         seed += 1
 

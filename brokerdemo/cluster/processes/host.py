@@ -31,6 +31,12 @@ def is_stopped(pid: int) -> bool:
     return _stat(pid)[:1] in (["T"], ["t"])
 
 
+def cpu_s(pid: int) -> float | None:
+    """Return the CPU time that all threads of a process have used; None if it has exited or there is no /proc."""
+    fields = _stat(pid)
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") if fields else None
+
+
 def _stat(pid: int) -> list[str]:
     """Return the fields of /proc/PID/stat that follow the process name, which may contain spaces and brackets."""
     try:

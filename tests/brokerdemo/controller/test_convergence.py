@@ -1,0 +1,100 @@
+"""After any mix of faults and administrative operations, a simulated cluster finishes its work and goes quiet."""
+
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from brokerdemo import znodes
+from brokerdemo.errors import ClusterError
+from brokerdemo.internal_topics import OWN_TOPICS
+from brokerdemo.kafka.errors import KafkaError
+from tests.brokerdemo.histories import seeds
+
+from .simulated_administration import AdministeredCluster, CheckedZooKeeper
+
+ACTIONS = """
+kill_a_broker kill_a_broker pause_a_broker pause_coordination add restart_one restart_all drain change_a_setting
+create_by_command create_automatically create_internal_topic delete add_partitions reassign
+""".split()  # noqa: SIM905
+SETTLE_S = 60
+QUIET_S = 600
+
+
+async def check_convergence(cluster: AdministeredCluster) -> None:
+    server = cluster.server
+    await trio.sleep(SETTLE_S)
+    activity = server.messages, len(cluster.events)
+    await trio.sleep(QUIET_S)
+    assert (server.messages, len(cluster.events)) == activity, "the cluster is not quiet"
+
+    requests = [*server.children(znodes.DRAINING), *server.children(znodes.DELETE_TOPICS)]
+    assert not requests, "an operation has left its request behind"
+    assert znodes.REASSIGN_PARTITIONS not in server.nodes
+    assert set(znodes.parse_ids(server.children(znodes.DATA_DIRECTORIES))) == cluster.members.keys()
+
+    live, held = cluster.running.keys(), {False: Counter[int](), True: Counter[int]()}
+    is_whole = live == cluster.members.keys()
+    for name, topic in server.topics().items():
+        assert topic.partitions, f"{name} has no partitions"
+        for number, assignment in topic.partitions.items():
+            state, where = cluster.state(name, number), f"{name}/{number}: {assignment}"
+            held[name in OWN_TOPICS].update(assignment.target)
+            assert set(assignment.replicas) <= cluster.members.keys(), f"a removed broker has a replica of {where}"
+            if live & (state.isr if state else assignment.replicas):
+                assert state, f"no state for {where}"
+                assert state.leader in live, f"no leader for {where}, {state}"
+                assert live & assignment.target <= set(state.isr), f"not in sync: {where}, {state}"
+            assert not is_whole or (state.leader == assignment.replicas[0] and not assignment.moving), where
+    for loads in held.values():
+        counts = {broker: loads[broker] for broker in live}
+        # Without a dead broker's replicas the others need not be balanced, and a drain that timed out keeps its moves.
+        if is_whole and not cluster.timed_out_drains:
+            assert max(counts.values()) - min(counts.values()) <= 1 + cluster.slack, f"unbalanced: {counts}"
+
+
+async def history(seed: int) -> None:
+    rng = random.Random(seed)
+    actions = rng.sample(ACTIONS, rng.randint(3, 8))  # with few kinds of action, their rare orders come up
+
+    async def attempt(action: Callable[[], Awaitable[None]]) -> None:
+        print(f"{trio.current_time():.3f} {action.__name__}")
+        with suppress(ClusterError, KafkaError):
+            await action()
+
+    async with trio.open_nursery() as nursery:
+        cluster = AdministeredCluster(CheckedZooKeeper(rng, lost_answers=0.02), nursery)
+        for _ in range(rng.randint(3, 5)):
+            await cluster.add()
+        cluster.create_topic(15, 2)
+        await trio.sleep(rng.choice((0, 5)))
+        async with trio.open_nursery() as operations:
+            for name in rng.choices(actions, k=rng.randint(3, 12)):
+                operations.start_soon(attempt, getattr(cluster, name))
+                await trio.sleep(rng.expovariate(1 / rng.choice((0.005, 0.005, 0.5, 8))))
+        await check_convergence(cluster)
+        if cluster.running.keys() == cluster.members.keys():
+            assert not cluster.timed_out_drains, "a drain has not finished although all brokers are live"
+        elif rng.random() < 0.5:
+            await cluster.restart_all()
+        for broker in cluster.members:
+            cluster.start(broker)
+        await check_convergence(cluster)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+def test_the_cluster_converges(seed: int) -> None:
+    trio.run(history, seed, clock=MockClock(autojump_threshold=0))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first_seed", range(0, 1000, 50))
+def test_the_cluster_converges_in_a_thousand_histories(first_seed: int) -> None:
+    for seed in range(first_seed, first_seed + 50):
+        print(f"seed {seed}")
+        test_the_cluster_converges(seed)
