@@ -5,8 +5,8 @@ Each handler replies once its effect has been observed: the broker is registered
 
 import signal
 import time
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias, TypeVar
 
@@ -36,6 +36,9 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.event_types import BrokerRegistered, BrokerUnfenced, ProcessExited
 
 SHARE_SCHEDULED_WITHIN_S = 0.5
+# How long `restart` keeps its locks while it waits for the brokers to get in sync. Restarts normally run one after the
+# other, but a longer wait may need another `restart` to end it.
+KEEP_LOCKS_S = 2.0
 DRAIN_WITHIN_MS = 120_000.0
 
 T = TypeVar("T")
@@ -135,30 +138,34 @@ class _Restart:
     async def brokers(self, ids: list[int]) -> None:
         """Stop these brokers, start them concurrently, and wait until they are in sync. One failure stops no other."""
         failed: list[ClusterError] = []
-        started: list[_Started] = []
+        waiting: list[_Started] = []
 
-        async def attempt(step: Callable[[T], Awaitable[None]], argument: T) -> None:
+        @contextmanager
+        def noting_failure() -> Iterator[None]:
             try:
-                await step(argument)
+                yield
             except Exception as error:
                 if (known := errors.cause(error)) is None:
                     raise
                 failed.append(known)
 
         async def start(broker: LocalBroker) -> None:
-            started.append(await self._start(broker))
+            with noting_failure():
+                waiting.append(await self._start(broker))
+
+        async def wait_in_sync(started: _Started) -> None:
+            with noting_failure():
+                await self._wait_in_sync(started)
+            waiting.remove(started)
 
         async with self.context.brokers.changing(ids, "restart", self.within_ms / 1000) as brokers:
             # A client that disconnects now must not leave the brokers stopped.
             with trio.CancelScope(shield=True):
                 await _stop(self.context, brokers, self.request)
-                async with trio.open_nursery() as nursery:
-                    for broker in brokers:
-                        nursery.start_soon(attempt, start, broker)
-        # The locks are released first, because getting in sync may take another `restart`.
-        async with trio.open_nursery() as nursery:
-            for each in started:
-                nursery.start_soon(attempt, self._wait_in_sync, each)
+                await _for_each(start, brokers)
+            with trio.move_on_after(KEEP_LOCKS_S):
+                await _for_each(wait_in_sync, waiting)
+        await _for_each(wait_in_sync, waiting)
         if failed:
             failed[0].result = {"restarted": self.done}
             raise failed[0]
@@ -183,8 +190,10 @@ class _Restart:
         broker, entry, log = started.broker, started.entry, self.context.log
         with trio.move_on_at(started.deadline):
             while True:
-                async with broker.change:  # a later `restart` replaces the process, and this wait continues
-                    child = broker.child
+                if broker.child is not None and broker.child.asked_to_stop:
+                    async with broker.change:
+                        pass  # a later `restart` has replaced the process, and this wait continues with the new one
+                child = broker.child
                 assert child is not None
                 if self.context.brokers.by_id.get(broker.broker_id) is not broker:
                     break  # a drain that was waiting for this restart has removed the broker
@@ -225,6 +234,12 @@ class _Started(NamedTuple):
     entry: RestartedBroker
     since: int
     deadline: float
+
+
+async def _for_each(step: Callable[[T], Awaitable[None]], items: Iterable[T]) -> None:
+    async with trio.open_nursery() as nursery:
+        for item in items:
+            nursery.start_soon(step, item)
 
 
 async def _stop(context: ClusterContext, brokers: list[LocalBroker], request: Request) -> None:

@@ -298,7 +298,7 @@ class LocalBrokers:
     ) -> AsyncIterator[list[LocalBroker]]:
         """Lock these brokers, so that no other command stops or starts them. Yield those that were not removed.
 
-        Never wait for another broker inside the block: the command that would end the wait may need these locks.
+        Keep the block short: a command that would end a long wait may need these locks.
 
         Raises ClusterError (CONFLICT) if a lock is not free within `within_s`. Locks are taken in the order of the
         broker ids, so two commands cannot deadlock.
