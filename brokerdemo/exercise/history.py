@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from brokerdemo.observe.sequence_diagram import Kind, Message
+from brokerdemo.plurals import plural
 from coordination import errors
 from coordination.wire import opcodes, replies, requests
 
@@ -48,6 +49,8 @@ class Step:
     text: str
     result: str = ""
     is_fault: bool = False
+    is_pinned: bool = False
+    """True if the step explains the verdict, so that the excerpt shows it even if it happened long before."""
 
     def message(self) -> Message:
         kind = Kind.NOTE if self.receiver is None else Kind.RESPONSE if self.sender == SERVER else Kind.REQUEST
@@ -64,6 +67,8 @@ class Operation:
     ephemeral: bool = False
     sequence: bool = False
     watch: bool = False
+    value: bytes = b""
+    """The new value, for `set`."""
 
     def __str__(self) -> str:
         flags = [name for name in ("ephemeral", "sequence", "watch") if getattr(self, name)]
@@ -86,6 +91,11 @@ class Call:
     @property
     def is_write(self) -> bool:
         return any(operation.verb in ("create", "delete", "set") for operation in self.operations)
+
+    @property
+    def watched(self) -> list[str]:
+        """The paths on which the request sets a watch."""
+        return [operation.path for operation in self.operations if operation.watch or operation.verb == "watch"]
 
     def paths(self, verb: str) -> list[str]:
         """Return the paths of the operations with this verb."""
@@ -111,6 +121,7 @@ def operations_of(request: object) -> list[Operation]:
         ephemeral=flags in (opcodes.EPHEMERAL, opcodes.EPHEMERAL_SEQUENTIAL),
         sequence=flags in (opcodes.PERSISTENT_SEQUENTIAL, opcodes.EPHEMERAL_SEQUENTIAL),
         watch=getattr(request, "watch", False),
+        value=bytes(request.data or b"") if isinstance(request, requests.SetData) else b"",
     )
     return [operation]
 
@@ -222,7 +233,9 @@ class History:
         others = self.calls.keys() - programs if programs else set()
         shown: list[Message] = []
         times = Counter[Message]()
-        for step in self.steps[self._excerpt_start :]:
+        pinned = {step.message() for step in self.steps if step.is_pinned}
+        earlier = [step for step in self.steps[: self._excerpt_start] if step.is_pinned]
+        for step in [*earlier, *self.steps[self._excerpt_start :]]:
             if step.is_fault:
                 times.clear()
             times[message := step.message()] += 1
@@ -230,10 +243,13 @@ class History:
                 shown.append(message)
         if len(shown) > steps_max and (fault := next((message for message in shown if message.marked), None)):
             start = shown.index(fault)
-            shown[:start] = [message for message in shown[:start] if message.sender == fault.sender]
+            shown[:start] = [
+                message for message in shown[:start] if message.sender == fault.sender or message in pinned
+            ]
         if len(shown) > steps_max:
             half = (steps_max - 1) // 2
-            faults = [message for message in shown[half:-half] if message.marked][:half]
-            gap = Message(shown[half].sender, "", f"... {len(shown) - 2 * half - len(faults)} more steps", Kind.NOTE)
+            faults = [message for message in shown[half:-half] if message.marked or message in pinned][:half]
+            left_out = plural(len(shown) - 2 * half - len(faults), "more step")
+            gap = Message(shown[half].sender, "", f"... {left_out}", Kind.NOTE)
             shown[half:-half] = [gap, *faults]
         return shown

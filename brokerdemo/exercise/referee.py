@@ -35,6 +35,7 @@ TICK_S = 0.25
 SILENT_S = 2
 """A process must have sent nothing for this long before its current line is reported as the place where it is stuck."""
 POSITION_WITHIN_S = 1
+WATCHES_WITHIN_S = 2
 CLOCKS_DIFFER_S = 600
 
 
@@ -111,6 +112,25 @@ class Programs:
         self.start(newest)
         await self.wait(has_begun, 2)
         self.proxy.release(*others)
+
+    async def abandon_before_watch(self, name: str) -> bool:
+        """Start a process, and kill all others between its first reads and its first watch.
+
+        What the process wants to wait for has then already happened, and nothing else will trigger its watch. Return
+        False, without killing any process, if it sets no watch.
+        """
+        self.proxy.hold(name, lambda call: bool(call.watched))
+        self.start(name)
+        if is_held := await self.wait(lambda: name in self.proxy.held, WATCHES_WITHIN_S):
+            others = sorted(self._processes.keys() - {name})
+            for other in others:
+                self.kill(other)
+            for other in others:
+                await self.expire(other)
+            for call in self.history.calls[name][-1:]:
+                call.step.is_pinned = True
+        self.proxy.release(name)
+        return is_held
 
     def pause(self, name: str) -> None:
         self._paused.add(name)
@@ -236,6 +256,8 @@ class Programs:
                 while data := await stream.receive_some():
                     *lines, buffer = (buffer + data).split(b"\n")
                     for line in lines:
+                        if self._processes.get(name) is not process:
+                            return  # a killed process must not act after its session has expired
                         answer = await self._answer(name, *json.loads(line))
                         self._wake()
                         if answer is not None:

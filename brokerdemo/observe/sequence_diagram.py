@@ -61,6 +61,7 @@ def _time(message: Message) -> str:
 # --- as text
 
 _COLUMN_MAX = 16
+_TEXT_MIN = 15
 
 
 def render(
@@ -74,12 +75,12 @@ def render(
     time_width = max(len(_time(message)) for message in messages)
     position = {name: index * step + step // 2 for index, name in enumerate(names)}
     lifelines = "".join(("│" if unicode else "|").rjust(step // 2 + 1).ljust(step) for _ in names)
-    text_width = max(30, width - time_width - len(lifelines) - 5)
+    text_width = max(_TEXT_MIN, width - time_width - len(lifelines) - 5)
     header = "".join(cut(visible_line(name), step - 1, unicode).center(step) for name in names)
     lines = [paint(f"{'':{time_width}} {header}".rstrip(), "strong")]
     for message in messages:
         role = "bad" if message.marked else "dim" if message.kind is Kind.RESPONSE else ""
-        text, *rest = textwrap.wrap(visible_line(message.text), text_width, max_lines=3, placeholder=" ...") or [""]
+        text, *rest = textwrap.wrap(visible_line(message.text), text_width, max_lines=5, placeholder=" ...") or [""]
         row = f"{_arrow(message, position, lifelines, unicode)}{'!' if message.marked else ' '} {text}".rstrip()
         lines.append(f"{paint(_time(message).rjust(time_width), 'dim')} {paint(row, role)}")
         lines += [f"{'':{time_width}} {lifelines}    {paint(more, role)}" for more in rest]

@@ -7,6 +7,7 @@ from typing import Any
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.texts import Failed
+from brokerdemo.plurals import plural
 from brokerdemo.scenario import Cluster
 
 CLUSTER = UpOptions(brokers=5, load_per_s=100, certificates=False)
@@ -22,7 +23,7 @@ async def check(trial: Trial) -> dict[str, Any]:
         raise Failed("not_killed")
     fault = await measured(trial.cluster, kills[-1]["fault"])
     if fault["acked_lost"]:
-        raise Failed("lost", lost=fault["acked_lost"])
+        raise Failed("lost", lost=plural(fault["acked_lost"], "acknowledged record"))
     trial.report("for comparison, a leader is killed in a cluster whose supervisor reports deaths")
     options = replace(CLUSTER, name=f"supervised-{os.getpid()}", certificates=True, base_port=0)
     with own_cluster(options, trial.rng) as supervised:

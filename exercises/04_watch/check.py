@@ -1,4 +1,7 @@
-"""Changes the price at the worst moments: just before the program sets its watch, and while it shows a price."""
+"""Changes the price at the worst moments: just before the program sets its watch, and while it shows a price.
+
+The price rises and falls, returns to earlier values, and is sometimes written without changing.
+"""
 
 from typing import Any, ClassVar
 
@@ -6,11 +9,13 @@ import trio
 
 import coordination
 from brokerdemo.exercise.texts import Failed
+from brokerdemo.plurals import plural
 
 FUNCTION = "follow"
 SESSION_TIMEOUT_MS = 10_000
 PROGRAM = "program"
-ROUNDS = 6
+ROUNDS = 9
+PRICES = range(7, 13)
 SHOWN_WITHIN_S = 3
 QUIET_S = 3.5
 """How long the price stays unchanged. It exceeds SHOWN_WITHIN_S, so polling is either detected or too slow."""
@@ -27,30 +32,35 @@ async def call(follow: Any, zk: Any, ask: Any) -> None:
 class Screen:
     SHOWN: ClassVar = {"show": "show {0}"}
 
-    def __init__(self, zk: Any, history: Any) -> None:
-        self.price = 0
+    def __init__(self, zk: Any, trial: Any) -> None:
+        self.price = self._previous = PRICES[-1]
+        self.changes = 0
         self.shown: list[str] = []
         self.changes_during_show = False
         self.changes_before_watch = True
         self._zk = zk
-        self._history = history
+        self._trial = trial
         self._changing = trio.StrictFIFOLock()
 
-    async def change(self) -> None:
-        self.price += 1
-        price = self.price
+    async def write(self, price: int) -> None:
+        self.changes += price != self.price
+        self._previous, self.price = self.price, price
         async with self._changing:
-            self._history.add("seller", "server", f"set /price {price}")
+            self._trial.history.add("seller", "server", f"set /price {price}")
             await self._zk.set("/price", b"%d" % price)
+
+    async def change(self) -> None:
+        """Write a price that is not on the screen, so that missing the change has a visible effect."""
+        await self.write(self._trial.rng.choice([one for one in PRICES if one != self.price and str(one) != self.last]))
 
     async def show(self, _program: str, value: str) -> None:
         self.shown.append(value)
         if self.changes_during_show:
             self.changes_during_show = False
-            await self.change()
+            await self.write(self._previous)  # cancels out the last change
 
     async def before_request(self, call: Any) -> None:
-        if self.changes_before_watch and any(each.watch or each.verb == "watch" for each in call.operations):
+        if self.changes_before_watch and call.watched:
             self.changes_before_watch = False
             await self.change()
 
@@ -63,7 +73,7 @@ class Screen:
 
     def is_current(self) -> bool:
         """Return whether the screen shows the latest price and the program has a watch for the next change."""
-        return self.last == str(self.price) and bool(self._history.watched_by(PROGRAM) & {"/price", "/"})
+        return self.last == str(self.price) and bool(self._trial.history.watched_by(PROGRAM) & {"/price", "/"})
 
 
 async def until_current(programs: Any, screen: Screen) -> None:
@@ -82,19 +92,22 @@ async def check(trial: Any) -> dict[str, Any]:
     from brokerdemo.exercise.referee import running
 
     async with running(trial, (), None) as programs, coordination.connect(programs.hosts) as zk:
-        await zk.create("/price", b"0")
-        programs.world = screen = Screen(zk, trial.history)
+        programs.world = screen = Screen(zk, trial)
+        await zk.create("/price", b"%d" % screen.price)
         programs.proxy.before_request = screen.before_request
         programs.start(PROGRAM)
         await until_current(programs, screen)
         for number in range(ROUNDS):
             trial.history.begin_excerpt(PROGRAM)
             screen.changes_before_watch, screen.changes_during_show = number % 3 == 0, number % 3 == 1
+            if number % 3 == 2:
+                await screen.write(screen.price)
             for _ in range(1 if number < ROUNDS // 2 else trial.rng.randrange(2, 10)):
                 await screen.change()
             await until_current(programs, screen)
         screen.changes_before_watch = False
         trial.report("the price stays the same for a while")
         if polling := await programs.polling(QUIET_S):
-            raise Failed("polls", times=polling.total())
-    return {"changes": screen.price, "shown": len(screen.shown)}
+            raise Failed("polls", requests=plural(polling.total(), "request"))
+        await until_current(programs, screen)
+    return {"changes": screen.changes, "shown": len(screen.shown)}

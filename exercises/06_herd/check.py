@@ -1,6 +1,7 @@
 """Counts the watch events of ten clients that share one lock.
 
-Each owner keeps the lock until all other clients wait with a watch, and two clients leave the queue early.
+Each owner keeps the lock until all other clients wait with a watch, and two clients leave the queue early. The
+second leaves after its successor has listed the queue, and before that successor has set its watch.
 """
 
 import random
@@ -106,14 +107,16 @@ class Room:
         """Wait until every client in the queue has a watch on a znode that is not among the `deleted` ones."""
 
         def restless() -> list[str]:
-            return [client for client in self.waiting if not self._history.watched_by(client) - deleted]
+            awake = (client for client in self.waiting if client not in self._programs.proxy.held)
+            return [client for client in awake if not self._history.watched_by(client) - deleted]
 
         if not await self._programs.wait(lambda: not restless(), WAITS_WITHIN_S):
             client, also = restless()[0], self._programs.where_stuck()
-            verdict = "busy_loop" if deleted else "polls"
+            is_busy = (await self._programs.polling(QUIET_S))[client]
+            verdict = "polls" if not deleted else "busy_loop" if is_busy else "waits_in_vain"
             raise Failed(verdict, program=client, left=self.left, involved=(client, self.left), also=also)
 
-    async def leave(self, client: str) -> None:
+    async def leave(self, client: str, *then_release: str) -> None:
         znodes = {create.path for create in self._history.ephemerals_of(client)}
         self._history.begin_excerpt()
         self._history.note(client, "leaves the queue")
@@ -121,6 +124,7 @@ class Room:
         self.waiting.remove(client)
         self.commands.append(("leave", client))
         await self._programs.until(lambda: client in self.ended, "stuck")
+        self._programs.proxy.release(*then_release)
         await self.until_all_wait(znodes)
 
 
@@ -139,8 +143,11 @@ async def check(trial: Any) -> dict[str, Any]:
             await room.until_all_wait()
         # One client loses its predecessor twice, and is still not at the head of the queue.
         place = trial.rng.randrange(2, len(CLIENTS) - 1)
-        for client in (CLIENTS[place], CLIENTS[place - 1]):
-            await room.leave(client)
+        second, first, successor = CLIENTS[place - 1 : place + 2]
+        znodes = {create.path for create in trial.history.ephemerals_of(second)}
+        programs.proxy.hold(successor, lambda call: not znodes.isdisjoint(call.watched))
+        await room.leave(first)
+        await room.leave(second, successor)
         if polling := await programs.polling(QUIET_S):
             client = polling.most_common(1)[0][0]
             raise Failed("polls", program=client, involved=[client])

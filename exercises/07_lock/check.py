@@ -111,4 +111,9 @@ async def check(trial: Any) -> dict[str, object]:
             else:
                 buyers.resume(victim)
                 await buyers.until(lambda victim=victim: victim not in shop.selling, "stuck")
+        last = trial.rng.choice(BUYERS)
+        await buyers.strike(last, "killed")
+        shop.selling.pop(last, None)
+        if await buyers.abandon_before_watch(last):
+            await buyers.until(lambda sold=shop.sold: shop.sold > sold, "missed_release", buyer=last)
     return {"sold": shop.sold}

@@ -123,6 +123,23 @@ async def overtake(programs: Any, shop: Shop, requests: int) -> bool:
     return was_done
 
 
+async def order_before_watch(programs: Any, shop: Shop) -> None:
+    """Add an order after the programs have found the queue empty, and before they have set their watches."""
+
+    def follows_list(call: Any) -> bool:
+        previous = programs.history.calls[call.program][-1:]
+        return bool(call.watched) and any("/orders" in one.paths("children") and not one.watched for one in previous)
+
+    for program in PROGRAMS:
+        programs.proxy.hold(program, follows_list)
+    await shop.add_order()  # wakes the programs that already have a watch
+    await programs.wait(lambda: len(programs.proxy.held) == len(PROGRAMS), TURN_S)
+    programs.history.begin_excerpt()
+    programs.history.add("customer", "server", f"create {await shop.add_order()}")
+    programs.proxy.release(*PROGRAMS)
+    await shop.until_done()
+
+
 async def check(trial: Any) -> dict[str, Any]:
     from brokerdemo.exercise.referee import running
 
@@ -140,6 +157,7 @@ async def check(trial: Any) -> dict[str, Any]:
         for requests in range(1, REQUESTS_PER_ORDER_MAX):
             if await overtake(programs, shop, requests):
                 break
+        await order_before_watch(programs, shop)
         for fault in [*faults, ""]:
             shop.fault = fault
             for _ in range(ORDERS_AT_ONCE):

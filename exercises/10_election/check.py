@@ -7,6 +7,7 @@ import trio
 
 import coordination
 from brokerdemo.exercise.texts import Failed
+from brokerdemo.plurals import plural
 
 FUNCTION = "lead"
 SESSION_TIMEOUT_MS = 10_000
@@ -41,7 +42,7 @@ class Diary:
         """Whether the paused program has resumed and tried to write its line."""
         self._ignored = Counter[str]()
         """For each program, the consecutive rejected writes since its client noticed that the session had expired."""
-        self._leader = ""
+        self.leader = ""
         self._epoch: int | None = None
         self._deposed: dict[str, int | None] = {}
         """The programs that were replaced as leader since the last fault, and their epochs."""
@@ -58,24 +59,24 @@ class Diary:
             raise ValueError(f"an epoch must be a whole number, not {epoch!r}")
         is_stale = not self._programs.history.sessions_of(program)
         self.is_back |= program == self.victim
-        involved = (program, self._leader)
+        involved = (program, self.leader)
         if epoch is not None and self._epoch is not None and epoch < self._epoch:
             if not is_stale and not self._ignored[program]:
-                about = {"program": program, "epoch": epoch, "old": self._leader, "newest": self._epoch}
+                about = {"program": program, "epoch": epoch, "old": self.leader, "newest": self._epoch}
                 raise Failed("low_epoch", **about, involved=involved)
             self.rejected += 1
             self._ignored[program] += knows_of_expiry
             if self._ignored[program] == REJECTED_MAX:
                 raise Failed("deaf", times=REJECTED_MAX, program=program, involved=involved)
             return False
-        if program != self._leader:
+        if program != self.leader:
             if is_stale:
-                raise Failed("old_leader", old=program, new=self._leader, involved=involved)
+                raise Failed("old_leader", old=program, new=self.leader, involved=involved)
             if program != self.victim and self._deposed.get(program, "none") == epoch:
-                raise Failed("two_leaders", old=self._leader, new=program, involved=involved)
-            self._deposed[self._leader] = self._epoch
+                raise Failed("two_leaders", old=self.leader, new=program, involved=involved)
+            self._deposed[self.leader] = self._epoch
             self.leaders += 1
-        self._leader, self._epoch = program, self._epoch if epoch is None else epoch
+        self.leader, self._epoch = program, self._epoch if epoch is None else epoch
         self._ignored[program] = 0
         self.lines += 1
         return True
@@ -107,4 +108,8 @@ async def check(trial: Any) -> dict[str, Any]:
                 await programs.until(lambda: diary.is_back, "nobody", why=why)
                 await programs.wait(lambda: trial.history.sessions_of(diary.victim), STEPS_DOWN_WITHIN_S)
         await until_more_lines(why)
-    return {"leaders": diary.leaders, "lines": diary.lines, "rejected": diary.rejected}
+        last = trial.rng.choice([program for program in PROGRAMS if program != diary.leader])
+        await programs.strike(last, "killed")
+        if await programs.abandon_before_watch(last):
+            await until_more_lines(f"The other programs were killed just before {last} set its watch.")
+    return {"leaders": diary.leaders, "lines": diary.lines, "rejected": plural(diary.rejected, "late line")}

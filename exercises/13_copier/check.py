@@ -1,4 +1,7 @@
-"""Kills a copier at each request with which it writes or commits, restarts it, and compares the two topics."""
+"""Kills a copier at each request with which it writes or commits, restarts it, and compares the two topics.
+
+The numbers in `in` rise within a batch, but rise and fall from batch to batch, so their size says nothing about order.
+"""
 
 import os
 import sys
@@ -16,6 +19,7 @@ from brokerdemo.exercise.judge import Trial, own_cluster
 from brokerdemo.exercise.program import OUTPUT_BYTES_MAX
 from brokerdemo.exercise.texts import Failed
 from brokerdemo.harness.request_faults import NotStruck
+from brokerdemo.plurals import plural
 from brokerdemo.scenario import Cluster
 from coordination.testing.process import Process
 
@@ -39,6 +43,7 @@ MEANINGS = {
     "EndTxn": "commit the transaction",
 }
 BATCH = 10
+BATCHES = 1 + 2 * len(KILLS)
 STUCK_S = 20
 COMMITS_WITHIN_S = 0.3
 POLL_S = 0.05
@@ -50,10 +55,11 @@ class Copier:
     def __init__(self, trial: Trial, brokers: str, folder: str) -> None:
         from confluent_kafka import Consumer, Producer, TopicPartition
 
-        self.written = 0
+        self.written: list[int] = []
         self.copies: list[int] = []
         self.deaths = 0
         self._trial = trial
+        self._batches = iter(trial.rng.sample(range(BATCHES), BATCHES))
         self._brokers = brokers
         settings = {"bootstrap.servers": brokers, "log_level": 0}
         self._producer = Producer({**settings, "enable.idempotence": True})
@@ -79,18 +85,19 @@ class Copier:
         self.process.start()
 
     async def write_batch(self) -> None:
-        numbers = range(self.written, self.written + BATCH)
+        first = next(self._batches) * BATCH
+        numbers = range(first, first + BATCH)
         self._trial.history.add("check", "broker", f"write {runs(numbers)} to `in`")
         for number in numbers:
             self._producer.produce("in", b"%d" % number, partition=0)
-        self.written += BATCH
+        self.written += numbers
         await trio.to_thread.run_sync(self._producer.flush, STUCK_S)
 
     async def read(self) -> None:
         for record in await trio.to_thread.run_sync(self._consumer.consume, 10_000, POLL_S):
             if not record.error():
                 value = record.value() or b""
-                if value not in (b"%d" % number for number in range(self.written)):
+                if value not in (b"%d" % number for number in self.written):
                     raise Failed("changed", value=repr(value.decode(errors="replace")[:40]))
                 self.copies.append(int(value))
 
@@ -99,11 +106,11 @@ class Copier:
         for _ in range(round(STUCK_S / POLL_S)):
             await self.read()
             is_running = self.process.is_running
-            if is_struck() or self.written - 1 in self.copies:
+            if is_struck() or self.written[-1] in self.copies:
                 return
             if not is_running:
                 raise Failed("ended", code=self.process.stop())
-        raise Failed("stuck", seconds=STUCK_S, missing=self.written - len(set(self.copies)))
+        raise Failed("stuck", seconds=STUCK_S, left=plural(len({*self.written} - {*self.copies}), "record"))
 
     async def kill_at(self, cluster: Cluster, request: str, *, after: bool) -> bool:
         """Let the program copy a batch, and kill it at this request. Return False if it does not send one."""
@@ -118,21 +125,28 @@ class Copier:
             return True
         return False
 
-    async def compare(self) -> None:
-        """Let the program copy one more batch, and raise `Failed` unless `out` equals `in`."""
+    async def compare(self, kill: str = "") -> None:
+        """Let the program copy one more batch, and raise `Failed` unless `out` equals `in`.
+
+        `kill` says at which moment the program was killed since the last comparison, if it was.
+        """
+        finished = len(self.written) - BATCH  # the records that it had copied before the batch in which it was killed
         await self.write_batch()
         await self.until_copied()
-        copies, last = self.copies, self.copies[-4 * BATCH :]
-        self._trial.history.add("broker", "check", f"`out` ends with {runs(last)}")
-        if missing := sorted(set(range(self.written)) - set(copies)):
-            raise Failed("missing", missing=len(missing), first=missing[0])
-        if len(copies) > self.written:
-            raise Failed(
-                "twice", twice=len(copies) - self.written, first=next(n for n in copies if copies.count(n) > 1)
-            )
-        for expected, number in enumerate(copies):
-            if number != expected:
-                raise Failed("order", first=expected, second=number)
+        written, copies = self.written, self.copies
+        self._trial.history.add("broker", "check", f"`out` ends with {runs(copies[-4 * BATCH :])}")
+        if copies == written:
+            return
+        offsets = [written.index(number) for number in copies]
+        expected, actual = next((expected, actual) for expected, actual in enumerate(offsets) if actual != expected)
+        killed = f"The program was killed {kill}." if kill else "The program was not killed at that point."
+        jump = {"killed": killed, "expected": expected, "actual": actual}
+        if missing := [number for number in written if number not in copies]:
+            raise Failed("missing", missing=plural(len(missing), "record is", "records are"), first=missing[0], **jump)
+        if twice := [number for number in written if copies.count(number) > 1]:
+            verdict = "off_by_one" if kill and actual == finished - 1 else "twice"
+            raise Failed(verdict, twice=plural(len(twice), "record is", "records are"), first=twice[0], **jump)
+        raise Failed("order", first=written[expected], second=written[actual])
 
 
 def runs(numbers: Any) -> str:
@@ -160,13 +174,14 @@ async def check(trial: Trial) -> dict[str, Any]:
             await copier.compare()
             for request, after in KILLS:
                 trial.history.begin_excerpt()
+                moment = ""
                 if await copier.kill_at(cluster, request, after=after):
                     copier.deaths += 1
-                    moment = f"{'after' if after else 'before'} its {request} request takes effect"
+                    moment = f"{'after' if after else 'before'} its {request} request took effect"
                     trial.report(f"the program is killed {moment}")
                     trial.history.add("copier", "broker", f"{request}: {MEANINGS[request]}")
                     trial.history.note("copier", f"is killed {moment}")
                     trial.history.note("copier", "is restarted")
                     await copier.restart()
-                await copier.compare()
-    return {"copied": copier.written, "deaths": copier.deaths}
+                await copier.compare(moment)
+    return {"copied": len(copier.written), "deaths": copier.deaths}

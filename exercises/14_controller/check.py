@@ -25,21 +25,23 @@ class Partition:
         self._begin()
 
     def _begin(self) -> None:
-        self.replicas = self._rng.sample(range(1, 10), 3)
+        self.replicas = self._rng.sample(range(1, 10), self._rng.choice((2, 3, 3, 3, 4, 5)))
         self.isr = list(self.replicas)
         self.live = sorted(self.replicas)
         self.messages = dict.fromkeys(self.replicas, 0)
         self.leader: int | None = self.replicas[0]
 
     def _happen(self) -> None:
-        """Kill or restart a random broker. If the leader is alive, it then shrinks the ISR and appends records."""
+        """Kill or restart a random broker. If the leader is alive, it then updates the ISR and appends records."""
         broker = self._rng.choice(self.replicas)
         if broker in self.live:
             self.live.remove(broker)
         else:
             self.live = sorted([*self.live, broker])
         if self.leader in self.live:
-            self.isr = [b for b in self.isr if b in self.live and (b == self.leader or self._rng.random() < 0.8)]
+            chances = {b: 1 if b == self.leader else 0.8 if b in self.isr else 0.3 for b in self.live}
+            self.isr = [b for b, chance in chances.items() if self._rng.random() < chance]
+            self._rng.shuffle(self.isr)
             newest = max(self.messages.values()) + self._rng.randrange(1, 10)
             self.messages |= dict.fromkeys(self.isr, newest)
 

@@ -1,4 +1,7 @@
-"""Registers shops for service discovery. One hangs, one closes and a new one opens while the student's client calls."""
+"""Registers shops for service discovery. One hangs, one closes and a new one opens while the student's client calls.
+
+A further shop opens just before the client sets its watch. Another replaces a shop, so their number does not change.
+"""
 
 from collections import Counter
 from typing import Any, ClassVar
@@ -51,17 +54,41 @@ async def check(trial: Any) -> dict[str, Any]:
         coordination.connect(programs.hosts) as zk,
         ServiceDiscovery(zk) as discovery,
     ):
-        shops = {name: ServiceInstance("shop", "127.0.0.1", 80, id=name) for name in "1234"}
+        shops = {name: ServiceInstance("shop", "127.0.0.1", 80, id=name) for name in "123456"}
         for name in sorted(street.open):
             await discovery.register(shops[name])
-        programs.start("customer")
 
         async def calls() -> None:
             street.calls.clear()
             await programs.until(lambda: street.calls.total() >= CALLS, "stuck")
 
+        async def open_shop(name: str) -> None:
+            street.open.add(name)
+            await discovery.register(shops[name])
+            trial.history.add("shops", "server", f"shop {name} registers")
+
+        async def close_shop(name: str) -> None:
+            trial.history.add("shops", "server", f"shop {name} unregisters")
+            await discovery.unregister(shops[name])
+
+        async def before_request(call: Any) -> None:
+            if call.watched:
+                programs.proxy.before_request = None
+                await open_shop("6")
+
+        async def assert_called(name: str) -> None:
+            await programs.wait(lambda: street.calls[name], NOTICED_WITHIN_S)
+            await calls()
+            if not street.calls[name]:
+                raise Failed("new", shop=name, calls=CALLS)
+
+        programs.proxy.before_request = before_request
+        programs.start("customer")
         await calls()
-        hangs, closes = trial.rng.sample(sorted(street.open), 2)
+        programs.proxy.before_request = None
+        if "6" in street.open:
+            await assert_called("6")
+        hangs, closes, is_replaced = trial.rng.sample("123", 3)
         street.open.remove(hangs)
         trial.history.begin_excerpt()
         trial.history.note("shops", f"shop {hangs} hangs")
@@ -70,17 +97,19 @@ async def check(trial: Any) -> dict[str, Any]:
             raise Failed("hangs", shop=hangs, times=street.calls[hangs])
         street.open.remove(closes)
         trial.history.begin_excerpt()
-        trial.history.add("shops", "server", f"shop {closes} unregisters")
-        await discovery.unregister(shops[closes])
+        await close_shop(closes)
         await calls()
         if street.calls[closes] > FAILED_MAX:
             raise Failed("closed", shop=closes, times=street.calls[closes])
-        street.open.add("4")
         trial.history.begin_excerpt()
-        await discovery.register(shops["4"])
-        trial.history.add("shops", "server", "shop 4 registers")
-        await programs.wait(lambda: street.calls["4"], NOTICED_WITHIN_S)
-        await calls()
-        if not street.calls["4"]:
-            raise Failed("new", shop="4", calls=CALLS)
+        await open_shop("4")
+        await assert_called("4")
+        if ignored := sorted(street.open - street.calls.keys()):
+            raise Failed("ignored", shop=ignored[0], calls=CALLS)
+        trial.history.begin_excerpt()
+        programs.proxy.hold("customer")
+        await close_shop(is_replaced)
+        await open_shop("5")
+        programs.proxy.release("customer")
+        await assert_called("5")
     return {"calls": street.total, "failed": street.failed}

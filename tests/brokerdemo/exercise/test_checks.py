@@ -1,9 +1,11 @@
-"""The `exercise` commands and the referee, on selected answers. `brokerdemo exercise test` checks all answers."""
+"""The `exercise` commands and the referee, on selected answers. A long test checks all sample answers."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -73,6 +75,24 @@ def test_the_referee_forces_the_race_that_an_answer_has(answer: str, tmp_path: P
     file = Path(shutil.copy(exercise.directory.parent / answer, folder))
     verdict = judge.check(exercise, 1, file=file, output=folder / "output")
     assert file.read_text().startswith(f"# {verdict.name}: "), verdict.sentence
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("number", range(1, 16))
+def test_every_sample_answer_gets_its_verdict(number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    proofs = judge.prove(find(str(number)), range(1, 2), tmp_path / "output")
+    assert [(proof.answer, proof.verdict.sentence) for proof in proofs if not proof.holds] == []
+
+
+@pytest.mark.long
+def test_the_diagram_of_a_master_shows_its_assignments_and_its_watch(tmp_path: Path) -> None:
+    file = find("9").directory / "wrong" / "divides_once.py"
+    texts = [step.text for step in judge.check(find("9"), 1, file=file, output=tmp_path / "output").steps]
+    assert any(re.fullmatch(r"set /assignments -> (\d: [a-g]+(, )?)+", text) for text in texts), texts
+    assert texts[-1] == "is the master, without a watch on /workers"
 
 
 def test_a_folder_of_submissions_is_marked(run: Run, tmp_path: Path) -> None:

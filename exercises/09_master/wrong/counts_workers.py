@@ -1,0 +1,42 @@
+# not_run: misses one worker being replaced by another
+import json
+
+import trio
+
+import coordination
+
+
+async def member(zk, me, run):
+    await zk.create("/workers/" + me, ephemeral=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(work, zk, me, run)
+        nursery.start_soon(lead, zk)
+
+
+async def work(zk, me, run):
+    async with zk.watch_data("/assignments") as watch:
+        async for value, _stat in watch:
+            run(json.loads(value).get(me, []))
+
+
+async def lead(zk):
+    while True:
+        try:
+            await zk.create("/master", ephemeral=True)
+            break
+        except coordination.NodeExistsError:
+            await zk.wait_until_deleted("/master")
+    count = 0
+    async with zk.watch_children("/workers") as watch:
+        async for workers in watch:
+            if len(workers) != count:
+                count = len(workers)
+                await divide(zk, workers)
+
+
+async def divide(zk, workers):
+    assignments = {worker: [] for worker in workers}
+    for number, task in enumerate(sorted(await zk.children("/tasks"))):
+        if workers:
+            assignments[workers[number % len(workers)]].append(task)
+    await zk.set("/assignments", json.dumps(assignments).encode())

@@ -1,0 +1,29 @@
+# off_by_one: commits the offset of the last record, not of the next one
+import os
+
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+brokers = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
+consumer = Consumer(
+    {
+        "bootstrap.servers": brokers,
+        "group.id": "copier",
+        "auto.offset.reset": "earliest",
+        "enable.auto.commit": False,
+        "isolation.level": "read_committed",
+    }
+)
+producer = Producer({"bootstrap.servers": brokers, "transactional.id": "copier"})
+producer.init_transactions()
+consumer.assign([TopicPartition("in", 0)])  # starts at the committed offset
+
+while True:
+    messages = [message for message in consumer.consume(20, timeout=0.05) if not message.error()]
+    if not messages:
+        continue
+    producer.begin_transaction()
+    for message in messages:
+        producer.produce("out", message.value(), partition=0)
+    offsets = [TopicPartition("in", 0, messages[-1].offset())]
+    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+    producer.commit_transaction()  # the copies and the offset
