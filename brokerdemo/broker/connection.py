@@ -132,6 +132,10 @@ class Connection:
         self._room = trio.Event()
         self._discards_requests = False
         self._muted_until_s = 0.0
+        self._held: list[Event] | None = None
+        self.requests = 0
+        """The number of requests received so far."""
+        self.is_open = True
 
     @property
     def address(self) -> str:
@@ -155,7 +159,7 @@ class Connection:
         except OSError:
             pass  # the client is gone
         finally:
-            self._blocked = True
+            self._blocked, self.is_open = True, False
             self._unsent.clear()
             trio.lowlevel.notify_closing(self._socket)
             self._socket.close()
@@ -170,6 +174,22 @@ class Connection:
     def discard_requests(self) -> None:
         """Ignore all further requests, including those already received."""
         self._discards_requests = True
+
+    def hold_requests(self) -> None:
+        """Queue further requests until `release_requests`, because Kafka serves a connection's requests in order."""
+        self._held = []
+
+    def release_requests(self) -> None:
+        held, self._held = self._held, None
+        self._serve(held or [])
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._pending_responses and not self._unsent
+
+    def start_soon(self, task: Callable[[], Awaitable[None]], request: Request) -> None:
+        """Run a task for a request. If it raises an exception, only this connection is closed."""
+        self._nursery.start_soon(self._answer_later, request, task())
 
     def mute(self, seconds: float) -> None:
         """Stop reading from the socket for a while. Kafka counterpart: KafkaChannel.mute."""
@@ -200,6 +220,10 @@ class Connection:
         for event in events:
             if self._discards_requests:
                 return
+            if self._held is not None:
+                self._held.append(event)
+                continue
+            self.requests += 1
             for waiting in tuple(self._pending_responses):
                 if waiting.end_wait is not None:
                     waiting.end_wait()

@@ -4,34 +4,49 @@ The supervisor sends the armed rules through the fault table. With no rules arme
 
 The broker reports each triggered fault (a strike) as an event. It never kills a process itself. For `kill_broker` it
 stops with SIGSTOP at the exact request and the supervisor kills it, so the kill is an ordinary fault with a timeline.
-For `kill_client` it holds the connection until the client is dead.
+For `kill_client` it holds the connection until the client is dead. A request that a fault holds waits until another
+process releases it through the rule's tally.
 """
 
 import os
 import signal
+import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import trio
 
+from brokerdemo.broker import fault_states
 from brokerdemo.broker.connection import REQUEST_FAULTS, PendingResponse
 from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.request_log import content_hash
 from brokerdemo.broker.request_tally import Tally
-from brokerdemo.broker.timers import monotonic_ms, wall_ms
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FetchRequest, FetchResponse
-from brokerdemo.kafka.api.group_membership import TRANSACTION, FindCoordinatorRequest, MemberIdentity
+from brokerdemo.kafka.api.group_membership import TRANSACTION, FindCoordinatorRequest
 from brokerdemo.kafka.api.group_offsets import OffsetFetchRequest
-from brokerdemo.kafka.api.produce import ACKS_ALL, ProduceRequest, ProduceResponse, TopicProduceData
-from brokerdemo.kafka.error_responses import error_response, rejected_topics
-from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.kafka.request_faults import Action, Point, RequestFacts, Rule, unmet_condition
+from brokerdemo.kafka.api.metadata import MetadataResponse
+from brokerdemo.kafka.api.produce import (
+    ACKS_ALL,
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+)
+from brokerdemo.kafka.error_responses import error_response, reject_metadata
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.request_faults import REBALANCE_ERRORS, Action, Point, RequestFacts, Rule, unmet_condition
 from brokerdemo.kafka.server_connection import Request
 
 Serve = Callable[[], None]
 """A callback that runs the request's normal handler."""
-_RESPOND_AT_ONCE = (Action.THROTTLE, Action.KILL_LEADER_AHEAD)
+_RESPOND_AT_ONCE = (Action.THROTTLE, Action.KILL_LEADER_AHEAD, Action.DISCONNECT)
+RELEASE_POLL_MS = 10
 
 
 class _ArmedRule(NamedTuple):
@@ -60,21 +75,45 @@ def _serve(armed: list[_ArmedRule], apis: KafkaApis, request: Request, pending: 
         return
     facts = _facts(apis, request)
     strike: _Strike | None = None
-    for name, rule, tally in armed:
+    for one in armed:
+        _, rule, tally = one
         if not rule.watches(facts.client_id):
             continue
         entry = facts._asdict()
         if rule.selects(facts):
-            if lacks := unmet_condition(rule.point, facts) or _missing_state(apis, rule.point, request.body):
+            if lacks := unmet_condition(rule.point, facts) or fault_states.missing_state(
+                apis, rule.point, request.body
+            ):
                 entry["lacks"] = lacks
-            elif rule.strikes(tally.count()) and strike is None:
-                strike = _Strike(apis, request, pending, serve, _ArmedRule(name, rule, tally), facts)
-                continue
+            # A rule whose request was taken by an older rule keeps its strike for the next request.
+            elif tally.count() >= rule.point.nth and strike is None:
+                if tally.claim(rule.times):
+                    strike = _Strike(apis, request, pending, serve, one, facts)
+                    continue
+                if (record := _persisting(one, request.body)) is not None:
+                    strike = _Strike(apis, request, pending, serve, one, facts, repeats_for=record)
         tally.record(entry)
     if strike is None:
         serve()
     else:
         strike.begin()
+
+
+def _persisting(armed: _ArmedRule, body: Any) -> str | None:
+    """If an error with a duration applies to this request too, return the record that it belongs to, or else ""."""
+    first = armed.tally.first_strike if armed.rule.point.error else None
+    if first is None or time.monotonic_ns() > first[0] + armed.rule.point.ms * NS_PER_MS:
+        return None
+    has_record = not first[1] or any(first[1] in _records(t.name, d) for t in body.topic_data for d in t.partition_data)
+    return first[1] if has_record else None
+
+
+def _records(topic: str, data: PartitionProduceData) -> list[str]:
+    """Identify the records of one partition in a Produce request by their topic, key and value."""
+    with suppress(KafkaError):
+        records = (one for _, batch in record_batch.batches(data.records or b"") for one in record_batch.records(batch))
+        return [f"{topic} {content_hash(record)}" for record in records]
+    return []
 
 
 def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
@@ -91,94 +130,77 @@ def _facts(apis: KafkaApis, request: Request) -> RequestFacts:
         case FindCoordinatorRequest():
             transactional = body.key_type == TRANSACTION
             groups = [] if transactional else body.all_keys
-    names = [_topic_name(apis, topic) for topic in topics] + (getattr(body, "topic_names", None) or [])
+    names = [fault_states.topic_name(apis, topic) for topic in topics] + (getattr(body, "topic_names", None) or [])
     acks = getattr(body, "acks", None)
     return RequestFacts(request.api.name, request.client_id or "", tuple(names), tuple(groups), acks, transactional)
 
 
-def _topic_name(apis: KafkaApis, topic: Any) -> str:
-    """Return the name of a topic that a request identifies by name or by id."""
-    name = getattr(topic, "name", None) or getattr(topic, "topic", None)
-    return name or apis.metadata.names.get(getattr(topic, "topic_id", b""), "")
-
-
-def _missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
-    """Return the precondition that an `expel` or `expire` fault is missing, or "" if it can be applied."""
-    if point.action is Action.EXPEL and not _members_to_expel(apis, body):
-        return "a member of its group"
-    if point.action is Action.EXPIRE:
-        shard = apis.transactions.now(body.transactional_id)
-        transaction = None if isinstance(shard, ErrorCode) else shard.transactions.get(body.transactional_id)
-        if transaction is None or not transaction.can_time_out:
-            return "an open transaction"
-    return ""
-
-
-def _members_to_expel(apis: KafkaApis, body: Any) -> list[str]:
-    """Return the group member that sent the request, or all members if the request has no member id."""
-    shard = apis.groups.now(body.group_id)
-    group = None if isinstance(shard, ErrorCode) else shard.groups.get(body.group_id)
-    return [member for member in (group.members if group else ()) if body.member_id in ("", member)]
-
-
+@dataclass(slots=True)
 class _Strike:
     """Carries out one fault on one request."""
 
-    def __init__(
-        self,
-        apis: KafkaApis,
-        request: Request,
-        pending: PendingResponse,
-        serve: Serve,
-        armed: _ArmedRule,
-        facts: RequestFacts,
-    ) -> None:
-        self._apis = apis
-        self._request = request
-        self._pending = pending
-        self._serve = serve
-        self._armed = armed
-        self._point = armed.rule.point
-        self._facts = facts
+    apis: KafkaApis
+    request: Request
+    pending: PendingResponse
+    serve: Serve
+    armed: _ArmedRule
+    facts: RequestFacts
+    repeats_for: str | None = None
+    """Set if an error that persists is being returned again: to the record that it belongs to, or else to ""."""
+    is_reported: bool = False
+
+    @property
+    def _point(self) -> Point:
+        return self.armed.rule.point
 
     def begin(self) -> None:
         """Apply the fault now or, for an "after" rule, serve the request and apply it when the response is ready."""
-        point, acks = self._point, self._facts.acks
-        if point.action is Action.ERROR and isinstance(self._request.body, ProduceRequest):
-            self._reject_records(self._request.body)
+        point, acks = self._point, self.facts.acks
+        if not point.after and not self.is_reported and self.armed.tally.holds:
+            self._report()
+            self.pending.connection.hold_requests()
+            self._when_released(partial(self._resume, self.begin))
+        elif point.action is Action.ERROR and isinstance(self.request.body, ProduceRequest):
+            self._reject_records(self.request.body)
         elif not point.after:
-            self._strike(self._serve)
+            self._strike(self.serve)
         elif acks == 0 or (point.action is Action.KILL_LEADER_AHEAD and acks == ACKS_ALL):
             # Do not wait for the response: there is none, or it would have to wait for the followers.
-            self._serve()
+            self.serve()
             self._strike(lambda: None)
         else:
-            self._pending.intercept = self._strike_response
-            self._serve()
+            self.pending.intercept = self._strike_response
+            self.serve()
 
     def _strike_response(self, response: Any) -> None:
-        if self._apis.request_log is not None and self._point.action not in _RESPOND_AT_ONCE:
-            self._apis.request_log.withheld(self._request, response)
+        if self.apis.request_log is not None and self._point.action not in _RESPOND_AT_ONCE:
+            self.apis.request_log.withheld(self.request, response)
         if self._point.action is Action.THROTTLE:
             response.throttle_time_ms = self._point.ms
             if isinstance(response, FetchResponse):
                 response.responses = []  # as in Kafka, a throttled fetch returns no records
-        self._strike(partial(self._pending.answer, response))
+        self._strike(partial(self.pending.answer, response))
 
     def _strike(self, proceed: Callable[[], None]) -> None:
         """Carry out the action. `proceed` does what would have happened next without the fault."""
-        point, connection = self._point, self._pending.connection
+        point, connection = self._point, self.pending.connection
         self._report()
         match point.action:
             case Action.DROP:
                 connection.end()
             case Action.ERROR:
-                self._pending.answer(error_response(self._request, ErrorCode[point.error]))
+                self._reject()
+            case Action.DELAY if point.after:
+                self._after(point.ms, proceed)
             case Action.DELAY:
-                self._apis.timers.call_at(trio.current_time() + point.ms / 1000, proceed)
+                connection.hold_requests()
+                self._after(point.ms, partial(self._resume, proceed))
             case Action.THROTTLE:
                 connection.mute(point.ms / 1000)
                 proceed()
+            case Action.DISCONNECT:
+                proceed()
+                self._after(point.duration_ms, partial(self._close_if_idle, connection.requests))
             case Action.KILL_CLIENT:
                 connection.discard_requests()
             case Action.KILL_BROKER:
@@ -187,64 +209,122 @@ class _Strike:
                 proceed()  # Followers are answered by another task, which never runs again.
                 self._stop_process()
             case Action.EXPEL:
-                self._expel(self._request.body)
+                fault_states.expel(self.apis, self.request.body)
                 proceed()
             case Action.EXPIRE:
-                self._expire(self._request.body.transactional_id)
+                fault_states.expire(self.apis, self.request.body.transactional_id)
                 proceed()
+            case _:
+                self._when_released(proceed)
+
+    def _after(self, ms: int, callback: Callable[[], None]) -> None:
+        self.apis.timers.call_at(trio.current_time() + ms / 1000, callback)
+
+    def _when_released(self, callback: Callable[[], None]) -> None:
+        """Call back once the fault holds nothing. A request that is still held when its connection closes is lost."""
+        if not self.pending.connection.is_open:
+            return
+        if self.armed.tally.holds:
+            self._after(RELEASE_POLL_MS, partial(self._when_released, callback))
+        else:
+            callback()
+
+    def _resume(self, proceed: Callable[[], None]) -> None:
+        proceed()
+        self.pending.connection.release_requests()
+
+    def _close_if_idle(self, requests_before: int) -> None:
+        connection = self.pending.connection
+        if connection.is_idle and connection.requests == requests_before:
+            connection.end()
+        elif connection.is_open:
+            self._after(self._point.duration_ms, partial(self._close_if_idle, connection.requests))
 
     def _report(self) -> None:
-        facts, point = self._facts, self._point
-        self._armed.tally.record({**facts._asdict(), "struck": True})
-        if self._apis.request_log is not None:
-            self._apis.request_log.struck(self._request, self._pending.connection.address, point)
-        self._apis.channel.emit(
-            "request_fault_struck",
-            rule=self._armed.name, at=str(point), client_id=facts.client_id, topics=facts.topics, groups=facts.groups,
-        )  # fmt: skip
+        facts, point = self.facts, self._point
+        if self.is_reported:
+            return
+        self.is_reported = True
+        if self.apis.request_log is not None:
+            self.apis.request_log.struck(self.request, self.pending.connection.address, point)
+        if self.repeats_for is None:
+            self.armed.tally.record({**facts._asdict(), "struck": True})
+            self.apis.channel.emit(
+                "request_fault_struck", rule=self.armed.name, at=str(point),
+                client_id=facts.client_id, topics=facts.topics, groups=facts.groups,
+            )  # fmt: skip
+
+    def _reject(self) -> None:
+        """Bring about the state that the error describes, if any, and respond with the error."""
+        point, body, error = self._point, self.request.body, ErrorCode[self._point.error]
+
+        def respond() -> None:
+            self.pending.answer(error_response(self.request, error))
+
+        if point.ms:
+            self.armed.tally.note_first_strike(time.monotonic_ns(), "")
+        if point.error in REBALANCE_ERRORS:
+            fault_states.start_rebalance(self.apis, body, in_new_generation=error is ErrorCode.ILLEGAL_GENERATION)
+            respond()
+        elif error is ErrorCode.OFFSET_OUT_OF_RANGE:
+            fault_states.delete_next_record(self.apis, point, body)
+            self.serve()
+        elif error is ErrorCode.FENCED_LEADER_EPOCH:
+            self.pending.connection.start_soon(partial(self._respond_after_election, respond), self.request)
+        elif point.request == "Metadata":
+            self.pending.intercept = self._reject_topics
+            self.serve()
+        else:
+            respond()
+
+    async def _respond_after_election(self, respond: Callable[[], None]) -> None:
+        await fault_states.elect_followers(self.apis, self._point, self.request.body)
+        respond()
+
+    def _reject_topics(self, response: MetadataResponse) -> None:
+        for topic in response.topics:
+            if self._point.topic in ("", topic.name):
+                reject_metadata(topic, ErrorCode[self._point.error])
+        self.pending.answer(response)
 
     def _reject_records(self, body: ProduceRequest) -> None:
-        """Return the error for the selected topic of a Produce request, and serve its other topics."""
-        error = ErrorCode[self._point.error]
-        selected = [topic for topic in body.topic_data if self._point.topic in ("", topic.name)]
-        rejected = rejected_topics(selected, error)
-        names = {topic.name for topic in selected}
+        """Return the error for the selected partitions of a Produce request, and serve its other partitions."""
+        point, error = self._point, ErrorCode[self._point.error]
+        selected = [
+            (topic.name, data)
+            for topic in body.topic_data
+            for data in topic.partition_data
+            if point.topic in ("", topic.name)
+            and (not self.repeats_for or self.repeats_for in _records(topic.name, data))
+        ]
+        partitions = {(name, data.index) for name, data in selected}
+        if point.ms:
+            records = (record for one in selected for record in _records(*one) if point.persists_for_records)
+            self.armed.tally.note_first_strike(time.monotonic_ns(), next(records, ""))
 
         def respond(response: ProduceResponse) -> None:
-            response.responses = [topic for topic in response.responses if topic.name not in names] + rejected
+            for topic in response.responses:
+                served = [one for one in topic.partition_responses if (topic.name, one.index) not in partitions]
+                rejected = [index for name, index in sorted(partitions) if name == topic.name]
+                topic.partition_responses = served + [
+                    PartitionProduceResponse(index=i, error_code=error) for i in rejected
+                ]
             self._report()
-            self._pending.answer(response)
+            self.pending.answer(response)
 
-        if not self._point.after:
-            body.topic_data = [topic for topic in body.topic_data if topic.name not in names]
-            self._note_rejection(selected, error)
-        self._pending.intercept = respond
-        self._serve()
-
-    def _note_rejection(self, topics: list[TopicProduceData], error: ErrorCode) -> None:
-        """Remember the rejection, so that batches already in flight behind these fail too, as with a real error."""
-        for topic in topics:
-            for data in topic.partition_data:
-                if replica := self._apis.replica_manager.replicas.get((topic.name, data.index)):
-                    self._apis.rejected.note(topic.name, data.index, data.records or b"", error, replica.log.producers)
-
-    def _expel(self, body: Any) -> None:
-        """Remove members from their group, as a session timeout would."""
-        shard = self._apis.groups.now(body.group_id)
-        assert not isinstance(shard, ErrorCode)
-        group = shard.groups[body.group_id]
-        for member_id in _members_to_expel(self._apis, body):
-            group.leave(MemberIdentity(member_id=member_id), monotonic_ms())
-        self._apis.groups.process_outputs(shard, group)
-
-    def _expire(self, transactional_id: str) -> None:
-        shard = self._apis.transactions.now(transactional_id)
-        assert not isinstance(shard, ErrorCode)
-        transaction = shard.transactions[transactional_id]
-        transaction.time_out(wall_ms())
-        self._apis.transactions.process_outputs(shard, transaction)
+        if not point.after:
+            for topic in body.topic_data:
+                topic.partition_data = [
+                    one for one in topic.partition_data if (topic.name, one.index) not in partitions
+                ]
+            for name, data in selected:
+                # Remember the rejection, so that batches in flight behind this one fail too, as with a real error.
+                if replica := self.apis.replica_manager.replicas.get((name, data.index)):
+                    self.apis.rejected.note(name, data.index, data.records or b"", error, replica.log.producers)
+        self.pending.intercept = respond
+        self.serve()
 
     def _stop_process(self) -> None:
         """Stop this process until the supervisor kills it, so that nothing after the faulted request takes effect."""
-        self._apis.channel.send_now()
+        self.apis.channel.send_now()
         os.kill(os.getpid(), signal.SIGSTOP)

@@ -133,7 +133,7 @@ def _batches(body: ProduceRequest) -> list[Fields]:
 
 def _batch(header: BatchHeader, records: list[Record]) -> Fields:
     """Describe a batch and its records with the fields of `request_log_entry.Batch`."""
-    contents = [_hash((record.key, record.value)) for record in records]
+    contents = [content_hash(record) for record in records]
     return {
         "crc": header.crc,
         "attributes": header.attributes,
@@ -148,6 +148,10 @@ def _batch(header: BatchHeader, records: list[Record]) -> Fields:
         "contents": contents,
         "keys": [None if r.key is None else r.key[:KEY_BYTES_LOGGED].decode("latin-1") for r in records],
     }
+
+
+def content_hash(record: Record) -> int:
+    return _hash((record.key, record.value))
 
 
 def _hash(content: object) -> int:

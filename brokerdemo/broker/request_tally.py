@@ -1,8 +1,9 @@
-"""The cluster-wide request counter and journal of an armed request fault, kept in two shared files.
+"""The cluster-wide state of an armed request fault, kept in files that the brokers, the supervisor and tests share.
 
 A rule triggers on the nth matching request in the whole cluster. Each broker appends one byte per matching request to
 the counter file. With O_APPEND the resulting file offset is a unique ordinal, so no broker has to block or contact
-another process. Deleting the file disarms the rule in all brokers at the same instant, even in a paused one.
+another process. Deleting the file disarms the rule in all brokers at the same instant, even in a paused one. A second
+counter hands out the rule's `times` strikes in the same way, and a request is held for as long as a third file exists.
 
 The journal lists the requests that arrived while the rule was armed, one JSON object per line. It explains why a fault
 did not trigger, and a synchronous test can read it at any time.
@@ -16,37 +17,58 @@ from typing import Any
 
 JOURNAL_BYTES_MAX = 1 << 20
 """Beyond this size the journal records only the requests that triggered the fault."""
+_SUFFIXES = (".count", ".strikes", ".hold", ".first")
 
 
 class Tally:
-    """The counter and journal of one rule. `path` is the journal; the counter has the suffix `.count`."""
+    """The state of one rule. `path` is the journal; the other files differ from it in their suffix."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._counter = path.with_suffix(".count")
+        self._counter, self._strikes, self._hold, self._first = map(path.with_suffix, _SUFFIXES)
 
     def arm(self) -> None:
-        """Create both files empty. Raises `OSError`."""
+        """Create the journal and the counters empty. Raises `OSError`."""
         self.path.parent.mkdir(mode=0o700, exist_ok=True)
-        self.path.write_bytes(b"")
-        self._counter.write_bytes(b"")
+        self.disarm()
+        for path in (self.path, self._counter, self._strikes):
+            path.write_bytes(b"")
 
     def disarm(self) -> None:
-        self._counter.unlink(missing_ok=True)
+        """End the fault in all brokers, and release any request that it holds."""
+        for suffix in _SUFFIXES:
+            self.path.with_suffix(suffix).unlink(missing_ok=True)
+
+    def hold(self) -> None:
+        """Make the brokers hold a request that triggers the fault, until `release`."""
+        self._hold.touch()
+
+    def release(self) -> None:
+        self._hold.unlink(missing_ok=True)
+
+    @property
+    def holds(self) -> bool:
+        return self._hold.exists()
+
+    @property
+    def first_strike(self) -> tuple[int, str] | None:
+        """For an error that persists: when it was first returned, and the record that it belongs to, if any."""
+        with suppress(OSError, ValueError):
+            t_ns, record = self._first.read_text().split(" ", 1)
+            return int(t_ns), record
+        return None
+
+    def note_first_strike(self, t_ns: int, record: str) -> None:
+        with suppress(OSError), self._first.open("x") as file:
+            file.write(f"{t_ns} {record}")
 
     def count(self) -> int:
         """Count one matching request and return its ordinal, or 0 if the rule is disarmed or the disk is full."""
-        try:
-            fd = os.open(self._counter, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
-        except OSError:
-            return 0
-        try:
-            os.write(fd, b".")
-            return os.lseek(fd, 0, os.SEEK_CUR)
-        except OSError:
-            return 0
-        finally:
-            os.close(fd)
+        return _increment(self._counter)
+
+    def claim(self, times: int) -> bool:
+        """Take one of the rule's `times` strikes. Return False if none is left."""
+        return 0 < _increment(self._strikes) <= times
 
     def record(self, entry: dict[str, Any]) -> None:
         """Append a request to the journal. Write errors are ignored, so that they cannot affect the request."""
@@ -61,3 +83,17 @@ class Tally:
         except FileNotFoundError:
             return []
         return [json.loads(line) for line in lines]
+
+
+def _increment(counter: Path) -> int:
+    try:
+        fd = os.open(counter, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+    except OSError:
+        return 0
+    try:
+        os.write(fd, b".")
+        return os.lseek(fd, 0, os.SEEK_CUR)
+    except OSError:
+        return 0
+    finally:
+        os.close(fd)

@@ -6,7 +6,6 @@ restarted for the next fault. At the end it receives SIGTERM.
 
 import json
 import os
-import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -39,6 +38,7 @@ from brokerdemo.harness.feed import Feed
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.harness.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access
 from brokerdemo.harness.program import Program as Program
+from brokerdemo.harness.program_output import PORT_IN_USE
 from brokerdemo.harness.request_log_reader import RequestLogs
 from brokerdemo.harness.waiting import NotInTime
 from brokerdemo.judge.advice import advise, portability_warnings
@@ -58,7 +58,6 @@ NEW_LEADER_S = 6.0
 ASSIGNED_WITHIN_S = 15.0
 SECOND_WORKS_S = 3.0
 """How long a second instance runs if it never commits, which happens if it is assigned no partition."""
-_PORT_IN_USE = re.compile(r"already in use|EADDRINUSE|BindException|already allocated", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -312,7 +311,7 @@ class _Certification:
         history, groups, started_ns = self._history, self._history.groups, time.monotonic_ns()
 
         def joined() -> list[Member]:
-            return [one for group in history.groups for one in group.members.values() if one.first_ns > started_ns]
+            return list(history.members_since(started_ns).values())
 
         async def until(holds: Callable[[], object], within_s: float) -> None:
             await self._until(lambda: holds() or not second.runs() or history.reused_id(started_ns), within_s)
@@ -327,7 +326,7 @@ class _Certification:
             outcome.skipped = f"it cannot run twice: every instance uses {setting}"
         elif not self._program.runs():
             outcome.not_judged = "it ended before the second instance had begun to work"
-        elif not second.runs() and (not joined() or _PORT_IN_USE.search(second.last_output(50))):
+        elif not second.runs() and (not joined() or PORT_IN_USE.search(second.last_output(50))):
             outcome.skipped = (
                 f"it cannot run twice: the second instance ended with code {second.exit_code}: {last_line}"
             )

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000
 """The brokers' session timeout. No explored fault waits for it, so it is long enough for a busy machine."""
-JOBS_MAX = 4
+JOBS_PER_CORE, JOBS_MAX = 4, 12
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 BAR_WIDTH = 24
 
@@ -54,6 +54,10 @@ def explore(
     key_delimiter: program_options.KeyDelimiter = "",
     id_field: program_options.IdField = "",
     once: Annotated[bool, typer.Option("--once", help="Fail if a record is written twice.")] = False,
+    ordered: Annotated[bool, typer.Option("--ordered", help="Fail if the outputs of a key change order.")] = False,
+    odd_input: Annotated[
+        bool, typer.Option("--odd-input", help="Also try null, unparsable and aborted input.")
+    ] = False,
     check: Annotated[
         str, typer.Option("--check", metavar="COMMAND", help="Command that verifies each run (exit 0 = ok).")
     ] = "",
@@ -70,7 +74,7 @@ def explore(
         str, typer.Option("--within", metavar="DURATION", help="Time without progress that counts as stuck.")
     ] = "15s",
     jobs: Annotated[
-        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (one per core; 1 with --check).")
+        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (4 per core; 1 with --check).")
     ] = "",
     host: program_options.Host = "",
     advertise: program_options.Advertise = "",
@@ -82,9 +86,10 @@ def explore(
     """Inject a fault at each type of request that your program sends."""
     from brokerdemo.explore.clean_runs import CleanRuns
     from brokerdemo.explore.exploration import Exploration
-    from brokerdemo.explore.run import Plan
+    from brokerdemo.explore.plan import Plan
     from brokerdemo.explore.runner import Subject
     from brokerdemo.harness.program import parse_command
+    from brokerdemo.kafka.request_faults import INPUT
 
     for line in filter(None, [command or " ", check]):
         parse_command(line)
@@ -101,8 +106,11 @@ def explore(
     plan = Plan(
         inputs=templates.records(topics[0].name, topics[0].partitions, records) if records else (),
         partitions=topics[0].partitions if records else 0,
-        within_ns=within_ms * NS_PER_MS, once=once, has_check=bool(check),
+        within_ns=within_ms * NS_PER_MS, once=once, ordered=ordered, has_check=bool(check), strict=strict,
     )  # fmt: skip
+    points = list(dict.fromkeys(map(_point, at or ())))
+    if not records and (odd_input or any(point.request == INPUT for point in points)):
+        raise opt.usage("odd input needs input to go between", "brokerdemo explore ... --topic orders --feed 12")
     cluster = replace(
         program_options.listeners(host, advertise, tls, sasl),
         brokers=BROKERS, topics=(), base_port=0, certifies=True, session_timeout_ms=SESSION_TIMEOUT_MS,
@@ -111,9 +119,10 @@ def explore(
         subject=Subject(command=command, plan=plan, topics=topics, feed=templates, check=check),
         clean=CleanRuns(plan, id_field or None), cluster=cluster,
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
-        points=list(dict.fromkeys(map(_point, at or ()))), are_chosen=bool(at), needs_crash=not at,
+        points=points, are_chosen=bool(at), needs_crash=not at,
         accept=tuple(map(_pattern, accept or ())), first=first, strict=strict,
-        jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else min(JOBS_MAX, _cores())),
+        jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else min(JOBS_MAX, JOBS_PER_CORE * _cores())),
+        cores=_cores(), odd_input=odd_input,
     )  # fmt: skip
     _explore(exploration, junit, as_json=as_json)
     raise typer.Exit(program_options.exit_code(exploration.verdict))

@@ -146,16 +146,23 @@ def on(
     times: Annotated[
         str, typer.Option("--times", metavar="N", help="Apply the fault to N consecutive matching requests.")
     ] = "1",
-    pid: Annotated[str, typer.Option("--pid", metavar="PID", help="Process to kill; required for kill_client.")] = "",
+    pid: Annotated[str, typer.Option("--pid", metavar="PID", help="Process for kill_, stop_ and pause_client.")] = "",
     as_json: opt.Json = False,
 ) -> None:
     """Inject a fault when a specific Kafka request arrives.
 
     Matching requests are counted across all brokers. Run `heal` to remove the fault.
     """
-    if (":kill_client" in point) != bool(pid):
-        what = "--pid is only for the fault kill_client" if pid else "kill_client needs --pid, the process to kill"
+    from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action
+
+    signals = next((action for action in SIGNALS_CLIENT if f":{action}" in point), None)
+    if bool(signals) != bool(pid):
+        what = f"{signals} needs --pid, the client" if signals else f"--pid is only for {', '.join(SIGNALS_CLIENT)}"
         raise opt.usage(what, "brokerdemo on OffsetCommit:before:kill_client --pid 4711")
+    if signals is Action.PAUSE_CLIENT and "=" not in point:
+        raise opt.usage("pause_client needs a duration", f"brokerdemo on Produce:before:pause_client=60s --pid {pid}")
+    if f":{Action.SECOND_INSTANCE}" in point:
+        raise opt.usage("only `explore` can start a second instance", "hold the request: on Heartbeat:before:hold")
     if topic and "@" in point:
         raise opt.usage(f"{point!r} already includes a topic", "leave out --topic")
     armed: ActiveFault = opt.client().call(

@@ -5,7 +5,7 @@ Kafka counterpart: KafkaAdminClient.
 """
 
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -286,13 +286,14 @@ class AdminClient:
         """Call `ask` with a connection to the coordinator of `group`, retrying if the coordinator moves."""
 
         async def attempt() -> T:
-            coordinator = await self._find_coordinator(group, key_type)
+            coordinator = await self.find_coordinator(group, key_type)
             await self.cluster()  # for the address
             return await ask(await self._connections.to_broker(coordinator))
 
         return await self._patiently(attempt)
 
-    async def _find_coordinator(self, name: str, key_type: int) -> int:
+    async def find_coordinator(self, name: str, key_type: int) -> int:
+        """Return the id of the broker that coordinates a group or a transactional id."""
         asked = FindCoordinatorRequest(key=name, key_type=key_type, coordinator_keys=[name])
         found = await self._ask_any(FIND_COORDINATOR, asked)
         (coordinator,) = found.coordinators or [found]
@@ -309,7 +310,7 @@ class AdminClient:
         if OFFSETS_TOPIC in topics:
 
             async def ask() -> int | None:
-                broker = await self._find_coordinator(name, GROUP)
+                broker = await self.find_coordinator(name, GROUP)
                 knows_it = True
                 with trio.move_on_after(SOON_S), suppress(ConnectionEnded):
                     knows_it = await _describe(await self._connections.to_broker(broker), name) is not None
@@ -319,7 +320,7 @@ class AdminClient:
             if found is not None:
                 return found
         if TRANSACTIONS_TOPIC in topics:
-            broker = await self._find_coordinator(name, TRANSACTION)
+            broker = await self.find_coordinator(name, TRANSACTION)
             asked = DescribeTransactionsRequest(transactional_ids=[name])
             answer = await self._answer_of(broker, DESCRIBE_TRANSACTIONS, asked)
             if answer is None or answer.transaction_states[0].error_code != ErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
@@ -384,9 +385,9 @@ class AdminClient:
 
         await self._ask_coordinator(name, ask)
 
-    async def remove_members(self, name: str) -> None:
-        """Remove all members from a group, as session timeouts would. Its offsets are kept."""
-        await self._ask_coordinator(name, lambda coordinator: _remove_members(coordinator, name))
+    async def remove_members(self, name: str, only: Collection[str] | None = None) -> None:
+        """Remove all members from a group, or `only` those with these ids, as session timeouts would."""
+        await self._ask_coordinator(name, lambda coordinator: _remove_members(coordinator, name, only))
 
     async def fence_producer(self, transactional_id: str) -> None:
         """Abort the open transaction of a transactional id, and fence its producer."""
@@ -402,13 +403,13 @@ class AdminClient:
     async def create_internal_topics(self) -> None:
         """Make the brokers create both coordinators' topics now, instead of on first use."""
         for key_type in (GROUP, TRANSACTION):
-            await self._patiently(partial(self._find_coordinator, ADMIN_CLIENT_ID, key_type))
+            await self._patiently(partial(self.find_coordinator, ADMIN_CLIENT_ID, key_type))
 
 
-async def _remove_members(coordinator: Connection, name: str) -> None:
+async def _remove_members(coordinator: Connection, name: str, only: Collection[str] | None = None) -> None:
     group = await _describe(coordinator, name)
-    if group is not None and group.members:
-        members = [MemberIdentity(member_id=one.member_id) for one in group.members]
+    ids = [one.member_id for one in (group.members if group else ())]
+    if members := [MemberIdentity(member_id=one) for one in ids if only is None or one in only]:
         _check((await coordinator.request(LEAVE_GROUP, LeaveGroupRequest(group_id=name, members=members))).error_code)
 
 

@@ -23,7 +23,7 @@ from brokerdemo.cluster.processes.fault_table import CLIENTS, EVERY_PROCESS, Fau
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.replies import ActiveFault
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.kafka.request_faults import Action, Rule
+from brokerdemo.kafka.request_faults import HOLDS, Action, Rule
 from brokerdemo.observe.event_types import Event, FaultCause, RequestFaultStruck
 from brokerdemo.observe.fault_report import FaultReport
 
@@ -31,6 +31,12 @@ RULES_KEPT_MAX = 100
 """How many disarmed rules are remembered, together with their tally files."""
 ACKNOWLEDGEMENT_READ_S = 0.1
 """The delay before a stopped leader is killed, so that the client reads its acknowledgement before the reset."""
+_SIGNALS = {
+    Action.KILL_CLIENT: (0, signal.SIGKILL),
+    Action.STOP_CLIENT: (signal.SIGTERM, 0),
+    Action.PAUSE_CLIENT: (signal.SIGSTOP, signal.SIGCONT),
+}
+"""The signals that a client gets at the start and at the end of the fault's duration; 0 for none."""
 
 
 @dataclass(slots=True)
@@ -39,7 +45,7 @@ class _Armed:
     rule: Rule
     tally: Tally
     pid: int | None
-    """The process that `kill_client` kills. If it is None, the caller that armed the rule must kill the client."""
+    """The client process that the fault signals. If it is None, the caller that armed the rule must do that."""
     pid_start_time: int | None
     strikes: int = 0
     faults: list[FaultReport] = field(default_factory=list)
@@ -80,6 +86,8 @@ class RequestFaults:
         tally = Tally(self._directory / f"{name}.ndjson")
         try:
             tally.arm()
+            if rule.point.action in HOLDS:
+                tally.hold()
         except OSError as error:
             what = f"the fault cannot be armed: {self._directory} is not writable"
             raise ClusterError(Code.ENVIRONMENT, what, str(error), "brokerdemo doctor") from None
@@ -138,18 +146,36 @@ class RequestFaults:
         """
         if event["event"] == "request_fault_struck" and (armed := self._known.get(event["rule"])):
             armed.strikes += 1
-            if armed.strikes >= armed.rule.times and armed.name in self._armed:
+            point = armed.rule.point
+            if point.error and point.ms:
+                self._nursery.start_soon(self._heal_later, armed.name, point.ms)
+            elif armed.strikes >= armed.rule.times and armed.name in self._armed and not armed.tally.holds:
                 self._disarm(armed.name)
                 self._nursery.start_soon(self._announce)
             self._nursery.start_soon(self._complete, armed, event)
+
+    async def _heal_later(self, name: str, ms: int) -> None:
+        await trio.sleep(ms / 1000)
+        await self.heal([name])
+
+    async def _signal_client(self, armed: _Armed, pid: int) -> None:
+        """Send the client the signals before and after the fault's duration, and then release its request."""
+        point = armed.rule.point
+        before, after = _SIGNALS[point.action]
+        _signal(pid, armed.pid_start_time, before)
+        try:
+            await trio.sleep(point.duration_ms / 1000)
+        finally:
+            _signal(pid, armed.pid_start_time, after)
+        if point.action in HOLDS:
+            await self.heal([armed.name])
 
     async def _complete(self, armed: _Armed, struck: RequestFaultStruck) -> None:
         point, broker = armed.rule.point, struck["broker"]
         if point.action is Action.KILL_LEADER_AHEAD:
             await trio.sleep(ACKNOWLEDGEMENT_READ_S)
-        elif point.action is Action.KILL_CLIENT and armed.pid is not None:
-            await trio.sleep(point.kill_client_after_s)
-            _kill(armed.pid, armed.pid_start_time)
+        elif point.action in _SIGNALS and armed.pid is not None:
+            await self._signal_client(armed, armed.pid)
         sentence = f"{point.request} of client {struck['client_id'] or '(no id)'}: {point.effect}"
         fields: dict[int | str, FaultCause] = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
         kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
@@ -166,8 +192,8 @@ def _describe(armed: _Armed) -> ActiveFault:
     return {"fault": armed.name, "kind": "request", "target": CLIENTS, "at": str(armed.rule.point), "strike": sentence}
 
 
-def _kill(pid: int, started: int | None) -> None:
-    """Send SIGKILL to a client, or to its whole process group if it leads one, unless its pid was reused."""
+def _signal(pid: int, started: int | None, number: int) -> None:
+    """Send a signal to a client, or to its whole process group if it leads one, unless its pid was reused."""
     with suppress(ProcessLookupError, PermissionError):
         if start_time(pid) == started:
-            (os.killpg if os.getpgid(pid) == pid else os.kill)(pid, signal.SIGKILL)
+            (os.killpg if os.getpgid(pid) == pid else os.kill)(pid, number)

@@ -1,10 +1,12 @@
 """What the clean (fault-free) runs of a program have shown: its habits, and the records that every run must write."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore.run import Habits, Plan, Run
-from brokerdemo.judge.matching import UnknownFieldError
+from brokerdemo.explore.plan import Habits, Plan
+from brokerdemo.explore.run import Run
+from brokerdemo.judge.matching import TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import Reference
 
 INTERNAL_SUFFIXES = ("-changelog", "-repartition")
@@ -56,10 +58,18 @@ class CleanRuns:
     def add(self, *runs: Run) -> None:
         """Add runs to the samples, and choose the comparison of each topic anew. Raises ClusterError (usage)."""
         self._runs += runs
-        samples, inputs = [run.findings.outputs for run in self._runs], self.plan.inputs
+        shared = set.intersection(*(set(run.history.exclusive_ids) for run in self._runs))
+        if shared or self.habits.is_finite:
+            reason = f"every instance uses {min(shared)}" if shared else "it exits when it has done its work"
+            self.habits = replace(self.habits, runs_alone=self.habits.runs_alone or reason)
+        self.references = self.references_for(self.plan.inputs)
+
+    def references_for(self, inputs: Sequence[TopicRecord]) -> list[Reference]:
+        """Return the expected records of each output topic, for inputs that may have other offsets in some runs."""
+        samples = [run.findings.outputs for run in self._runs]
         topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
         references, errors = [], []
-        for topic in sorted(topics):
+        for topic in sorted(topics, key=lambda name: (name.endswith(INTERNAL_SUFFIXES), name)):
             records = [sample.get(topic, []) for sample in samples]
             try:
                 references.append(Reference(topic, inputs, records, self.id_field, has_check=self.plan.has_check))
@@ -68,7 +78,7 @@ class CleanRuns:
                 references.append(Reference(topic, inputs, records, None, has_check=self.plan.has_check))
         if errors and len(errors) == len(topics):
             raise ClusterError(Code.USAGE, f"--id-field: {errors[0]}", "", "leave it out")
-        self.references = references
+        return references
 
     @property
     def methods(self) -> dict[str, str]:
@@ -81,6 +91,8 @@ class CleanRuns:
         outputs = {topic: method for topic, method in self.methods.items() if not topic.endswith(INTERNAL_SUFFIXES)}
         if unjudged := [topic for topic, method in outputs.items() if not method]:
             return f"the clean runs disagree on the records of {', '.join(unjudged)}"
+        if self.plan.ordered and not any(one.shows_order for one in self.references if one.topic in outputs):
+            return "the order cannot be checked: no key has two outputs that can be told apart in one partition"
         read = {topic for run in self._runs for topic in run.history.reads.topics}
         if self.plan.has_check or outputs.keys() - (read if self.plan.inputs else set()):
             return ""
@@ -96,4 +108,9 @@ class CleanRuns:
             ),
             "the program starts at the end of its input (auto.offset.reset=latest)": self.habits.starts_at_end,
         }
+        if files := sorted({file for run in self._runs for file in run.outside_files}):
+            notes[
+                f"warning: the program writes {files[0]}, so its state may leak from one run into the next; give it a "
+                "relative path (Kafka Streams: state.dir=state)"
+            ] = True
         return [note for note, applies in notes.items() if applies]

@@ -3,7 +3,8 @@
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
@@ -18,15 +19,18 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.outcomes import Outcome, Results
+from brokerdemo.explore.plan import instalments
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.runner import Runner, Subject
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.judge.known_bugs import known_bug
-from brokerdemo.kafka.request_faults import Point
+from brokerdemo.judge.reference import Reference
+from brokerdemo.kafka.request_faults import INPUT, ODD_INPUTS, Point
 
 EXTRA_CLEAN_RUNS_MAX = 2
+IDLE_CORE_S = 0.25
 
 
 @dataclass(slots=True, kw_only=True)
@@ -42,7 +46,10 @@ class Exploration(Results[Run]):
     cluster: UpOptions
     directory: Path
     first: bool = False
+    odd_input: bool = False
     jobs: int = 1
+    """The most clusters, and so the most runs at once."""
+    cores: int = 1
     notes: list[str] = field(default_factory=list)
     runs: int = 0
     seconds: float = 0
@@ -54,88 +61,116 @@ Notify = Callable[[Outcome[Run] | None], None]
 
 def explore(exploration: Exploration, notify: Notify) -> None:
     """Run a program once per fault point. Raises ClusterError if its clean runs allow no verdict."""
-    jobs = min(exploration.jobs, max(2, len(exploration.points))) if exploration.points else exploration.jobs
-    options = [replace(exploration.cluster, name=f"explore-{os.getpid()}-{number}") for number in range(jobs)]
-    with ExitStack() as clusters:
-        with ThreadPoolExecutor(jobs) as starter:
-            names = list(starter.map(lambda one: clusters.enter_context(fresh_cluster(one)), options))
-        controls = (AsyncControlClient(state_dir.layout(name).socket_path) for name in names)
-        runners, began_s = [Runner(Cluster(control), exploration.subject) for control in controls], time.monotonic()
-        try:
-            trio.run(_Explorer(exploration, runners, notify).run)
-        except BaseExceptionGroup as group:
-            if group.subgroup(KeyboardInterrupt):
-                raise KeyboardInterrupt from None
-            raise cause(group) or group from None
-        finally:
-            exploration.seconds = time.monotonic() - began_s
-            exploration.outcomes.sort(key=lambda outcome: exploration.points.index(outcome.point))
+    explorer, began_s = _Explorer(exploration, notify), time.monotonic()
+    try:
+        trio.run(explorer.run)
+    except BaseExceptionGroup as group:
+        if group.subgroup(KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        raise cause(group) or group from None
+    finally:
+        exploration.seconds = time.monotonic() - began_s
+        exploration.outcomes.sort(key=lambda outcome: exploration.points.index(outcome.point))
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(ExitStack.close, explorer.clusters))
 
 
 class _Explorer:
-    def __init__(self, exploration: Exploration, runners: list[Runner], notify: Notify) -> None:
+    def __init__(self, exploration: Exploration, notify: Notify) -> None:
+        self.clusters: list[ExitStack] = []
         self._exploration = exploration
         self._clean = exploration.clean
-        self._runners = runners
         self._notify = notify
-        self._samples = count()
+        self._cores = trio.CapacityLimiter(max(2, exploration.cores))
+        self._runners: list[Runner] = []
+        self._remaining: deque[Point] = deque()
+        self._samples = count(2)
         self._extra_clean_runs = 0
 
     async def run(self) -> None:
         exploration, clean = self._exploration, await self._clean_runs()
-        first_instalment_ns = clean.feeds_ns[1] if len(clean.feeds_ns) > 1 else None
-        exploration.points = exploration.points or points_of(clean.history, until_ns=first_instalment_ns)
+        exploration.points = exploration.points or self._points(clean)
+        self._remaining.extend(exploration.points)
         self._notify(None)
-        remaining = iter(exploration.points)
         async with trio.open_nursery() as nursery:
             for runner in self._runners:
-                nursery.start_soon(self._work, runner, remaining, nursery.cancel_scope)
+                nursery.start_soon(self._work, runner, nursery.cancel_scope)
+            # Most runs wait most of the time, so add a cluster whenever a core is idle.
+            while len(self.clusters) < exploration.jobs and len(self._remaining) > len(self.clusters) // 2:
+                await trio.sleep(IDLE_CORE_S)
+                if self._cores.available_tokens and self._remaining:
+                    async with self._cores:
+                        nursery.start_soon(self._work, await self._start_runner(), nursery.cancel_scope)
 
-    async def _run(self, runner: Runner, point: Point | int) -> Run:
+    def _points(self, clean: Run) -> list[Point]:
+        habits = self._clean.habits
+        points = points_of(
+            clean.history, until_ns=clean.feeds_ns[1] if len(clean.feeds_ns) > 1 else None,
+            is_service=not habits.is_finite, may_run_twice=not habits.runs_alone, pause_ns=habits.pause_ns,
+        )  # fmt: skip
+        return points + [Point(INPUT, action) for action in ODD_INPUTS if self._exploration.odd_input]
+
+    async def _start_runner(self) -> Runner:
+        options = replace(self._exploration.cluster, name=f"explore-{os.getpid()}-{len(self.clusters)}")
+        self.clusters.append(stack := ExitStack())
+        name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
+        cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
+        runner = Runner(cluster, self._exploration.subject, self._cores)
+        await runner.prepare()
+        return runner
+
+    async def _run(self, runner: Runner, point: Point | None, sample: int | None = None) -> Run:
         self._exploration.runs += 1
-        directory = self._exploration.directory / f"run-{self._exploration.runs}"
-        return await runner.run(point, directory, self._clean.habits, self._clean.references)
+        directory, habits = self._exploration.directory / f"run-{self._exploration.runs}", self._clean.habits
+        plan = self._clean.plan.with_odd_input(point)
+        run = Run(plan, habits, point, instalments(plan, habits, sample), directory)
+        await runner.run(run, self._references(run))
+        return run
+
+    def _references(self, run: Run) -> list[Reference]:
+        return self._clean.references if run.plan is self._clean.plan else self._clean.references_for(run.plan.inputs)
 
     async def _clean_runs(self) -> Run:
-        """Run the program without a fault on all clusters in parallel, at least twice in total, and return one run.
+        """Run the program without a fault twice, in parallel if possible, and return the first run.
 
         If a parallel run crashes, the program may not support two instances at once, so only one cluster is used from
         then on.
         """
         runs: dict[int, Run] = {}
 
-        async def first_run(runner: Runner, sample: int) -> None:
-            await runner.prepare()
+        async def first_run(sample: int) -> None:
+            self._runners.append(runner := await self._start_runner())
             runs[sample] = await self._clean_run(runner, sample)
 
         async with trio.open_nursery() as nursery:
-            for runner in self._runners:
-                nursery.start_soon(first_run, runner, next(self._samples))
+            for sample in range(min(2, self._exploration.jobs)):
+                nursery.start_soon(first_run, sample)
         if len(runs) > 1 and any(run.crashes for run in runs.values()):
             del self._runners[1:]
             runs.clear()
+            self._exploration.jobs = 1
+            self._clean.habits = replace(self._clean.habits, runs_alone="two instances cannot run at once")
             self._exploration.notes.append("two instances of the program cannot run at once, so the runs take turns")
         while len(runs) < 2 and not any(map(self._clean.problem, runs.values())):
             runs[len(runs)] = await self._clean_run(self._runners[0], len(runs))
-        self._samples = count(len(runs))
         if problem := next(filter(None, map(self._clean.problem, runs.values())), None):
             raise problem
         self._clean.add(*runs.values())
         if not any(self._clean.methods.values()) and not self._exploration.subject.check:
             do = "judge its effects with --check COMMAND, or give it input with --topic orders --feed 12"
             what = "a loss could not be noticed in this program's output"
-            raise ClusterError(Code.SCENARIO_BROKEN, what, self._clean.doubt, do)
+            raise ClusterError(Code.SCENARIO_BROKEN, what, "\n".join([self._clean.doubt, *self._clean.notes]), do)
         return runs[0]
 
     async def _clean_run(self, runner: Runner, sample: int) -> Run:
-        while not self._clean.learn(run := await self._run(runner, sample)):
+        while not self._clean.learn(run := await self._run(runner, None, sample)):
             pass
         return run
 
-    async def _work(self, runner: Runner, points: Iterator[Point], everything: trio.CancelScope) -> None:
+    async def _work(self, runner: Runner, everything: trio.CancelScope) -> None:
         exploration = self._exploration
-        for point in points:
-            outcome = await self._attempt(runner, point)
+        while self._remaining:
+            outcome = await self._attempt(runner, self._remaining.popleft())
             if not exploration.are_chosen:
                 repeats = [outcome]
                 while (again := exploration.to_repeat(repeats)) is not None:
@@ -157,8 +192,8 @@ class _Explorer:
                 clean.add(sample)
             if clean.methods != methods:
                 self._notify(None)
-            run.compare(clean.references, time.monotonic_ns())
-        run.compare(clean.references, time.monotonic_ns())  # another runner may have added a sample
+            run.compare(self._references(run), time.monotonic_ns())
+        run.compare(self._references(run), time.monotonic_ns())  # another runner may have added a sample
         evidence = run.evidence(is_compared=not clean.doubt)
         if not evidence.failures and not run.doubts:
             shutil.rmtree(run.directory, ignore_errors=True)

@@ -78,7 +78,13 @@ class Results(Generic[R]):
         if self.confirmed(outcomes).status is not Status.NOT_REPEATED or first.status is not Status.FAILED:
             return None
         earliest = replace(first.point, nth=1)
-        if not self.are_chosen and earliest != first.point and all(_is_alike(first, one) for one in repeats):
+        is_timed = first.point.request.endswith(("Fetch", "Heartbeat"))  # their number selects a moment of the run
+        if (
+            not self.are_chosen
+            and not is_timed
+            and earliest != first.point
+            and all(_is_alike(first, one) for one in repeats)
+        ):
             return earliest
         return first.point if sum(one.point == first.point for one in repeats) < 2 else None
 

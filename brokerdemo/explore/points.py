@@ -2,20 +2,23 @@
 
 import math
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import Final
 
-from brokerdemo.durations import NS_PER_MS
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.request_faults import (
     KILL_CLIENT_AFTER_MS,
     LEGAL_ERRORS,
+    REBALANCE_ERRORS,
     Action,
     Point,
     RequestFacts,
     unmet_condition,
 )
+from brokerdemo.kafka.request_log_entry import LogEntry
 
 WRITES: Final = ("Produce", "OffsetCommit", "TxnOffsetCommit", "EndTxn")
 """The request types whose effects other programs can see. Every fault is tried on them."""
@@ -24,79 +27,147 @@ OTHERS: Final = (
     "OffsetFetch", "ListOffsets", "Fetch",
 )  # fmt: skip
 """The request types on which only a lost response and the most common errors are tried."""
-COMMON_ERRORS: Final = ("NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_LEADER_OR_FOLLOWER")
-LASTING_PRODUCE_ERRORS: Final = ("MESSAGE_TOO_LARGE", "TOPIC_AUTHORIZATION_FAILED")
-"""Non-retriable errors. Both are tried because a client may raise one as an exception and only report the other."""
+COMMON_ERRORS: Final = (
+    "NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_LEADER_OR_FOLLOWER", "FENCED_LEADER_EPOCH",
+)  # fmt: skip
 DELAY_MS: Final = 2500
+OUTAGE_MS: Final = 4000
+"""How long a retriable error persists: longer than five retries with the usual backoff."""
 LONG_HOLD_MS: Final = 6000
 """How long to hold a Produce request so that a program times out, as with `flush(5)`, and commits anyway."""
+MID_BATCH_MS: Final = 50
+"""How soon after a fetch to kill a program, so that it is still processing the records."""
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
 
 
-def points_of(history: ProgramHistory, *, until_ns: int | None = None, by_topic: bool = True) -> list[Point]:
+def points_of(
+    history: ProgramHistory,
+    *,
+    until_ns: int | None = None,
+    by_topic: bool = True,
+    is_service: bool = False,
+    may_run_twice: bool = False,
+    pause_ns: int = 0,
+) -> list[Point]:
     """Return a point for each fault and each request type of a clean run, except combinations impossible in Kafka.
 
-    The points target requests before `until_ns` where possible, so that further input follows the fault. With
-    `by_topic`, a program that writes to several topics gets separate Produce points for each topic.
+    Args:
+        history: The requests of the clean run.
+        until_ns: When its last input was fed. The points target earlier requests, so that input follows the fault.
+        by_topic: Give a program that writes to several topics separate Produce points for each topic.
+        is_service: Include SIGTERM, and the faults that wait for a heartbeat or an idle connection.
+        may_run_twice: Include the faults with a second instance.
+        pause_ns: The longest time for which the program made no progress.
     """
-    points = _Points(history, until_ns, by_topic)
+    points = _Points(history, until_ns, by_topic, is_service, may_run_twice and is_service, pause_ns)
     return [point for point in dict.fromkeys(points.all()) if points.is_possible(point)]
 
 
+@dataclass
 class _Points:
-    def __init__(self, history: ProgramHistory, until_ns: int | None, by_topic: bool) -> None:
-        self._sent = cache(history.sent)
-        self._until_ns = until_ns
-        topics = sorted({topic for topic, _ in history.writes.partitions})
-        self._topics = topics if by_topic and len(topics) > 1 else [""]
+    _history: ProgramHistory
+    _until_ns: int | None
+    _by_topic: bool
+    _is_service: bool
+    _may_run_twice: bool
+    _pause_ns: int
+
+    def __post_init__(self) -> None:
+        self._sent = cache(self._history.sent)
+        topics = sorted({topic for topic, _ in self._history.writes.partitions})
+        self._topics = topics if self._by_topic and len(topics) > 1 else [""]
+        self._heartbeat = "Heartbeat" if self._sent("JoinGroup") else "ConsumerGroupHeartbeat"
 
     def is_possible(self, point: Point) -> bool:
-        requests = self._sent(point.request)
+        requests = self._sent("JoinGroup" if point.request == "Heartbeat" else point.request)
         facts = (RequestFacts(one.api, "", acks=one.acks, transactional=bool(one.transactional_id)) for one in requests)
-        return any(not unmet_condition(point, one) for one in facts)
+        if point.action in (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
+            is_allowed = self._may_run_twice and any(group.members for group in self._history.reads.groups.values())
+        elif point.action in (Action.STOP_CLIENT, Action.DISCONNECT) or point.request == "Heartbeat":
+            is_allowed = self._is_service
+        else:
+            is_allowed = point.error not in REBALANCE_ERRORS or bool(self._sent("JoinGroup"))
+        return is_allowed and any(not unmet_condition(point, one) for one in facts)
 
     def all(self) -> Iterator[Point]:
-        waits_for_replicas = all(entry.acks == -1 for entry in self._sent("Produce"))
-        if not waits_for_replicas:
+        yield from self._productive()
+        yield from self._slow()
+        yield from self._transient()
+
+    def _productive(self) -> Iterator[Point]:
+        """Yield the points that find the most common bugs."""
+        if any(entry.acks != ACKS_ALL for entry in self._sent("Produce")):
             yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
         yield from self._at("Produce", Action.KILL_CLIENT, ms=self._time_to_commit_ms())
         yield from self._at("Produce", Action.DROP, after=True)
         for request in WRITES[1:]:
             yield from self._at(request, Action.KILL_CLIENT)
-        for error in LASTING_PRODUCE_ERRORS:
-            yield from self._at("Produce", Action.ERROR, error=error)
+        # A client may raise one of these non-retriable errors as an exception, and only report the other.
+        yield from self._at("Produce", Action.ERROR, error="TOPIC_AUTHORIZATION_FAILED")
+        yield from self._after_input(Action.STOP_CLIENT)
         yield from self._at("OffsetCommit", Action.EXPEL)
         yield from self._at("TxnOffsetCommit", Action.EXPEL)
         yield from self._at("EndTxn", Action.EXPIRE)
         for request in WRITES:
             yield from self._at(request, Action.KILL_CLIENT, after=True)
+        yield from self._after_input(Action.KILL_CLIENT, MID_BATCH_MS)
+        yield from self._at("Produce", Action.STOP_CLIENT)
+        yield from self._at("Produce", Action.ERROR, error="MESSAGE_TOO_LARGE", ms=OUTAGE_MS)
+
+    def _slow(self) -> Iterator[Point]:
+        """Yield the points whose runs mostly wait, so that the quick ones can run beside them."""
+        next_heartbeat = len(self._early(self._sent(self._heartbeat))) + 1
+        yield Point(self._heartbeat, Action.SECOND_INSTANCE, nth=next_heartbeat)
+        yield Point("Heartbeat", Action.ERROR, nth=next_heartbeat, error="REBALANCE_IN_PROGRESS")
+        yield from self._at("Produce", Action.PAUSE_CLIENT)
+        yield from self._at("Fetch", Action.PAUSE_CLIENT, after=True)
+        has_replicas = any(entry.acks == ACKS_ALL for entry in self._sent("Produce"))
+        outage = "NOT_ENOUGH_REPLICAS" if has_replicas else "NOT_LEADER_OR_FOLLOWER"
+        yield from self._at("Produce", Action.ERROR, error=outage, ms=OUTAGE_MS)
+        yield from self._at("OffsetCommit", Action.ERROR, error="COORDINATOR_LOAD_IN_PROGRESS", ms=OUTAGE_MS)
         if self._time_to_commit_ms() < LONG_HOLD_MS:
             yield from self._at("Produce", Action.KILL_CLIENT, ms=LONG_HOLD_MS)
-        for request in WRITES[1:]:
-            yield from self._at(request, Action.DROP, after=True)
+        # This crash comes between two instalments of the input, when all work on the first is done.
+        yield from self._after_input(Action.KILL_CLIENT, 1000 * math.ceil(0.5 + 1.2 * self._pause_ns / NS_PER_S))
         for request in WRITES:
             yield from self._at(request, Action.DELAY, after=True, ms=DELAY_MS)
+        for request in WRITES[:2]:
+            yield from self._at(request, Action.DELAY, ms=DELAY_MS)
+
+    def _transient(self) -> Iterator[Point]:
+        for request in WRITES:
+            yield from self._at(request, Action.KILL_BROKER, after=True)
+            yield from self._at(request, Action.DROP, after=True)
             for after, errors in ((True, LEGAL_ERRORS[request].after), (False, LEGAL_ERRORS[request].before)):
-                for error in errors:
+                # A commit meets an unknown topic only if that was deleted, which is no transient fault.
+                for error in (one for one in errors if one != "UNKNOWN_TOPIC_OR_PARTITION" or request == "Produce"):
                     yield from self._at(request, Action.ERROR, after=after, error=error)
             yield from self._at(request, Action.DROP)
-            yield from self._at(request, Action.KILL_BROKER, after=True)
-        if waits_for_replicas:
-            yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
+        yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
+        for request in WRITES[:2]:
+            yield from self._at(request, Action.DISCONNECT, after=True)
         # Also try the first request: no offset is committed yet, and a program may alternate two kinds of commit.
         for request, after in (("Produce", False), ("OffsetCommit", True)):
             yield from (replace(one, nth=1) for one in self._at(request, Action.KILL_CLIENT, after=after))
-        if not any(map(self._sent, WRITES)):  # a sink with its own offsets can crash only at a Fetch
-            yield from (replace(one, nth=2) for one in self._at("Fetch", Action.KILL_CLIENT))
         for request in OTHERS:
             for point in self._at(request, Action.DROP, after=True):
-                # The first JoinGroup only obtains a member id. If that response is lost, the group waits a session
-                # timeout.
+                # The first JoinGroup may only obtain a member id.
                 is_second = request == "JoinGroup" and len(self._sent(request)) > 1
                 yield replace(point, nth=2) if is_second else point
             for error in LEGAL_ERRORS[request].before:
                 if error in COMMON_ERRORS:
                     yield from self._at(request, Action.ERROR, error=error)
+
+    def _after_input(self, action: Action, ms: int = 0) -> Iterator[Point]:
+        """Yield a point at the first Fetch request that followed the delivery of the first instalment."""
+        fetches = self._sent("Fetch")
+        with_records = [one.t_ns for one in fetches if any(result.next_offset for result in one.fetched)]
+        if delivered_ns := max((t_ns for t_ns in with_records if t_ns < (self._until_ns or math.inf)), default=0):
+            yield Point("Fetch", action, nth=sum(one.arrived_ns < delivered_ns for one in fetches) + 1, ms=ms)
+
+    def _early(self, requests: list[LogEntry]) -> list[LogEntry]:
+        """Return the requests that more input, or else at least one more such request, followed."""
+        return requests[:-1] if self._until_ns is None else [one for one in requests if one.arrived_ns < self._until_ns]
 
     def _at(
         self, request: str, action: Action, *, after: bool = False, error: str = "", ms: int = 0
@@ -108,9 +179,9 @@ class _Points:
         """
         for topic in self._topics if request == "Produce" else [""]:
             sent = [one for one in self._sent(request) if not topic or any(b.topic == topic for b in one.batches)]
-            early = sent[:-1] if self._until_ns is None else [one for one in sent if one.arrived_ns < self._until_ns]
             if sent:
-                yield Point(request, action, after, 2 if len(early) > 1 and request != "Fetch" else 1, error, ms, topic)
+                nth = 2 if len(self._early(sent)) > 1 and request != "Fetch" else 1
+                yield Point(request, action, after, nth, error, ms, topic)
 
     def _time_to_commit_ms(self) -> int:
         """Return how long to hold a Produce request so that a periodic commit overtakes it, or 0 to use the default."""

@@ -3,6 +3,7 @@
 import shlex
 from collections import Counter
 from collections.abc import Sequence
+from math import inf
 from typing import Any
 from xml.etree import ElementTree
 
@@ -12,6 +13,7 @@ from brokerdemo.explore.run import Run
 from brokerdemo.judge.advice import Advice, advise_on_losses
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Evidence, Verdict
+from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.events import some
 from brokerdemo.observe.request_diagram import PROGRAM, request_diagram
@@ -23,7 +25,8 @@ from brokerdemo.plurals import plural
 SCHEMA = "brokerdemo.exploration/1"
 RECORDS_NAMED = 3
 RECORDS_IN_JSON = 20
-NEVER_TRIED = ("a second instance", "SIGTERM", "the order of records", "pairs of faults")
+TRANSACTIONS_V2 = {"Java": (4, 0), "franz-go": (1, 19)}
+"""The libraries that use version 2 of the transaction protocol (KIP-890) on Kafka 4, and since which version."""
 _ROLES = {"survived": "good", "passed": "good", "FAILED": "bad"}
 
 
@@ -47,27 +50,38 @@ def row(exploration: Exploration, outcome: Outcome[Run], paint: Paint = _plain) 
 
 
 def _symptoms(evidence: Evidence) -> str:
-    counted = {
-        "lost": (evidence.lost, "lost"),
-        "twice": (evidence.twice, "twice"),
-        "changed": (evidence.changed, "unexpected"),
+    texts = {
+        "lost": f"{plural(evidence.lost, 'record')} lost",
+        "twice": f"{plural(evidence.twice, 'record')} twice",
+        "changed": f"{plural(evidence.changed, 'record')} unexpected",
+        "reordered": f"{plural(evidence.reordered, 'record')} out of order",
+        "check": "the check failed",
     }
-    texts = {name: f"{plural(count, 'record')} {what}" for name, (count, what) in counted.items()}
-    return ", ".join((texts | {"check": "the check failed"}).get(name, name) for name in evidence.failures)
+    return ", ".join(texts.get(name, name) for name in evidence.failures)
 
 
 def details(outcome: Outcome[Run]) -> list[str]:
     """Return the evidence for a failed run, and how to reproduce it from the shell and in a test."""
     run, failures = outcome.run, outcome.evidence.failures
     if not failures or outcome.status is Status.ACCEPTED:
-        return [f"because:   {doubt}" for doubt in run.doubts if outcome.status is Status.NOT_JUDGED]
+        reasons = [] if failures else filter(None, [run.skipped, *run.doubts])
+        return [f"because:   {visible_line(reason)}" for reason in reasons]
     lines = [(name, _named(records)) for name, records in _affected(outcome)]
     changed = [pair for one in run.findings.differences for pair in one.changed if "changed" in failures]
     lines += [
         ("wrong", f"{record} is {_value(record)}, not {_value(clean)}") for record, clean in changed[:RECORDS_NAMED]
     ]
-    if "crashed" in failures:
-        when = "after its restart" if run.crashes[-1] else "at a transient fault"
+    lines += [("order", f"{late} came before {early}") for late, early in run.reordered[:RECORDS_NAMED]]
+    if "crashed" in failures and not run.crashes:
+        lines.append(("crashed", f"the second instance, with exit code {run.second_exit_code}"))
+    elif "crashed" in failures:
+        when = (
+            "after its restart"
+            if run.crashes[-1]
+            else "at odd input"
+            if outcome.point.request == INPUT
+            else "at a transient fault"
+        )
         lines.append(("crashed", f"with exit code {run.exit_codes[run.crashes[-1]]}, {when}"))
     if "stuck" in failures:
         lines.append(
@@ -78,11 +92,14 @@ def details(outcome: Outcome[Run]) -> list[str]:
     if "crashed" in failures or "stuck" in failures:
         lines += [("output", line) for line in run.last_output.splitlines()]
     lines += [("cause", outcome.known_bug)] if outcome.known_bug else [("advice", str(one)) for one in _advice(outcome)]
+    libraries = {client.library for client in run.history.clients.values()}
+    if outcome.point.action is Action.EXPIRE and any(v >= TRANSACTIONS_V2.get(name, (inf,)) for name, v in libraries):
+        lines.append(("note", "this is version 1 of the transaction protocol; on Kafka 4 the client uses version 2"))
     if outcome.status is Status.NOT_REPEATED:
         lines.append(("warning", f"it did not fail again; the run that failed is in {run.directory}"))
     else:
         lines += [("again", f"--at '{outcome.smallest}'"), ("in a test", outcome.smallest.as_python())]
-    return [f"{label + ':':<11}{visible_line(text)}" for label, text in lines]
+    return [f"{label + ':':<11}{visible_line(text)}" for label, text in lines if text]
 
 
 def _advice(outcome: Outcome[Run]) -> list[Advice]:
@@ -137,13 +154,17 @@ def _doubt(exploration: Exploration) -> str:
 
 
 def _not_tried(exploration: Exploration) -> list[str]:
-    written = {*exploration.clean.methods, *(one.topic for one in exploration.subject.plan.inputs[:1])}
+    plan, runs_alone = exploration.subject.plan, exploration.clean.habits.runs_alone
+    written = {*exploration.clean.methods, *(one.topic for one in plan.inputs[:1])}
     return [
         *(["the points that --at does not name"] if exploration.are_chosen else []),
         *(f"{point} (not reached)" for point in exploration.with_status(Status.NOT_REACHED)),
         *(f"{spec.name} (no clean run wrote to it)" for spec in exploration.subject.topics if spec.name not in written),
-        *([] if exploration.subject.plan.once else ["duplicates (--once)"]),
-        *NEVER_TRIED,
+        *([] if plan.once else ["duplicates (--once)"]),
+        *([] if plan.ordered else ["the order of records (--ordered)"]),
+        *([] if exploration.odd_input or exploration.are_chosen or not plan.inputs else ["odd input (--odd-input)"]),
+        *([f"a second instance ({runs_alone})"] if runs_alone and not exploration.are_chosen else []),
+        "pairs of faults",
     ]
 
 
@@ -172,12 +193,13 @@ def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
         "lost": evidence.lost,
         "twice": evidence.twice,
         "unexpected": evidence.changed,
+        "reordered": evidence.reordered,
         "stuck": "stuck" in failures,
         "crashed": evidence.has_crashed,
         "check_failed": evidence.check_failed,
         "exit_codes": outcome.run.exit_codes,
         "smallest": str(outcome.smallest) if failures else None,
-        "test": outcome.smallest.as_python() if failures else None,
+        "test": (outcome.smallest.as_python() or None) if failures else None,
         "known_bug": outcome.known_bug or None,
         "advice": [advice._asdict() for advice in _advice(outcome)],
         "records": {name: [one.as_json() for one in records[:RECORDS_IN_JSON]] for name, records in _affected(outcome)},

@@ -4,20 +4,22 @@ Every run gets the same input, in instalments. The last one is written when the 
 to show that it still works. How long to wait for anything is learned from the clean (fault-free) runs, as `Habits`.
 """
 
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import Enum, auto
 from pathlib import Path
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore.plan import Habits, Plan
+from brokerdemo.explore.process_faults import Step, steps_of
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.known_bugs import known_bug
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.reads import Member
 from brokerdemo.judge.records import RETRY_NS, Log
-from brokerdemo.judge.reference import Reference
+from brokerdemo.judge.reference import Difference, Reference
 from brokerdemo.judge.verdict import Evidence
-from brokerdemo.kafka.request_faults import Action, Point
+from brokerdemo.kafka.request_faults import INPUT, SIGNALS_CLIENT, Action, Point
 from brokerdemo.kafka.request_log_entry import TopicPartition
 
 QUIET_NS = 400 * NS_PER_MS
@@ -26,49 +28,17 @@ STARTUP_NS = 60 * NS_PER_S
 """How long a program may be silent before its first request, and at any time in a clean run."""
 COMMIT_NS, FLUSH_NS = 35 * NS_PER_S, 6 * NS_PER_S
 """How long a clean run waits for a commit (Kafka Streams commits every 30 s), and without a group for a write."""
+KNOWN_HANG_NS = 3 * NS_PER_S
+"""How long to wait for a program whose requests show a known hang of its library."""
 PAUSES_MAX = 8
 """A run that is still active after this many of the longest allowed pauses is endless, and counts as stuck."""
-
-
-class Step(Enum):
-    """What the runner has to do next."""
-
-    WAIT = auto()
-    FEED = auto()
-    KILL = auto()
-    RESTART = auto()
-    END = auto()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
-    """What the user has said about the program."""
-
-    inputs: Sequence[TopicRecord] = ()
-    partitions: int = 0
-    """The number of partitions of the input topic."""
-    within_ns: int
-    once: bool = False
-    has_check: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Habits:
-    """How the program behaves without a fault. The defaults hold until a clean run shows otherwise."""
-
-    starts_at_end: bool = False
-    """True if the program skips existing input, so that it is fed only while it is fetching."""
-    is_finite: bool = False
-    """True if the program exits when it has done its work, so that it gets all input before it starts."""
-    commits: bool = True
-    commits_each_instalment: bool = True
-    commits_everything: bool = True
-    startup_ns: int = 0
-    """The time from the start of the process to its first progress."""
-    pause_ns: int = 0
-    """The longest time without progress after that, such as the commit interval."""
-    late_write_ns: int = 0
-    """The time from the last commit to the last write."""
+_NOTES = {
+    Step.TERMINATE: "gets SIGTERM",
+    Step.PAUSE: "is paused, and its session expires",
+    Step.RESUME: "resumes",
+    Step.START_SECOND: "a second instance starts",
+    Step.STOP_SECOND: "the second instance gets SIGTERM",
+}
 
 
 @dataclass(slots=True, eq=False)
@@ -82,8 +52,8 @@ class Run:
     habits: Habits
     point: Point | None
     instalments: list[int]
-    history: ProgramHistory
     directory: Path = Path()
+    history: ProgramHistory = field(default_factory=lambda: ProgramHistory(0))
     findings: Findings = field(default_factory=Findings)
     logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
     feeds_ns: list[int] = field(default_factory=list)
@@ -101,10 +71,24 @@ class Run:
     notes: list[tuple[int, str]] = field(default_factory=list)
     """Annotations for the diagram, such as exits and restarts, each with its time in ns."""
     seconds: float = 0
-    _observed: Habits = Habits()
+    outside_files: list[str] = field(default_factory=list)
+    """The files outside its working directory that the program had open for writing in a clean run."""
+    second_started_ns: int = 0
+    second_exit_code: int | None = None
+    """Set if a second instance has exited without being told to."""
+    skipped: str = ""
+    """Why the fault could not be carried out, although its request arrived."""
+    reordered: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
+    now_ns: int = 0
+    """The time of the latest call of `next_step`."""
+    _steps: Iterator[Step] | None = None
+    """The remaining steps of the fault, once it has been triggered."""
+    _is_in_steps: bool = False
+    _second_has_crashed: bool = False
+    _observed: Habits = field(default_factory=Habits)
     _fed: int = 0
     _active_ns: int = 0
-    _is_killed: bool = False
+    _is_signalled: bool = False
     _has_outputs: bool = False
     """True if the latest comparison found every record of the clean runs."""
 
@@ -123,11 +107,14 @@ class Run:
 
     def ended(self, code: int, now_ns: int) -> Step:
         """Record the exit of the program, and return whether to restart it or to end the run."""
-        was_killed, self._is_killed = self._is_killed, False
+        was_signalled, self._is_signalled = self._is_signalled, False
+        self._steps, self._is_in_steps = iter(()), False
         self.exit_codes.append(code)
-        self.notes.append((now_ns, "killed with SIGKILL" if was_killed else f"ends with exit code {code}"))
+        self.notes.append(
+            (now_ns, "killed with SIGKILL" if was_signalled and code == -9 else f"ends with exit code {code}")
+        )
         may_restart = self.point is not None and len(self.starts_ns) == 1
-        if was_killed:
+        if was_signalled:
             return Step.RESTART
         if code != 0 or (self.point and not self.habits.is_finite and not self._is_all_committed):
             self.crashes.append(len(self.exit_codes) - 1)
@@ -137,13 +124,21 @@ class Run:
         self.has_exited = True
         return Step.END
 
+    def second_ended(self, code: int, output: str, *, lacks_port: bool) -> None:
+        """Record that the second instance has exited by itself."""
+        assert self.point is not None
+        self.second_exit_code = code
+        if lacks_port or not any(one.assigned_ns for one in self.second_members.values()):
+            self.skipped = f"a second instance ended with exit code {code}: {''.join(output.splitlines()[-1:])}"
+        elif self.point.action is Action.SECOND_INSTANCE:  # beside a paused instance, it may find a file locked
+            self._second_has_crashed, self.last_output = True, output
+
     def next_step(self, now_ns: int) -> Step:
         """Decide what to do while the program is running. Call this whenever the history has been updated."""
         self._note_progress()
-        strike, point = self.history.strike, self.point
-        if strike and point and point.action is Action.KILL_CLIENT and strike.t_ns > self.starts_ns[-1]:
-            self._is_killed = now_ns >= strike.t_ns + point.kill_client_after_s * NS_PER_S
-            return Step.KILL if self._is_killed else Step.WAIT
+        self.now_ns, point = now_ns, self.point
+        if step := self._next_step_of_fault():
+            return step
         idle_ns = self.idle_ns(now_ns)
         if self.point is None and self._skips_input:
             return Step.END
@@ -151,10 +146,39 @@ class Run:
             return Step.FEED
         if self.plan.inputs and not self.next_instalment and self._has_finished(idle_ns, now_ns):
             return Step.END
-        is_endless = now_ns - self.starts_ns[0] > 2 * STARTUP_NS + PAUSES_MAX * self._pause_ns_max
+        is_endless = now_ns - self.starts_ns[0] > 2 * STARTUP_NS + PAUSES_MAX * self.pause_ns_max
         has_started = bool(self.history.requests) and self.history.requests[-1].t_ns > self.starts_ns[-1]
-        self.is_stuck = is_endless or idle_ns > max(self._pause_ns_max, 0 if point and has_started else STARTUP_NS)
+        self.is_stuck = is_endless or idle_ns > max(self.pause_ns_max, 0 if point and has_started else STARTUP_NS)
+        if point and point.request == "OffsetFetch" and idle_ns > KNOWN_HANG_NS and not self.plan.strict:
+            self.is_stuck |= bool(known_bug(self.history, ["stuck"], ""))
         return Step.END if self.is_stuck else Step.WAIT
+
+    def _next_step_of_fault(self) -> Step | None:
+        if self._steps is None and self.point and self.history.strike:
+            if self.point.action in (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
+                self.skipped = self.habits.runs_alone
+            self._steps = steps_of(self.point, self, ordered=self.plan.ordered)
+        step = next(self._steps or iter(()), None)
+        if step is None and self._is_in_steps:
+            self._active_ns = self.now_ns  # until now the program has been waiting for us
+        self._is_in_steps = step is not None
+        self._is_signalled |= step in (Step.KILL, Step.TERMINATE)
+        if step is Step.START_SECOND:
+            self.second_started_ns = self.now_ns
+        if step in _NOTES:
+            self.notes.append((self.now_ns, _NOTES[step]))
+        return step
+
+    @property
+    def second_members(self) -> Mapping[str, Member]:
+        """The group members of the second instance, by member id."""
+        return self.history.members_since(self.second_started_ns) if self.second_started_ns else {}
+
+    def is_starting(self, now_ns: int) -> bool:
+        """Return whether the process is still starting, and so needs a core to itself."""
+        started_ns, history = self.starts_ns[-1], self.history
+        has_begun = history.positions or max(history.writes.last_sent_ns, history.struck_ns) > started_ns
+        return not has_begun and now_ns < started_ns + 2 * self.habits.startup_ns
 
     # --- progress
 
@@ -169,35 +193,50 @@ class Run:
 
     def idle_ns(self, now_ns: int) -> int:
         """Return the time since the last progress. It is negative during the fault, and while a rebalance may last."""
-        strike = self.history.strike
-        fault_end_ns = strike.t_ns + self.point.ms * NS_PER_MS if strike and self.point else 0
+        fault_end_ns, point = self.history.struck_ns, self.point
+        if fault_end_ns and point and point.action in (Action.DELAY, Action.THROTTLE, Action.DISCONNECT):
+            fault_end_ns += point.duration_ms * NS_PER_MS
         return now_ns - max(self._active_ns, fault_end_ns, self.history.joining_until_ns)
 
     @property
-    def _pause_ns_max(self) -> int:
+    def pause_ns_max(self) -> int:
         return self.plan.within_ns + max(self.habits.startup_ns, self.habits.pause_ns) * 3 // 2
 
     @property
     def next_instalment(self) -> range:
-        """The indexes of the records to feed next: all that are left, once the fault has been triggered."""
+        """The indexes of the records to feed next. Once the fault is over, these are all that are left."""
+        if self._is_in_steps:
+            return range(self._fed, (self._fed + len(self.plan.inputs)) // 2)
         left = [size for size in self.instalments if size > self._fed]
-        return range(self._fed, left[-1 if self.history.strike else 0]) if left else range(0)
+        return range(self._fed, left[-1 if self._is_triggered else 0]) if left else range(0)
 
     @property
-    def _input_ends(self) -> Counter[TopicPartition]:
-        return Counter(record[:2] for record in self.plan.inputs[: self._fed])
+    def _is_triggered(self) -> bool:
+        return bool(self._fed) if self.point and self.point.request == INPUT else self.history.strike is not None
+
+    @property
+    def _input_ends(self) -> dict[TopicPartition, int]:
+        return {record[:2]: record.offset + 1 for record in self.plan.inputs[: self._fed]}
 
     @property
     def _input_positions(self) -> list[int]:
         return [offset for key, offset in self.history.positions.items() if key[0] == self.plan.inputs[0].topic]
 
     @property
-    def _has_read_everything(self) -> bool:
+    def has_read_everything(self) -> bool:
         return all(self.history.positions.get(key, 0) >= end for key, end in self._input_ends.items())
 
     @property
     def _is_committed(self) -> bool:
         return bool(self._fed) and self.history.has_committed(self._input_ends)
+
+    @property
+    def has_settled(self) -> bool:
+        """True if the input so far is committed, or has been read and the program has been idle since."""
+        is_idle = self.idle_ns(self.now_ns) > QUIET_NS + self.habits.pause_ns * 3 // 2
+        return self._is_committed or (
+            self.has_read_everything and is_idle and self.history.reads.assigned_ns > self.second_started_ns
+        )
 
     @property
     def _is_all_committed(self) -> bool:
@@ -218,12 +257,18 @@ class Run:
     def _wants_input(self, idle_ns: int) -> bool:
         if self.habits.starts_at_end and len(self._input_positions) < self.plan.partitions:
             return False
-        if not self._fed or self._is_committed:
+        if not self._fed:
             return True
-        if self.history.strike:
-            return idle_ns > (QUIET_NS if self._input_positions else self._pause_ns_max // 2)
+        if self.point and self.point.request.endswith("Heartbeat") and not self._is_triggered:
+            return idle_ns > self.pause_ns_max // 2  # wait for the heartbeat
+        if self._is_committed and not (self._is_triggered and self.point and self.point.action is Action.DISCONNECT):
+            return True
+        if self._is_triggered:
+            if (strike := self.history.strike) and self.point and self.point.error and strike.t_ns > self.starts_ns[-1]:
+                idle_ns = min(idle_ns, self.now_ns - strike.t_ns - self.point.ms * NS_PER_MS)  # the error may persist
+            return idle_ns > (QUIET_NS if self._input_positions else self.pause_ns_max // 2)
         expects_commit = self.habits.commits_each_instalment
-        if (self.point and expects_commit) or not self._has_read_everything:
+        if (self.point and expects_commit) or not self.has_read_everything:
             return False
         if is_overdue := idle_ns > self._patience_ns(expects_commit=expects_commit):
             self._observed = replace(self._observed, commits_each_instalment=False)
@@ -239,19 +284,19 @@ class Run:
                 is_over = idle_ns > max(QUIET_NS, 2 * self._late_write_ns)
             else:
                 is_over = idle_ns > COMMIT_NS
-            return is_over or now_ns - history.reads.committed_ns > max(COMMIT_NS, self._pause_ns_max)
-        if not self._has_read_everything:
+            return is_over or now_ns - history.reads.committed_ns > max(COMMIT_NS, self.pause_ns_max)
+        if not self.has_read_everything:
             return False
         if self.point is None:
             expects_commit = habits.commits_everything and self._observed.commits_each_instalment
             return idle_ns > self._patience_ns(expects_commit=expects_commit)
         if not habits.commits_everything:
-            is_overdue = not habits.commits and idle_ns > self._pause_ns_max - QUIET_NS
+            is_overdue = not habits.commits and idle_ns > self.pause_ns_max - QUIET_NS
             return is_overdue or (self._has_outputs and idle_ns > RETRY_NS + self._patience_ns(expects_commit=False))
         if habits.pause_ns > self.plan.within_ns and self.findings.differences and self._strikes_no_commit:
             return self._has_outputs and idle_ns > RETRY_NS  # every output is there, and the commit is far off
         # A program may ignore a failed commit, provided that it goes on to commit newer input.
-        has_resumed = max(history.reads.committed_ns, history.strike.t_ns if history.strike else 0) > self.feeds_ns[-1]
+        has_resumed = max(history.reads.committed_ns, history.struck_ns) > self.feeds_ns[-1]
         return self._has_outputs and has_resumed and idle_ns > RETRY_NS + self._patience_ns(expects_commit=True)
 
     @property
@@ -266,6 +311,7 @@ class Run:
         """Return the known habits, updated with what this clean run has shown."""
         observed = self._observed
         return Habits(
+            runs_alone=known.runs_alone,
             starts_at_end=known.starts_at_end or self._skips_input,
             is_finite=known.is_finite or self.has_exited,
             commits=bool(self.history.reads.committed_topics),
@@ -290,7 +336,14 @@ class Run:
         # A program that never commits has no other way to claim that it is done than to exit or fall idle.
         is_done = not self.is_stuck and not self._gave_up and not self.habits.commits
         self.findings.is_complete = is_done or self._is_all_committed
-        self._has_outputs = not any(one.missing or one.changed or one.doubt for one in self.findings.differences)
+        differences = self.findings.differences
+        if self.point and self.point.request == INPUT:
+            _allow_for_odd_input(self.point, differences)
+        self._has_outputs = not any(one.missing or one.changed or one.doubt for one in differences)
+        if self.plan.ordered:
+            outputs = self.findings.outputs
+            ordered = (one for one in references if one.shows_order)
+            self.reordered = [pair for one in ordered for pair in one.reordered(outputs.get(one.topic, ()))]
 
     @property
     def _gave_up(self) -> bool:
@@ -314,33 +367,35 @@ class Run:
 
     @property
     def _must_not_repeat(self) -> bool:
+        if self.point and self.point.action is Action.ABORTED_TRANSACTION:
+            return True  # any additional output stems from the aborted record
         return self.plan.once and (bool(self.plan.inputs) or len(self.starts_ns) == 1)
 
     def evidence(self, *, is_compared: bool) -> Evidence:
         """Return what this run with a fault has shown. `is_compared` is false if an output topic is not judged."""
         assert self.point is not None
-        findings, may_exit = self.findings, self.point.is_lasting or self.point.action is Action.KILL_CLIENT
+        findings, may_exit = self.findings, self.point.is_lasting or self.point.action in SIGNALS_CLIENT
         is_incomplete = not findings.is_complete and any(one.missing for one in findings.differences)
         is_finished = not (self.is_stuck or self._gave_up or is_incomplete)
         changed = sum(len(one.changed) + len(one.unexpected) * self._must_not_repeat for one in findings.differences)
         return Evidence(
-            is_triggered=self.history.strike is not None,
+            is_triggered=self._is_triggered and not self.skipped,
             is_finished=is_finished,
             is_compared=is_compared and not self.doubts,
             lost=len(findings.gone),
             twice=len(self.twice),
             changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
+            reordered=len(self.reordered),
             check_failed=bool(self.check_failure) and not self.is_stuck,
-            has_crashed=self._gave_up or (bool(self.crashes) and not may_exit),
+            has_crashed=self._gave_up or self._second_has_crashed or (bool(self.crashes) and not may_exit),
         )
 
 
-def instalments(records: int, habits: Habits, sample: int | None) -> list[int]:
-    """Return the sizes of the input after each instalment, for the clean run number `sample` or a run with a fault.
-
-    Each clean run splits the input differently, so that outputs which depend on batching do not agree by accident. A
-    run with a fault holds back the last record until the fault has been triggered.
-    """
-    splits = [records // 2, records - 1, records, 1]
-    first = [] if habits.is_finite else splits[:2] if sample is None else [splits[sample % len(splits)]]
-    return sorted({size for size in (*first, records) if 0 < size <= records})
+def _allow_for_odd_input(point: Point, differences: Sequence[Difference]) -> None:
+    """Remove the differences that a correct program may have because of odd input."""
+    for difference in differences:
+        difference.may_depend_on_timing = False
+        if point.action not in (Action.ABORTED_TRANSACTION, Action.OFFSET_GAP):
+            difference.changed, difference.unexpected, difference.twice = [], [], []  # any output for it is right
+        elif difference.matches:
+            difference.changed = []  # an output may contain the offset of its input

@@ -4,8 +4,9 @@ Before a program is restarted, its group members are removed and its transaction
 their timeouts.
 """
 
+import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,20 +14,26 @@ from pathlib import Path
 
 import trio
 
+from brokerdemo.broker.request_tally import Tally
 from brokerdemo.client.admin import AdminClient, connected
 from brokerdemo.cluster.up_options import TopicSpec
-from brokerdemo.explore.run import Habits, Plan, Run, Step, instalments
-from brokerdemo.explore.working_directory import environment_for, with_absolute_paths
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.odd_input import write_odd_input
+from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.process_faults import Step, is_held
+from brokerdemo.explore.run import Run
+from brokerdemo.explore.working_directory import environment_for, files_open_outside, with_absolute_paths
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.feed import Feed
 from brokerdemo.harness.program import Program, client_access
+from brokerdemo.harness.program_output import PORT_IN_USE
 from brokerdemo.harness.request_faults import RequestFault
 from brokerdemo.harness.request_log_reader import RequestLogs
 from brokerdemo.harness.waiting import NotRecovered
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.reference import Reference
-from brokerdemo.kafka.request_faults import Point, Rule
+from brokerdemo.kafka.request_faults import INPUT, Point, Rule
 
 CHECK_WITHIN_S = 60.0
 STOP_WITHIN_S = 5.0
@@ -49,11 +56,15 @@ class Subject:
 
 
 class Runner:
-    """Runs the program under test on one cluster, and resets the cluster between runs."""
+    """Runs the program under test on one cluster, and resets the cluster between runs.
 
-    def __init__(self, cluster: Cluster, subject: Subject) -> None:
+    A run holds one of `cores` while it resets the cluster and while the program starts. After that it mostly waits.
+    """
+
+    def __init__(self, cluster: Cluster, subject: Subject, cores: trio.CapacityLimiter) -> None:
         self._cluster = cluster
         self._subject = subject
+        self._cores = cores
         self._history = ProgramHistory(0)
 
     async def prepare(self) -> None:
@@ -63,31 +74,17 @@ class Runner:
         async with connected(self._addresses) as admin:
             await admin.create_internal_topics()
 
-    async def run(self, point: Point | int, directory: Path, habits: Habits, references: Sequence[Reference]) -> Run:
-        """Run the program in a new `directory`, with a fault or as the clean run with the number `point`."""
-        began_s, plan = trio.current_time(), self._subject.plan
-        await self._reset()
-        (directory / "work").mkdir(parents=True)
-        logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=directory / "requests.ndjson")
-        self._history = logs.history
-        fault, sample = (None, point) if isinstance(point, int) else (point, None)
-        run = Run(plan, habits, fault, instalments(len(plan.inputs), habits, sample), logs.history, directory)
-        program = self._program(self._subject.command, directory, "output.txt")
-        try:
-            await self._supervise(run, program, logs, references)
-            if not run.crashes:
-                run.last_output = program.last_output()
-            if program.runs():
-                # Only a graceful stop can still add records. They matter if some are missing, or if extra ones count.
-                matters = not fault or plan.once or plan.has_check or any(d.missing for d in run.findings.differences)
-                await program.stop(STOP_WITHIN_S if matters and not run.is_stuck else 0)
-                run.exit_codes.append(program.exit_code or 0)
-        finally:
-            await program.kill()
-        await _compare(run, logs, references)
-        run.check_failure = await self._check(directory)
+    async def run(self, run: Run, references: Sequence[Reference]) -> None:
+        """Execute a run in its new directory."""
+        async with self._cores:
+            began_s = trio.current_time()
+            await self._reset()
+        (run.directory / "work").mkdir(parents=True)
+        logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=run.directory / "requests.ndjson")
+        self._history = run.history = logs.history
+        async with connected(self._addresses) as admin:
+            await _Execution(run, references, self._subject, self._cluster, admin, logs, self._cores).execute()
         run.seconds = trio.current_time() - began_s
-        return run
 
     async def _reset(self) -> None:
         """Remove the topics, groups and open transactions of the previous run, and create fresh topics."""
@@ -95,7 +92,7 @@ class Runner:
         if (await cluster.refresh()).not_steady():
             await cluster.heal()
         async with connected(self._addresses) as admin, trio.open_nursery() as nursery:
-            await self._fence_producers(admin)
+            await _fence_producers(admin, self._history)
             for topic in cluster.view.status["topics"]:
                 nursery.start_soon(partial(cluster.delete_topic, topic["name"], within=CLUSTER_WITHIN))
             for group in self._history.group_ids:
@@ -106,80 +103,178 @@ class Runner:
                 nursery.start_soon(create, spec.name)
         await cluster.in_sync(within=CLUSTER_WITHIN)
 
-    async def _fence_producers(self, admin: AdminClient) -> None:
-        for transactional_id in {entry.transactional_id for entry in self._history.requests} - {""}:
-            await admin.fence_producer(transactional_id)
 
-    def _program(self, command: str, directory: Path, output: str) -> Program:
-        bootstrap, environment = client_access(self._cluster)
-        origin = self._subject.origin
+@dataclass(slots=True)
+class _Execution:
+    """Carries out the steps of one run, and collects its results."""
+
+    run: Run
+    references: Sequence[Reference]
+    subject: Subject
+    cluster: Cluster
+    admin: AdminClient
+    logs: RequestLogs
+    cores: trio.CapacityLimiter
+    _program: Program = field(init=False)
+    _second: Program | None = None
+    _tally: Tally | None = None
+    _has_core: bool = False
+
+    async def execute(self) -> None:
+        run, plan = self.run, self.run.plan
+        program = self._program = self._command(self.subject.command, "output.txt")
+        try:
+            if run.next_instalment and not run.habits.starts_at_end:
+                await self._feed()
+            async with AsyncExitStack() as stack:
+                if run.point is not None and run.point.request != INPUT:
+                    await self._arm(run.point, stack)
+                await self._supervise()
+            run.last_output = run.last_output or program.last_output()
+            if program.runs():
+                run.outside_files = [] if run.point else files_open_outside(program.pid, run.directory)
+                # Only a graceful stop can still add records. They matter if some are missing, or if extra ones count.
+                is_missing = any(one.missing for one in run.findings.differences)
+                matters = not run.point or plan.once or plan.has_check or is_missing
+                await program.stop(STOP_WITHIN_S if matters and not run.is_stuck else 0)
+                run.exit_codes.append(program.exit_code or 0)
+        finally:
+            self._release_core()
+            for one in filter(None, (program, self._second)):
+                await one.kill()
+        await self._compare()
+        run.check_failure = await self._check()
+
+    def _command(self, command: str, output: str) -> Program:
+        bootstrap, environment = client_access(self.cluster)
+        origin, directory = self.subject.origin, self.run.directory
         return Program(
             with_absolute_paths(command, origin), bootstrap, directory / output,
             directory=directory / "work", environment=environment | environment_for(command, origin),
         )  # fmt: skip
 
-    async def _supervise(self, run: Run, program: Program, logs: RequestLogs, references: Sequence[Reference]) -> None:
-        """Start the program with the fault armed, and carry out the steps of the run until it ends."""
-        async with AsyncExitStack() as stack:
-            if run.next_instalment and not run.habits.starts_at_end:
-                await self._feed(run)
-            if run.point is not None:
-                fault = RequestFault(Rule(run.point), None, self._cluster, must_strike=False)
-                await stack.enter_async_context(fault)
-                if run.point.kills_broker:
-                    nursery = await stack.enter_async_context(trio.open_nursery())
-                    nursery.start_soon(self._restart_if_irreplaceable, fault)
-                    stack.callback(nursery.cancel_scope.cancel)
-            step = Step.RESTART
-            while step is not Step.END:
-                if step is Step.RESTART:
-                    await self._start(run, program)
-                elif step is Step.FEED:
-                    await self._feed(run)
-                elif step is Step.KILL:
-                    await program.kill()
-                await logs.look()
-                if run.needs_comparison(time.monotonic_ns()):
-                    await _compare(run, logs, references)
-                if (code := program.exit_code) is None:
-                    step = run.next_step(time.monotonic_ns())
-                    continue
-                logs.read()
-                step = run.ended(code, time.monotonic_ns())
-                if len(run.exit_codes) - 1 in run.crashes:
-                    run.last_output = program.last_output()
+    async def _arm(self, point: Point, stack: AsyncExitStack) -> None:
+        fault = await stack.enter_async_context(RequestFault(Rule(point), None, self.cluster, must_strike=False))
+        assert fault.tally is not None
+        self._tally = fault.tally
+        if is_held(point, ordered=self.run.plan.ordered):
+            self._tally.hold()
+        if point.kills_broker:
+            nursery = await stack.enter_async_context(trio.open_nursery())
+            nursery.start_soon(self._restart_if_irreplaceable, fault)
+            stack.callback(nursery.cancel_scope.cancel)
 
-    async def _start(self, run: Run, program: Program) -> None:
+    async def _supervise(self) -> None:
+        run, program, step = self.run, self._program, Step.RESTART
+        while step is not Step.END:
+            await self._carry_out(step)
+            if step is Step.WAIT:
+                await self.logs.look()
+            if not run.is_starting(time.monotonic_ns()):
+                self._release_core()
+            if run.needs_comparison(time.monotonic_ns()):
+                await self._compare()
+            if self._second and run.second_exit_code is None and (code := self._second.exit_code) is not None:
+                output = self._second.last_output()
+                run.second_ended(code, output, lacks_port=bool(PORT_IN_USE.search(output)))
+            if (code := program.exit_code) is None:
+                step = run.next_step(time.monotonic_ns())
+                continue
+            self.logs.read()
+            step = run.ended(code, time.monotonic_ns())
+            if len(run.exit_codes) - 1 in run.crashes:
+                run.last_output = program.last_output()
+
+    async def _carry_out(self, step: Step) -> None:
+        match step:
+            case Step.RESTART:
+                await self._start()
+            case Step.FEED:
+                await self._feed()
+            case Step.RELEASE if self._tally:
+                self._tally.release()
+            case Step.KILL:
+                await self._program.kill()
+            case Step.TERMINATE:
+                self._program.send_signal(signal.SIGTERM)
+            case Step.PAUSE:
+                self._program.send_signal(signal.SIGSTOP)
+                await self._remove_members()
+            case Step.RESUME:
+                self._program.send_signal(signal.SIGCONT)
+            case Step.START_SECOND:
+                self._second = self._command(self.subject.command, "output-second-instance.txt")
+                await self._second.start()
+            case Step.STOP_SECOND:
+                await self._stop_second()
+
+    async def _start(self) -> None:
+        run = self.run
         if run.starts_ns:
-            await program.kill()
+            await self._program.kill()
+            await self._stop_second()
+            self.logs.read()
             run.history.killed(time.monotonic_ns())
-            async with connected(self._addresses) as admin:
-                for group in run.history.group_ids:
-                    await admin.remove_members(group)
-                await self._fence_producers(admin)
+            await self._remove_members()
+            await _fence_producers(self.admin, run.history)
+            if self._tally and run.history.strike:
+                self._tally.disarm()  # an error that persists must not end the new process too
+        if not self._has_core:
+            await self.cores.acquire()
+            self._has_core = True
         run.started(time.monotonic_ns())
-        await program.start()
+        await self._program.start()
 
-    async def _feed(self, run: Run) -> None:
-        indexes, topic = run.next_instalment, self._subject.topics[0].name
-        await self._subject.feed.write(self._addresses, topic, records=len(indexes), first=indexes.start)
+    def _release_core(self) -> None:
+        if self._has_core:
+            self.cores.release()
+            self._has_core = False
+
+    async def _stop_second(self) -> None:
+        """Stop the second instance, and remove what it has left in its groups and transactions."""
+        if self._second is None:
+            return
+        await self._second.stop(self.run.plan.within_ns / NS_PER_S)
+        self._second = None
+        self.logs.read()
+        await self._remove_members(self.run.second_members)
+        await _fence_producers(self.admin, self.run.history, since_ns=self.run.second_started_ns)
+
+    async def _remove_members(self, only: Collection[str] | None = None) -> None:
+        for group in self.run.history.group_ids:
+            await self.admin.remove_members(group, only)
+
+    async def _feed(self) -> None:
+        run, indexes = self.run, self.run.next_instalment
+        write = partial(self.subject.feed.write, parse_bootstrap(self.cluster.bootstrap), self.subject.topics[0].name)
+        first = indexes.start
+        if run.point and run.point.request == INPUT and not first:
+            await write(records=(first := run.plan.half // 2))
+            _, unused_value = self.subject.feed.record(len(run.plan.inputs))
+            await write_odd_input(self.admin, run.point.action, run.plan.inputs[first], unused_value)
+        await write(records=indexes.stop - first, first=first)
         run.fed(indexes, time.monotonic_ns())
 
     async def _restart_if_irreplaceable(self, fault: RequestFault) -> None:
         """Leave the killed broker dead for the rest of the run, unless a topic has too few replicas without it."""
-        strike = await self._cluster.struck(fault, within="1h")
-        with suppress(NotRecovered):
-            await self._cluster.recovered(strike, within="5s")
-        topics = (await self._cluster.refresh()).status["topics"]
+        strike = await self.cluster.struck(fault, within="1h")
+        topics = (await self.cluster.refresh()).status["topics"]
         if any(len(row["replicas"]) < 3 for topic in topics for row in topic["partitions"]):
+            with suppress(NotRecovered):
+                await self.cluster.recovered(strike, within="5s")
             with trio.CancelScope(shield=True):
-                await self._cluster.restart(strike.target, within=CLUSTER_WITHIN)
+                await self.cluster.restart(strike.target, within=CLUSTER_WITHIN)
 
-    async def _check(self, directory: Path) -> str:
+    async def _compare(self) -> None:
+        now_ns = time.monotonic_ns()
+        self.run.logs = await self.logs.partition_logs()
+        self.run.compare(self.references, now_ns)
+
+    async def _check(self) -> str:
         """Run the `--check` command in the program's working directory. Return its output if it fails, else ""."""
-        if not self._subject.check:
+        if not self.subject.check:
             return ""
-        check = self._program(self._subject.check, directory, "check.txt")
+        check = self._command(self.subject.check, "check.txt")
         try:
             await check.start()
             with trio.move_on_after(CHECK_WITHIN_S):
@@ -189,7 +284,9 @@ class Runner:
         return "" if check.exit_code == 0 else check.last_output() or f"exit code {check.exit_code}"
 
 
-async def _compare(run: Run, logs: RequestLogs, references: Sequence[Reference]) -> None:
-    now_ns = time.monotonic_ns()
-    run.logs = await logs.partition_logs()
-    run.compare(references, now_ns)
+async def _fence_producers(admin: AdminClient, history: ProgramHistory, since_ns: int = 0) -> None:
+    """Abort the transactions of the producers that first appeared after `since_ns`."""
+    first_ns = {entry.transactional_id: entry.t_ns for entry in reversed(history.requests) if entry.transactional_id}
+    for transactional_id, t_ns in first_ns.items():
+        if t_ns > since_ns:
+            await admin.fence_producer(transactional_id)

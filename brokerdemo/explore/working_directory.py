@@ -1,12 +1,15 @@
-"""Rewrites a command so that it can run in an empty working directory, which isolates the files of each run."""
+"""Isolates the files of each run in an empty working directory, and notices files that escape from it."""
 
 import os
 import re
 import shlex
+import stat
+from contextlib import suppress
 from pathlib import Path
 
 _WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^\s'";&|<>()])+""")
 _FOLLOWED_BY_A_PATH = ("cd", "-cp", "-classpath", "--class-path")
+_NOT_STATE = re.compile(r"^/(dev|proc|sys)/|/hsperfdata_|\.log$| \(deleted\)$")
 
 
 def with_absolute_paths(command: str, origin: Path) -> str:
@@ -45,3 +48,16 @@ def environment_for(command: str, origin: Path) -> dict[str, str]:
     if " -m " not in command:
         return {}
     return {"PYTHONPATH": os.pathsep.join(filter(None, [os.fspath(origin), os.environ.get("PYTHONPATH")]))}
+
+
+def files_open_outside(process_group: int, directory: Path) -> list[str]:
+    """Return the files outside `directory` that a process group has open for writing. This needs Linux's /proc."""
+    files = set()
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            for descriptor in (process / "fd").iterdir() if os.getpgid(int(process.name)) == process_group else ():
+                if descriptor.lstat().st_mode & stat.S_IWUSR and descriptor.is_file():
+                    files.add(os.readlink(descriptor))
+    return sorted(
+        one for one in files if not Path(one).is_relative_to(directory.resolve()) and not _NOT_STATE.search(one)
+    )

@@ -101,7 +101,7 @@ class Program:
 
     async def stop(self, within_s: float = STOP_WITHIN_S) -> bool:
         """Send SIGTERM to the process group, and SIGKILL after `within_s`. Return False if SIGKILL was needed."""
-        self._signal(signal.SIGTERM)
+        self.send_signal(signal.SIGTERM)
         with trio.move_on_after(within_s) as waiting:
             await self.wait()
         await self.kill()
@@ -109,7 +109,7 @@ class Program:
 
     async def kill(self) -> None:
         """Send SIGKILL to the process group, and wait until it is empty. This cannot be cancelled."""
-        self._signal(signal.SIGKILL)
+        self.send_signal(signal.SIGKILL)
         with trio.CancelScope(shield=True):
             await self.wait()
             while self._has_processes():  # noqa: ASYNC110
@@ -122,7 +122,8 @@ class Program:
             return "\n".join(error_lines(file.read().decode(errors="replace"), lines))
         return ""
 
-    def _signal(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal to the process group."""
         if self._group is not None:
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._group, number)

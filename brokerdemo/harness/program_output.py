@@ -3,6 +3,7 @@
 import re
 
 LINE_CHARACTERS_MAX = 300
+PORT_IN_USE = re.compile(r"already in use|EADDRINUSE|BindException|already allocated", re.IGNORECASE)
 _FRAME = re.compile(
     r"""\s+(at\ |File\ "|\.\.\.\ \d+\ |/\S+:\d+|[\^~]+\s*$)  # Java, Node, Python, Go
     | goroutine\ \d+\ | created\ by\ | [\w./*()\[\]{}-]+\(.*\)$ | Traceback\ \( | \s*$""",

@@ -74,7 +74,8 @@ class RequestFault:
         self._owner = owner
         self._blocking = blocking
         self._must_strike = must_strike
-        self._tally: Tally | None = None
+        self.tally: Tally | None = None
+        """The state that the fault shares with the brokers. Set on entry."""
 
     @property
     def struck(self) -> int:
@@ -86,12 +87,17 @@ class RequestFault:
         """The number of client requests received while the fault was armed, by request name."""
         return Counter(entry["request"] for entry in self._requests())
 
+    def release(self) -> None:
+        """Let the request or response that the fault holds continue. The end of the block does that too."""
+        if self.tally is not None:
+            self.tally.release()
+
     def _requests(self) -> list[dict[str, Any]]:
-        return [] if self._tally is None else self._tally.entries()
+        return [] if self.tally is None else self.tally.entries()
 
     async def __aenter__(self) -> Self:
         armed = await self._owner._arm(self.rule, self._pid)
-        self.id, self._tally = armed["fault"], Tally(Path(armed["tally"]))
+        self.id, self.tally = armed["fault"], Tally(Path(armed["tally"]))
         return self
 
     async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
@@ -150,18 +156,31 @@ class SelectedRequest:
         """Close the connection after the request has taken effect, so that the client gets no response."""
         return self._fault(Action.DROP, after=True)
 
-    def error(self, name: str, *, after: bool = False) -> RequestFault:
+    def error(self, name: str, *, after: bool = False, duration: str = "") -> RequestFault:
         """Respond with a Kafka error code.
 
         Args:
             name: The name of the error, such as `"NOT_COORDINATOR"`.
             after: Let the request take effect first. By default it has no effect.
+            duration: Keep returning the error for this long, such as `"5s"`. `MESSAGE_TOO_LARGE` then belongs to the
+                first record that got it, and is returned only for batches with that record.
         """
-        return self._fault(Action.ERROR, after=after, error=name)
+        return self._fault(Action.ERROR, after=after, error=name, duration=duration)
 
-    def delay(self, duration: str) -> RequestFault:
-        """Let the request take effect, and delay the response by `duration`, such as `"3s"`."""
-        return self._fault(Action.DELAY, after=True, duration=duration)
+    def delay(self, duration: str, *, after: bool = True) -> RequestFault:
+        """Delay the response by `duration`, such as `"3s"`. With `after=False`, the request takes effect that late."""
+        return self._fault(Action.DELAY, after=after, duration=duration)
+
+    def hold(self, *, after: bool = True) -> RequestFault:
+        """Hold the response, or with `after=False` the request, until the fault's `release` or the end of the block.
+
+        Use `brokers.struck(fault)` to wait for the request, and then, for example, start a second instance.
+        """
+        return self._fault(Action.HOLD, after=after)
+
+    def disconnect(self, idle: str = "") -> RequestFault:
+        """Respond normally, and close the connection once it has been idle for `idle` (by default 200 ms)."""
+        return self._fault(Action.DISCONNECT, after=True, duration=idle)
 
     def throttle(self, duration: str) -> RequestFault:
         """Throttle the client as a quota would: report `duration` as the throttle time, and mute the connection."""
@@ -191,10 +210,28 @@ class SelectedRequest:
             delay: How long the process keeps running before it is killed, so that it can finish work that does not
                 depend on the response. The default is 250 ms.
         """
-        pid = process if isinstance(process, int) else process.pid
-        if pid is None:
-            raise ValueError("kill_client needs a process that has been started")
-        return self._fault(Action.KILL_CLIENT, after=after, duration=delay, pid=pid)
+        return self._fault(Action.KILL_CLIENT, after=after, duration=delay, pid=_pid(process))
+
+    def stop_client(self, process: Process | int, *, after: bool = True, delay: str = "") -> RequestFault:
+        """Hold back the response or the request, and send SIGTERM to a client process, as a deployment does.
+
+        Args:
+            process: The process or its pid. If it is a process group leader, the whole group gets the signal.
+            after: Let the request take effect, and hold back the response. If False, hold back the request.
+            delay: How long it is held after the signal. The default is 1500 ms. If the process has exited by then, it
+                is lost.
+        """
+        return self._fault(Action.STOP_CLIENT, after=after, duration=delay, pid=_pid(process))
+
+    def pause_client(self, process: Process | int, duration: str, *, after: bool = True) -> RequestFault:
+        """Hold back the response or the request, and pause a client process with SIGSTOP.
+
+        Args:
+            process: The process or its pid. If it is a process group leader, the whole group is paused.
+            duration: How long the pause lasts. Beyond the client's session timeout, another instance takes over.
+            after: Let the request take effect, and hold back the response. If False, hold back the request.
+        """
+        return self._fault(Action.PAUSE_CLIENT, after=after, duration=duration, pid=_pid(process))
 
     def expel(self) -> RequestFault:
         """Remove the member from its group, as if its session had expired, and then process the request."""
@@ -209,3 +246,9 @@ class SelectedRequest:
     ) -> RequestFault:
         point = Point(self.request, action, after, self.nth, error, parse_ms(duration) if duration else 0, self.topic)
         return RequestFault(Rule(point, self.group, self.client, self.times), pid, self.owner, self.blocking)
+
+
+def _pid(process: Process | int) -> int:
+    if (pid := process if isinstance(process, int) else process.pid) is None:
+        raise ValueError("the fault needs a process that has been started")
+    return pid

@@ -68,6 +68,11 @@ def _on_losses(findings: Findings, history: ProgramHistory) -> list[Advice]:
     advice = [*_lost(findings.lost, history), *_given_up(findings.given_up, history), *_skipped(findings, history)]
     for comparison in findings.comparisons:
         advice += _commits(comparison, history, is_explained=bool(advice))
+    if history.killed_ns and any(one.changed for one in findings.differences):
+        why = "the values are wrong after a restart"
+        if findings.activity.read_twice:
+            why += f", at which {records_were(findings.activity.read_twice)} read again"
+        advice.append(Advice("", f"{why}: store the state atomically with the offsets, and restore both"))
     if twice := findings.stored_twice_by_retries:
         advice.append(Advice("enable.idempotence=true", f"{records_were(twice)} sent again and stored twice"))
     return advice

@@ -6,12 +6,12 @@ records cannot: how long a record had to wait, and whether the program has resum
 
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, KeysView, Mapping
 from dataclasses import dataclass
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.judge.libraries import Client, Library
-from brokerdemo.judge.reads import Cursor, Group, Reads
+from brokerdemo.judge.reads import Cursor, Group, Member, Reads
 from brokerdemo.judge.records import SentBatch, Writes
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, TopicPartition
@@ -113,6 +113,8 @@ class ProgramHistory:
         self.requests: deque[LogEntry] = deque(maxlen=100_000)
         self.strike: LogEntry | None = None
         """The first request that triggered a request fault."""
+        self.struck_ns = 0
+        """When a request last triggered a request fault."""
         self.clients: defaultdict[str, Client] = defaultdict(Client)
         self.transaction_timeout_ns = 0
         """The `transaction.timeout.ms` of the most recent transactional producer."""
@@ -149,7 +151,7 @@ class ProgramHistory:
         self.requests.append(entry)
         self.clients[entry.client_id].add(entry)
         if entry.struck:
-            self.strike = self.strike or entry
+            self.strike, self.struck_ns = self.strike or entry, entry.t_ns
         if entry.session_timeout_ms and not entry.asked_ns:
             self._joins_ns[entry.request] = entry.t_ns + entry.session_timeout_ms * NS_PER_MS
         elif self._joins_ns.pop(entry.request, None) or (entry.step == "assigned" and not entry.error):
@@ -252,6 +254,16 @@ class ProgramHistory:
     @property
     def group_ids(self) -> set[str]:
         return {entry.group for entry in self.requests} - {""} | self.reads.groups.keys()
+
+    @property
+    def exclusive_ids(self) -> KeysView[str]:
+        """The ids that only one instance can use at a time, each in the form `transactional.id=billing`."""
+        return self._claims_ns.keys()
+
+    def members_since(self, t_ns: int) -> dict[str, Member]:
+        """Return the group members that first joined after this time, by member id."""
+        members = (pair for group in self.reads.groups.values() for pair in group.members.items())
+        return {member_id: member for member_id, member in members if member.first_ns > t_ns}
 
     def has_committed(self, inputs: Mapping[TopicPartition, int]) -> bool:
         """Return whether the running program has committed its input up to these offsets.

@@ -56,7 +56,7 @@ _TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTx
 KNOWN_BUGS: Final = (
     KnownBug(
         "librdkafka", ((2, 16), (2, 16)), "stuck",
-        "librdkafka reads nothing more after NOT_COORDINATOR at OffsetFetch (its issue 5586)",
+        "librdkafka reads nothing more after NOT_COORDINATOR at OffsetFetch, as its issue 5586 reports",
         _offsets_are_never_fetched_again,
     ),
     KnownBug(

@@ -142,6 +142,8 @@ class Reads:
         """The topics from which records were fetched or committed."""
         self.committed_ns = 0
         """When a group last committed a higher offset."""
+        self.assigned_ns = 0
+        """When a member last received its assignment."""
         self._ungrouped: defaultdict[tuple[str, TopicPartition], Cursor] = defaultdict(Cursor)
         self._by_connection: dict[tuple[int, str, TopicPartition], Cursor] = {}
         self._about_to_fetch: defaultdict[tuple[str, TopicPartition], dict[str, int]] = defaultdict(dict)
@@ -196,7 +198,7 @@ class Reads:
         if step in ("join", "revoked"):
             group.rebalances_ns.append(entry.asked_ns)
         elif step == "assigned":
-            member.assigned_ns = entry.t_ns
+            member.assigned_ns = self.assigned_ns = entry.t_ns
         elif step == "leave":
             member.has_left = True
             group.leaves_ns.append(entry.asked_ns)

@@ -9,6 +9,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 from brokerdemo.judge.matching import Match, Matcher, TopicRecord, match
 
@@ -155,6 +156,31 @@ class Reference:
             if wrong or not difference.missing:
                 difference.unexpected = [one for one in difference.unexpected if one.key not in expected]
         difference.changed = [(last, expected[last.key]) for last in wrong]
+
+    def reordered(self, records: Records) -> list[tuple[TopicRecord, TopicRecord]]:
+        """Return the pairs of records of one key whose first copies were written in the wrong order, as written."""
+        return [pair for lane in self._lanes(records) for pair in pairwise(lane) if pair[0].offset > pair[1].offset]
+
+    @property
+    def shows_order(self) -> bool:
+        """True if records that change places would be noticed, and nothing but a fault makes them do so."""
+        if self._method is None or self._method.name == BY_LAST_VALUE:
+            return self._method is not None
+        is_stable = self._method.is_by_input or not any(map(self.reordered, self._samples))
+        return is_stable and any(len(lane) > 1 for lane in self._lanes(self._clean))
+
+    def _lanes(self, records: Records) -> Iterable[list[TopicRecord]]:
+        """Return, for each key and partition, the inputs or clean records in the order of their first copies."""
+        if self._method is None or self._method.name == BY_LAST_VALUE:
+            return ()
+        clean, lanes = self._method.units(self._clean), defaultdict(list)
+        firsts = [
+            (copies[0], unit) for unit, copies in self._method.units(records).items() if clean.get(unit) and copies
+        ]
+        for first, unit in sorted(firsts, key=lambda pair: pair[0].offset):
+            origin = unit if self._method.is_by_input and isinstance(unit, TopicRecord) else clean[unit][0]
+            lanes[origin.topic, origin.key, origin.partition, first.partition].append(origin)
+        return lanes.values()
 
     def divert(self, difference: Difference, records: Records) -> list[TopicRecord]:
         """Accept `records` of other topics, such as dead letters, in place of missing ones. Return those accepted."""

@@ -26,6 +26,7 @@ RULES: Final = (
     Rule("lost", Verdict.FAILED, lambda run: run.lost),
     Rule("twice", Verdict.FAILED, lambda run: run.twice),
     Rule("changed", Verdict.FAILED, lambda run: run.changed),
+    Rule("reordered", Verdict.FAILED, lambda run: run.reordered),
     Rule("check", Verdict.FAILED, lambda run: run.check_failed),
     Rule("stuck", Verdict.FAILED, lambda run: not run.is_finished and not run.has_crashed),
     Rule("crashed", Verdict.FAILED, lambda run: run.has_crashed),
@@ -51,6 +52,8 @@ class Evidence:
     """The number of repeated records of a program that promises to write each record once."""
     changed: int = 0
     """The number of records that have the wrong content."""
+    reordered: int = 0
+    """The number of records that came after a later one of their key, if the program promises to keep the order."""
     check_failed: bool = False
     """True if `--check` failed, or the assertions of an explored test did."""
     has_crashed: bool = False

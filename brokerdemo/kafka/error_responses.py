@@ -1,9 +1,8 @@
 """Responses that reject a whole request with one error code. Kafka counterpart: AbstractRequest.getErrorResponse."""
 
-from collections.abc import Iterable
 from typing import Any
 
-from brokerdemo.kafka.api import fetch, group_membership, group_offsets, list_offsets, produce, transactions
+from brokerdemo.kafka.api import fetch, group_membership, group_offsets, list_offsets, metadata, produce, transactions
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.server_connection import Request
 
@@ -13,7 +12,7 @@ def error_response(request: Request, error: ErrorCode) -> Any:
     body, response = request.body, request.api.response
     match body:
         case produce.ProduceRequest():
-            return response(responses=rejected_topics(body.topic_data, error))
+            return response(responses=[_produce_topic(topic, error) for topic in body.topic_data])
         case fetch.FetchRequest():
             return response(responses=[_fetch_topic(topic, error) for topic in body.topics])
         case list_offsets.ListOffsetsRequest():
@@ -38,17 +37,17 @@ def error_response(request: Request, error: ErrorCode) -> Any:
     return response(error_code=error)
 
 
-def rejected_topics(topics: Iterable[produce.TopicProduceData], error: ErrorCode) -> list[produce.TopicProduceResponse]:
-    """Return the part of a Produce response that rejects every partition of these topics."""
-    return [
-        produce.TopicProduceResponse(
-            name=topic.name,
-            partition_responses=[
-                produce.PartitionProduceResponse(index=data.index, error_code=error) for data in topic.partition_data
-            ],
-        )
-        for topic in topics
-    ]
+def reject_metadata(topic: metadata.MetadataResponseTopic, error: ErrorCode) -> None:
+    """Change the metadata of a topic so that it has no leaders, or so that the topic itself has the error."""
+    if error is not ErrorCode.LEADER_NOT_AVAILABLE:
+        topic.error_code, topic.partitions = error, []
+    for partition in topic.partitions:
+        partition.error_code, partition.leader_id = error, -1
+
+
+def _produce_topic(topic: produce.TopicProduceData, error: ErrorCode) -> produce.TopicProduceResponse:
+    partitions = [produce.PartitionProduceResponse(index=data.index, error_code=error) for data in topic.partition_data]
+    return produce.TopicProduceResponse(name=topic.name, partition_responses=partitions)
 
 
 def _fetch_topic(topic: fetch.FetchTopic, error: ErrorCode) -> fetch.FetchableTopicResponse:
@@ -83,6 +82,7 @@ def _offset_fetch_group(
     group: group_offsets.OffsetFetchRequestGroup, error: ErrorCode, version: int
 ) -> group_offsets.OffsetFetchResponseGroup:
     # Before version 2 the response has no error code of its own, so each partition carries it.
+    is_of_partitions = version < 2 or error is ErrorCode.UNSTABLE_OFFSET_COMMIT
     topics = [
         group_offsets.OffsetFetchResponseTopic(
             name=topic.name,
@@ -91,8 +91,9 @@ def _offset_fetch_group(
                 for index in topic.partition_indexes
             ],
         )
-        for topic in (group.topics or () if version < 2 else ())
+        for topic in (group.topics or () if is_of_partitions else ())
     ]
+    error = ErrorCode.NONE if error is ErrorCode.UNSTABLE_OFFSET_COMMIT else error
     return group_offsets.OffsetFetchResponseGroup(group_id=group.group_id, topics=topics, error_code=error)
 
 

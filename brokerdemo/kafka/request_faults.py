@@ -4,9 +4,9 @@ A fault is written as a *point*, `REQUEST#NTH:WHEN:WHAT[@TOPIC]`. For example, `
 connection after the third Produce request has taken effect, so the client never sees the response.
 
 `LEGAL_ERRORS` follows the source of Apache Kafka 4.3: KafkaApis, Partition, GroupCoordinatorService,
-CoordinatorOperationExceptionHelper and TransactionStateManager. It has no error that describes the state of a group, a
-transaction or a log, such as UNKNOWN_MEMBER_ID or PRODUCER_FENCED. The actions `expel` and `expire` change that state,
-and the broker then returns those errors by itself.
+CoordinatorOperationExceptionHelper and TransactionStateManager. Where an error describes the state of a group or a
+log, such as REBALANCE_IN_PROGRESS, the broker first brings that state about. UNKNOWN_MEMBER_ID and PRODUCER_FENCED are
+not in the table: the broker returns them by itself after the actions `expel` and `expire`.
 """
 
 import json
@@ -28,6 +28,12 @@ KILL_CLIENT_AFTER_MS: Final = 250
 It lets the client finish everything that does not depend on the response, so that the outcome does not depend on a race
 with its other connections.
 """
+STOP_CLIENT_HOLD_MS: Final = 1500
+"""The default time for which a request is held after SIGTERM. A client that exits sooner has not waited for it."""
+IDLE_MS: Final = 200
+"""The default time for which a connection must be idle before `disconnect` closes it."""
+INPUT: Final = "Input"
+"""The request name of the points at which `explore` feeds an odd record instead of injecting a fault."""
 
 
 class Action(StrEnum):
@@ -42,6 +48,29 @@ class Action(StrEnum):
     KILL_CLIENT = "kill_client"
     EXPEL = "expel"
     EXPIRE = "expire"
+    HOLD = "hold"
+    DISCONNECT = "disconnect"
+    STOP_CLIENT = "stop_client"
+    PAUSE_CLIENT = "pause_client"
+    SECOND_INSTANCE = "second_instance"
+    NULL_VALUE = "null_value"
+    EMPTY_VALUE = "empty_value"
+    UNPARSABLE_VALUE = "unparsable_value"
+    ABORTED_TRANSACTION = "aborted_transaction"
+    OFFSET_GAP = "offset_gap"
+
+
+SIGNALS_CLIENT: Final = (Action.KILL_CLIENT, Action.STOP_CLIENT, Action.PAUSE_CLIENT)
+HOLDS: Final = (Action.HOLD, Action.STOP_CLIENT, Action.PAUSE_CLIENT, Action.SECOND_INSTANCE)
+"""The actions that hold a request or its response until another process releases it."""
+ODD_INPUTS: Final[Mapping[Action, str]] = {
+    Action.NULL_VALUE: "a record has no value",
+    Action.EMPTY_VALUE: "a record has an empty value",
+    Action.UNPARSABLE_VALUE: "a record is neither UTF-8 nor JSON",
+    Action.ABORTED_TRANSACTION: "a record belongs to an aborted transaction",
+    Action.OFFSET_GAP: "a transaction marker leaves a gap in the offsets",
+}
+_TIMED: Final = (Action.DELAY, Action.THROTTLE, Action.ERROR, Action.DISCONNECT, *SIGNALS_CLIENT)
 
 
 class LegalErrors(NamedTuple):
@@ -58,46 +87,53 @@ class LegalErrors(NamedTuple):
 _MOVED = ("NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE")
 _COORDINATOR = ("NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "COORDINATOR_NOT_AVAILABLE")
 _TRANSACTION = (*_COORDINATOR, "CONCURRENT_TRANSACTIONS")
-_LEADER = ("NOT_LEADER_OR_FOLLOWER", "UNKNOWN_LEADER_EPOCH", "KAFKA_STORAGE_ERROR")
+_LEADER = ("NOT_LEADER_OR_FOLLOWER", "UNKNOWN_LEADER_EPOCH", "KAFKA_STORAGE_ERROR", "OFFSET_NOT_AVAILABLE")
+_UNKNOWN, _REBALANCING = "UNKNOWN_TOPIC_OR_PARTITION", "REBALANCE_IN_PROGRESS"
+REBALANCE_ERRORS: Final = (_REBALANCING, "ILLEGAL_GENERATION")
 _TOPIC, _GROUP = "TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"
 _TRANSACTIONAL_ID = "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
 
 LEGAL_ERRORS: Final[Mapping[str, LegalErrors]] = {
     "Produce": LegalErrors(
-        ("NOT_LEADER_OR_FOLLOWER", "NOT_ENOUGH_REPLICAS", "KAFKA_STORAGE_ERROR"),
+        ("NOT_LEADER_OR_FOLLOWER", "NOT_ENOUGH_REPLICAS", "KAFKA_STORAGE_ERROR", _UNKNOWN),
         ("REQUEST_TIMED_OUT", "NOT_ENOUGH_REPLICAS_AFTER_APPEND", "NOT_LEADER_OR_FOLLOWER"),
         ("MESSAGE_TOO_LARGE", _TOPIC, _TRANSACTIONAL_ID),
     ),
-    "Fetch": LegalErrors(_LEADER, lasting=(_TOPIC,)),
-    "ListOffsets": LegalErrors(_LEADER, lasting=(_TOPIC,)),
+    "Metadata": LegalErrors(("LEADER_NOT_AVAILABLE", _UNKNOWN), lasting=(_TOPIC,)),
+    "Fetch": LegalErrors((*_LEADER, _UNKNOWN, "FENCED_LEADER_EPOCH"), lasting=(_TOPIC, "OFFSET_OUT_OF_RANGE")),
+    "ListOffsets": LegalErrors((*_LEADER, _UNKNOWN, "LEADER_NOT_AVAILABLE"), lasting=(_TOPIC,)),
     "FindCoordinator": LegalErrors(("COORDINATOR_NOT_AVAILABLE",), lasting=(_GROUP, _TRANSACTIONAL_ID)),
     "JoinGroup": LegalErrors(_COORDINATOR, lasting=(_GROUP,)),
-    "SyncGroup": LegalErrors(_MOVED, lasting=(_GROUP,)),
-    "Heartbeat": LegalErrors(_MOVED, lasting=(_GROUP,)),
+    "SyncGroup": LegalErrors((*_MOVED, *REBALANCE_ERRORS), lasting=(_GROUP,)),
+    "Heartbeat": LegalErrors((*_MOVED, *REBALANCE_ERRORS), lasting=(_GROUP,)),
     "LeaveGroup": LegalErrors(_COORDINATOR, lasting=(_GROUP,)),
     "ConsumerGroupHeartbeat": LegalErrors(_COORDINATOR, _MOVED, (_GROUP, _TOPIC)),
-    "OffsetFetch": LegalErrors(_COORDINATOR, lasting=(_GROUP,)),
-    "OffsetCommit": LegalErrors(_COORDINATOR, _MOVED, (_GROUP, _TOPIC)),
+    "OffsetFetch": LegalErrors((*_COORDINATOR, "UNSTABLE_OFFSET_COMMIT"), lasting=(_GROUP,)),
+    "OffsetCommit": LegalErrors((*_COORDINATOR, *REBALANCE_ERRORS, _UNKNOWN), _MOVED, (_GROUP, _TOPIC)),
     "InitProducerId": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, "CLUSTER_AUTHORIZATION_FAILED")),
-    "AddPartitionsToTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, _TOPIC)),
+    "AddPartitionsToTxn": LegalErrors((*_TRANSACTION, _UNKNOWN), _MOVED, (_TRANSACTIONAL_ID, _TOPIC)),
     "AddOffsetsToTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID, _GROUP)),
-    "TxnOffsetCommit": LegalErrors(_COORDINATOR, _MOVED, (_TRANSACTIONAL_ID, _GROUP, _TOPIC)),
+    "TxnOffsetCommit": LegalErrors(
+        (*_COORDINATOR, "ILLEGAL_GENERATION", _UNKNOWN), _MOVED, (_TRANSACTIONAL_ID, _GROUP, _TOPIC)
+    ),
     "EndTxn": LegalErrors(_TRANSACTION, _MOVED, (_TRANSACTIONAL_ID,)),
     # These requests support connection and process faults, but no injected errors.
-    **dict.fromkeys(("Metadata", "OffsetForLeaderEpoch", "CreateTopics", "DeleteTopics"), LegalErrors()),
+    **dict.fromkeys(("OffsetForLeaderEpoch", "CreateTopics", "DeleteTopics"), LegalErrors()),
 }
-"""The APIs that faults can be injected into, each with the errors that Kafka can return for it."""
+"""The APIs that faults can be injected into, each with the errors of Kafka that can be injected there."""
 
 _ONLY_AT: Final[Mapping[Action, tuple[str, ...]]] = {
     Action.KILL_LEADER_AHEAD: ("Produce",),
     Action.EXPEL: ("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat"),
     Action.EXPIRE: ("EndTxn", "AddPartitionsToTxn", "AddOffsetsToTxn"),
+    **dict.fromkeys(ODD_INPUTS, (INPUT,)),
 }
 _SENTENCES: Final[Mapping[tuple[Action, bool], str]] = {
     (Action.DROP, False): "the request is lost",
     (Action.DROP, True): "it takes effect, and the response is lost",
     (Action.ERROR, False): "it is rejected with {error}",
     (Action.ERROR, True): "it takes effect, and the response is {error}",
+    (Action.DELAY, False): "it takes effect {duration} late",
     (Action.DELAY, True): "it takes effect, and the response is {duration} late",
     (Action.THROTTLE, True): "the client is throttled for {duration}",
     (Action.KILL_BROKER, False): "the broker is killed before it takes effect",
@@ -107,6 +143,15 @@ _SENTENCES: Final[Mapping[tuple[Action, bool], str]] = {
     (Action.KILL_CLIENT, True): "it takes effect, and the client is killed before the response",
     (Action.EXPEL, False): "the member is first removed from its group",
     (Action.EXPIRE, False): "the transaction first times out",
+    (Action.HOLD, False): "the request is held",
+    (Action.HOLD, True): "it takes effect, and the response is held",
+    (Action.DISCONNECT, True): "the connection is closed once it is idle",
+    (Action.STOP_CLIENT, False): "the request is held, and the client gets SIGTERM",
+    (Action.STOP_CLIENT, True): "the response is held, and the client gets SIGTERM",
+    (Action.PAUSE_CLIENT, False): "the request is held, and the client is paused",
+    (Action.PAUSE_CLIENT, True): "the response is held, and the client is paused",
+    (Action.SECOND_INSTANCE, False): "the request is held, and a second instance joins",
+    **{(action, False): sentence for action, sentence in ODD_INPUTS.items()},
 }
 """The description of each valid (action, `after`) pair. Any other pair is invalid."""
 _POINT = re.compile(r"(\w+)(?:#(\d{1,9}))?:(before|after):(\w+)(?:=([^@]+))?(?:@(.+))?")
@@ -116,8 +161,9 @@ _POINT = re.compile(r"(\w+)(?:#(\d{1,9}))?:(before|after):(\w+)(?:=([^@]+))?(?:@
 class Point:
     """A fault at the `nth` request of a kind, before or `after` the request takes effect.
 
-    `ms` is the duration of a delay or a throttle, or how long a client keeps running before it is killed. With a
-    `topic`, only requests that name this topic count. Raises `ValueError` for a fault that Kafka cannot produce.
+    `ms` is the duration of a delay, a throttle, an error or a pause, or how long the action waits: before it kills a
+    client or closes an idle connection, or after SIGTERM before it releases the request. With a `topic`, only requests
+    that name this topic count. Raises `ValueError` for a fault that Kafka cannot produce.
     """
 
     request: str
@@ -129,7 +175,8 @@ class Point:
     topic: str = ""
 
     def __post_init__(self) -> None:
-        _require_one_of(self.request, LEGAL_ERRORS, f"no fault can strike the request {self.request!r}")
+        if self.action not in ODD_INPUTS:
+            _require_one_of(self.request, LEGAL_ERRORS, f"no fault can strike the request {self.request!r}")
         if self.nth < 1:
             raise ValueError(f"nth={self.nth!r} is not valid: requests are counted from 1")
         if self.request not in _ONLY_AT.get(self.action, (self.request,)):
@@ -138,7 +185,7 @@ class Point:
             raise ValueError(f"{self.action} happens {'before' if self.after else 'after'} the request takes effect")
         if self.action in (Action.DELAY, Action.THROTTLE) and not self.ms:
             raise ValueError(f"{self.action} needs a duration, such as {self.action}=3s")
-        if self.ms and self.action not in (Action.DELAY, Action.THROTTLE, Action.KILL_CLIENT):
+        if self.ms and self.action not in _TIMED:
             raise ValueError(f"{self._what} has no duration")
         if not 0 <= self.ms <= DURATION_MS_MAX:
             raise ValueError(f"the duration of {self.action} is at most {format_ms(DURATION_MS_MAX)}")
@@ -150,12 +197,12 @@ class Point:
         allowed = legal.after if self.after else legal.before + legal.lasting
         if self.error not in allowed:
             hint = (
-                ". An error that describes a state comes from changing that state, with expel or expire"
+                ". Errors such as UNKNOWN_MEMBER_ID come from changing a state, with expel or expire"
                 if self.error in ErrorCode.__members__
                 else ""
             )
             raise ValueError(
-                f"Kafka does not return {self.error} {self._when} {self.request} takes effect; "
+                f"{self.error} cannot be injected {self._when} {self.request} takes effect; "
                 f"the legal errors there are: {', '.join(allowed) or 'none'}{hint}"
             )
 
@@ -188,23 +235,36 @@ class Point:
     @property
     def effect(self) -> str:
         """The fault's effect as a clause, such as `it is rejected with NOT_COORDINATOR`."""
-        return _SENTENCES[self.action, self.after].format(error=self.error, duration=format_ms(self.ms))
+        sentence = _SENTENCES[self.action, self.after].format(error=self.error, duration=format_ms(self.ms))
+        retries = "these records" if self.persists_for_records else "its retries"
+        return f"{sentence}, and so are {retries} for {format_ms(self.ms)}" if self.error and self.ms else sentence
+
+    @property
+    def persists_for_records(self) -> bool:
+        """True if the error belongs to a record, so that only requests with that record get it again."""
+        return self.error == "MESSAGE_TOO_LARGE"
 
     @property
     def is_lasting(self) -> bool:
-        """True if retrying cannot overcome the fault, so that a correct program may exit because of it."""
-        return self.action is Action.EXPIRE or self.error in LEGAL_ERRORS[self.request].lasting
+        """True if a few retries cannot overcome the fault, so that a correct program may exit because of it."""
+        if self.action is Action.ERROR:
+            return bool(self.ms) or self.error in LEGAL_ERRORS[self.request].lasting
+        return self.action is Action.EXPIRE
 
     @property
     def kills_broker(self) -> bool:
         return self.action in (Action.KILL_BROKER, Action.KILL_LEADER_AHEAD)
 
     @property
-    def kill_client_after_s(self) -> float:
-        return (self.ms or KILL_CLIENT_AFTER_MS) / 1000
+    def duration_ms(self) -> int:
+        """`ms`, or else the default of the action."""
+        defaults = {Action.KILL_CLIENT: KILL_CLIENT_AFTER_MS, Action.STOP_CLIENT: STOP_CLIENT_HOLD_MS}
+        return self.ms or (defaults | {Action.DISCONNECT: IDLE_MS}).get(self.action, 0)
 
     def as_python(self, client: str = "") -> str:
-        """Return the line of a test that injects this fault, for all clients or for one client id."""
+        """Return the line of a test that injects this fault, for all clients or for one client id; "" for odd input."""
+        if self.request == INPUT:
+            return ""
         selection = [f'"{self.request}"']
         if client:
             selection.append(f"client={json.dumps(client)}")
@@ -212,20 +272,28 @@ class Point:
             selection.append(f'topic="{self.topic}"')
         if self.nth > 1:
             selection.append(f"nth={self.nth}")
-        method, arguments = self.action.value, []
+        method, arguments, duration = self.action.value, [], f'"{format_ms(self.ms)}"'
         match self.action:
             case Action.DROP:
                 method = "drop_reply" if self.after else "drop_request"
             case Action.ERROR:
-                arguments = [f'"{self.error}"', "after=True"] if self.after else [f'"{self.error}"']
-            case Action.DELAY | Action.THROTTLE:
-                arguments = [f'"{format_ms(self.ms)}"']
-            case Action.KILL_BROKER | Action.KILL_CLIENT:
-                arguments = ["process"] if self.action is Action.KILL_CLIENT else []
-                if not self.after:
-                    arguments.append("after=False")
-                if self.ms:
-                    arguments.append(f'delay="{format_ms(self.ms)}"')
+                arguments = [f'"{self.error}"', *["after=True"] * self.after, *[f"duration={duration}"] * bool(self.ms)]
+            case Action.DELAY | Action.THROTTLE | Action.DISCONNECT:
+                arguments = [duration] * bool(self.ms)
+            case Action.KILL_CLIENT | Action.STOP_CLIENT:
+                arguments = ["process", *[f"delay={duration}"] * bool(self.ms)]
+            case Action.PAUSE_CLIENT:
+                arguments = ["process", duration if self.ms else '"60s"']
+            case Action.SECOND_INSTANCE:
+                method = Action.HOLD
+        if not self.after and self.action in (
+            Action.DELAY,
+            Action.KILL_BROKER,
+            Action.HOLD,
+            Action.SECOND_INSTANCE,
+            *SIGNALS_CLIENT,
+        ):
+            arguments.insert(1 + (self.action is Action.PAUSE_CLIENT), "after=False")
         return f"with brokers.on({', '.join(selection)}).{method}({', '.join(arguments)}):"
 
 
@@ -251,8 +319,8 @@ class RequestFacts(NamedTuple):
 
 def unmet_condition(point: Point, facts: RequestFacts) -> str:
     """Return what the request would need for Kafka to produce this fault, such as "acks=all"; or "" if it can."""
-    needs_response = point.action in (Action.ERROR, Action.DELAY, Action.THROTTLE) or (
-        point.action is Action.DROP and point.after
+    needs_response = point.action in (Action.ERROR, Action.THROTTLE) or (
+        point.action in (Action.DROP, Action.DELAY, *HOLDS) and point.after
     )
     if facts.acks == 0 and needs_response:
         return "a response, which acks=0 does not have"
@@ -271,7 +339,7 @@ def unmet_condition(point: Point, facts: RequestFacts) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A fault point that is armed in a cluster. It applies to `times` consecutive matching requests, from the `nth`."""
+    """A fault point that is armed in a cluster. It applies to `times` matching requests, from the `nth` on."""
 
     point: Point
     group: str = ""
@@ -279,6 +347,8 @@ class Rule:
     times: int = 1
 
     def __post_init__(self) -> None:
+        if self.point.request == INPUT:
+            raise ValueError(f"{self.point} is no fault at a request: only `explore --at` can feed odd input")
         if self.times < 1:
             raise ValueError(f"times={self.times!r} is not valid: a fault strikes at least once")
 
@@ -294,10 +364,6 @@ class Rule:
             and self.point.topic in ("", *facts.topics)
             and self.group in ("", *facts.groups)
         )
-
-    def strikes(self, ordinal: int) -> bool:
-        """Return True if the fault applies to the matching request with this cluster-wide number, counted from 1."""
-        return self.point.nth <= ordinal < self.point.nth + self.times
 
     def __str__(self) -> str:
         selectors = {"group": self.group, "client": self.client, "times": self.times if self.times > 1 else ""}

@@ -28,7 +28,8 @@ def request_diagram(
 ) -> list[Message]:
     """Return the diagram's messages for these log entries. Times count from the fault, or else from the first message.
 
-    Each client id gets its own column, unless `one_program` is set. `notes` are extra rows for the program, each with
+    Each client id gets its own column, unless `one_program` is set. A single program has a single fault, which is shown
+    from its first request on. `notes` are extra rows for the program, each with
     its time in ns.
     """
     requests: defaultdict[tuple[int, str, int], list[LogEntry]] = defaultdict(list)
@@ -38,7 +39,7 @@ def request_diagram(
     for request in requests.values():
         messages += _messages(request, PROGRAM if one_program else request[0].client_id or "client")
     messages.sort(key=lambda message: message.ms or 0)
-    strikes = [index for index, message in enumerate(messages) if message.marked]
+    strikes = [index for index, message in enumerate(messages) if message.marked][: 1 if one_program else None]
     first = max(0, strikes[-1] - ROWS_BEFORE if strikes else len(messages) - ROWS_BEFORE - ROWS_AFTER)
     shown = messages[first : first + ROWS_BEFORE + ROWS_AFTER + 1]
     origin_ms = (messages[strikes[-1] if strikes else first].ms or 0) if shown else 0

@@ -135,13 +135,13 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
     """Run the test once without faults and once per fault point. Return the first run's reports with all outcomes."""
     from brokerdemo.explore.outcomes import Results
     from brokerdemo.explore.points import points_of
-    from brokerdemo.kafka.request_faults import Action, Point
+    from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action, Point
 
     mistake, options, points = "", _Options(), []
     try:
         options = _Options(*marker.args, **marker.kwargs) if marker else options
         points = [Point.parse(text) for text in item.config.getoption("--brokers-explore-at") or _texts(options.at)]
-        if any(point.action is Action.KILL_CLIENT for point in points):
+        if any(point.action in SIGNALS_CLIENT for point in points):
             raise ValueError("kill_client needs a process: use brokers.on(...).kill_client(process)")
     except (TypeError, ValueError) as error:
         mistake = f"@pytest.mark.explore: {error}"

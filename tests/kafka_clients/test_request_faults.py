@@ -144,6 +144,124 @@ def test_the_commit_of_an_expelled_member_is_rejected(brokers, protocol):
     assert failure.value.args[0].code() == KafkaError.UNKNOWN_MEMBER_ID
 
 
+def test_two_rules_for_the_same_request_both_fire(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    with brokers.on("Produce").error("NOT_LEADER_OR_FOLLOWER") as first, brokers.on("Produce").drop_reply() as second:
+        send(producer(brokers), topic, b"a")
+    assert (first.struck, second.struck, stored(brokers, topic)) == (1, 1, [b"a", b"a"])
+
+
+def test_an_error_with_a_duration_outlasts_a_few_retries(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    client = producer(brokers, retries=3, **{"retry.backoff.ms": 10})
+    with brokers.on("Produce").error("NOT_ENOUGH_REPLICAS", duration="1m"):
+        assert send(client, topic, b"a") == ["NOT_ENOUGH_REPLICAS"]
+    assert send(client, topic, b"b") == [None]
+
+
+def test_a_record_that_was_too_large_stays_too_large(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    with brokers.on("Produce").error("MESSAGE_TOO_LARGE", duration="1m"):
+        errors = send(producer(brokers), topic, b"a", b"b", b"a")
+    assert errors == ["MSG_SIZE_TOO_LARGE", None, "MSG_SIZE_TOO_LARGE"]
+
+
+def test_a_held_request_takes_effect_when_it_is_released_and_before_its_successors(brokers):
+    topic, client = brokers.topic("orders", partitions=1), producer(brokers)
+    with brokers.on("Produce").hold(after=False) as held:
+        client.produce(topic, b"a")
+        brokers.struck(held)
+        client.produce(topic, b"b")
+        send(producer(brokers), topic, b"other")
+        held.release()
+        assert client.flush(PATIENCE_S) == 0
+    assert stored(brokers, topic) == [b"other", b"a", b"b"]
+
+
+def test_a_late_request_takes_effect_after_its_client_has_given_up(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    with brokers.on("Produce").delay("1s", after=False) as late:
+        client = producer(brokers)
+        client.produce(topic, b"a")
+        brokers.struck(late)
+        client.purge()
+        del client
+        brokers.until(lambda: stored(brokers, topic) == [b"a"], within="60s")
+
+
+def test_an_idle_connection_is_closed(brokers):
+    topic, logs = brokers.topic("orders", partitions=1), []
+    client = producer(brokers, stats_cb=lambda text: logs.append(json.loads(text)), **{"statistics.interval.ms": 50})
+
+    def was_disconnected():
+        client.poll(0)
+        return logs and sum(one["disconnects"] for one in logs[-1]["brokers"].values() if one["nodeid"] == leader)
+
+    leader = brokers.leader(topic, 0)
+    with brokers.on("Produce").disconnect():
+        assert send(client, topic, b"a") == [None]
+        brokers.until(was_disconnected, within="60s")
+    assert send(client, topic, b"b") == [None]
+
+
+@pytest.mark.parametrize(
+    ("fault", "code", "output"),
+    [
+        (lambda on, process: on.stop_client(process, after=False, delay="300ms"), -15, b""),
+        (lambda on, process: on.pause_client(process, "300ms", after=False), 0, b"committed\n"),
+    ],
+)
+def test_a_request_is_lost_with_a_client_that_stops_and_resumes_with_one_that_pauses(brokers, fault, code, output):
+    topic = brokers.topic("orders", partitions=1)
+    command = [sys.executable, "-c", COMMITS, brokers.bootstrap, topic]
+    with (
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process,
+        fault(brokers.on("OffsetCommit", group=topic), process),
+    ):
+        assert (process.communicate(b"\n", PATIENCE_S)[0], process.returncode) == (output, code)
+    assert bool(brokers._run(lambda: committed_offsets(addresses(brokers), topic))) is bool(output)
+
+
+def consumer(brokers, topic, **settings):
+    member = Consumer(
+        {"bootstrap.servers": brokers.bootstrap, "group.id": topic, "auto.offset.reset": "earliest", "log_level": 0}
+        | {"enable.auto.commit": False, "heartbeat.interval.ms": 100, "fetch.error.backoff.ms": 50, **settings}
+    )
+    member.subscribe([topic])
+    return closing(member)
+
+
+@pytest.mark.parametrize(
+    ("request_name", "error", "value"),
+    [
+        ("Metadata", "LEADER_NOT_AVAILABLE", b"a"),
+        ("OffsetFetch", "UNSTABLE_OFFSET_COMMIT", b"a"),
+        ("ListOffsets", "OFFSET_NOT_AVAILABLE", b"a"),
+        ("Fetch", "UNKNOWN_TOPIC_OR_PARTITION", b"a"),
+        ("Fetch", "FENCED_LEADER_EPOCH", b"a"),
+        ("Fetch", "OFFSET_OUT_OF_RANGE", b"b"),
+    ],
+)
+def test_a_consumer_recovers_from_a_common_error_and_finds_its_state(brokers, request_name, error, value):
+    topic = brokers.topic("orders", partitions=1)
+    leader = brokers.leader(topic, 0)
+    send(producer(brokers, acks="all"), topic, b"a", b"b")
+    with brokers.on(request_name, topic=topic).error(error), consumer(brokers, topic) as member:
+        assert member.poll(PATIENCE_S).value() == value
+    assert (brokers.leader(topic, 0) != leader) is (error == "FENCED_LEADER_EPOCH")
+
+
+@pytest.mark.parametrize("error", ["REBALANCE_IN_PROGRESS", "ILLEGAL_GENERATION"])
+def test_the_error_of_a_rebalance_comes_with_a_rebalance(brokers, error):
+    topic = brokers.topic("orders", partitions=1)
+    send(producer(brokers), topic, b"a")
+    with consumer(brokers, topic, **{"session.timeout.ms": 1000}) as member:
+        order = member.poll(PATIENCE_S)
+        with brokers.on("OffsetCommit").error(error), pytest.raises(KafkaException, match=error):
+            member.commit(order, asynchronous=False)
+        assert member.poll(PATIENCE_S).value() == b"a", "it has rejoined, and reads from the committed offset"
+
+
 def test_an_expired_transaction_is_aborted_and_its_producer_fenced(brokers):
     topic = brokers.topic("invoices", partitions=1)
     client = producer(brokers, **{"transactional.id": topic})

@@ -4,7 +4,9 @@ import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.run import Habits, Plan, Run, Step, instalments
+from brokerdemo.explore.plan import Habits, Plan, instalments
+from brokerdemo.explore.process_faults import Step
+from brokerdemo.explore.run import Run
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.request_faults import Point
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, Clients
@@ -19,8 +21,8 @@ class Service(Clients):
     def __init__(self, clean, point=None, sample=None):
         super().__init__()
         self.clean = clean
-        sizes = instalments(len(clean.plan.inputs), clean.habits, sample)
-        self.run = Run(clean.plan, clean.habits, point and Point.parse(point), sizes, self.history)
+        sizes = instalments(clean.plan, clean.habits, sample)
+        self.run = Run(clean.plan, clean.habits, point and Point.parse(point), sizes, history=self.history)
         self.fed = 0
         self.feed_next()
         self.start()
@@ -108,10 +110,13 @@ def restart(service, offset):
 
 
 def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
-    assert [instalments(12, Habits(), sample) for sample in (0, 1, 2, 3)] == [[6, 12], [11, 12], [12], [1, 12]]
-    assert instalments(12, Habits(), None) == [6, 11, 12]
-    assert (instalments(12, Habits(is_finite=True), None), instalments(1, Habits(), 0)) == ([12], [1])
-    assert instalments(0, Habits(), None) == []
+    def sizes(inputs, sample=None, **habits):
+        return instalments(Plan(inputs=inputs, within_ns=0), Habits(**habits), sample)
+
+    assert [sizes(ORDERS, sample) for sample in (0, 1, 2, 3, None)] == [[6, 12], [11, 12], [12], [1, 12], [6, 11, 12]]
+    assert (sizes(ORDERS, is_finite=True), sizes(ORDERS[:1], 0), sizes([])) == ([12], [1], [])
+    sorted_by_key = [order._replace(key=b"%d" % (order.offset // 3)) for order in ORDERS]
+    assert sizes(sorted_by_key)[0] == 5, "a key must occur in both instalments"
 
 
 def test_the_last_record_is_held_back_until_the_fault_was_triggered():
@@ -239,6 +244,12 @@ def test_a_service_that_misses_a_commit_but_goes_on_passes():
     service.bill(0, 11)
     service.work(11, commits=False)
     assert (service.failures(), service.waited_s) == ("passed", 2)
+
+
+def test_the_last_input_comes_after_an_error_that_persists():
+    service = faulty("OffsetCommit:before:NOT_COORDINATOR=4s")
+    service.bill(0, commits=False)
+    assert (service.wait(), service.waited_s) == (Step.FEED, 4)
 
 
 def test_a_service_that_has_just_rejoined_is_not_stuck():

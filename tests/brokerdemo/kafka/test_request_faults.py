@@ -51,7 +51,7 @@ def test_the_text_and_the_line_for_a_test_name_the_same_point(text):
         ("Produce:after:dropp", "did you mean drop"),
         ("Produce:after:MESSAGE_TOO_LARGE", "legal errors there are: REQUEST_TIMED_OUT"),
         ("OffsetCommit:before:UNKNOWN_MEMBER_ID", "with expel or expire"),
-        ("Heartbeat:before:COORDINATOR_LOAD_IN_PROGRESS", "does not return"),
+        ("Heartbeat:before:COORDINATOR_LOAD_IN_PROGRESS", "cannot be injected"),
         ("Produce:before:expel", "only OffsetCommit"),
         ("EndTxn:after:expire", "happens before"),
         ("Fetch:after:delay", "needs a duration"),
@@ -100,7 +100,7 @@ def error_codes(message):
                 yield from error_codes(inner)
 
 
-@pytest.mark.parametrize("name", LEGAL_ERRORS)
+@pytest.mark.parametrize("name", sorted(LEGAL_ERRORS.keys() - {"Metadata"}))  # its errors go into a real response
 def test_every_legal_error_reaches_the_client_in_every_version(name):
     (api,) = (api for api in SERVED.by_key.values() if api.name == name)
     assert api in HANDLERS
