@@ -5,14 +5,20 @@
     judge        sets up an exercise, runs its check, and returns the verdict
     referee      runs a student's program in several processes, and pauses and kills them
     program      the main function of those processes
-    proxy        forwards their requests to the coordination server, and delays or drops some
-    history      records what the proxy sees, for a check's assertions and for the diagram of a failure
     two_leaders  an experiment for the lecture: how many records a leader without fencing loses
     progress     a student's progress file, and the report about a class
 
+The processes reach the coordination server through `harness/zookeeper_proxy.py`, which records their requests.
 An exercise is a folder below `exercises/`; docs/teaching.md says how to write one.
 """
 
 from coordination.moved_modules import keep_importable
 
-keep_importable(__name__, {"brokerdemo.exercise.referee": "processes"})
+keep_importable(
+    __name__,
+    {
+        "brokerdemo.exercise.referee": "processes",
+        "brokerdemo.harness.zookeeper_history": "history",
+        "brokerdemo.harness.zookeeper_proxy": "proxy",
+    },
+)

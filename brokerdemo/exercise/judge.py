@@ -21,12 +21,12 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError
-from brokerdemo.exercise.history import History
 from brokerdemo.exercise.program import load
 from brokerdemo.exercise.texts import Exercise, Failed, read
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.harness.waiting import NotInTime
+from brokerdemo.harness.zookeeper_history import History
 from brokerdemo.observe.sequence_diagram import Message
 from coordination.exception_groups import leaves
 

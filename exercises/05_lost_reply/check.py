@@ -8,8 +8,8 @@ from typing import Any
 import trio
 
 import coordination
-from brokerdemo.exercise.proxy import Lose
 from brokerdemo.exercise.texts import Failed
+from brokerdemo.harness.zookeeper_proxy import Lose
 
 FUNCTION = "add_one"
 SESSION_TIMEOUT_MS = 10_000

@@ -1,6 +1,6 @@
 """The selection of the steps that the sequence diagram of a failed check shows."""
 
-from brokerdemo.exercise.history import SERVER, History
+from brokerdemo.harness.zookeeper_history import SERVER, History
 
 
 def test_the_excerpt_shows_the_victims_last_step_and_no_earlier_fault() -> None:

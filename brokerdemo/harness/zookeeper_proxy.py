@@ -11,7 +11,7 @@ from functools import partial
 
 import trio
 
-from brokerdemo.exercise.history import SERVER, Call, History, Session, operations_of
+from brokerdemo.harness.zookeeper_history import SERVER, Call, History, Session, operations_of
 from coordination.errors import RemoteProtocolError
 from coordination.wire import opcodes, replies
 from coordination.wire.jute import INT_INT, FrameBuffer
