@@ -224,3 +224,9 @@ def test_every_package_is_in_a_layer() -> None:
 def test_asserts_are_on() -> None:
     """Invariants are asserts; the suite must not run under -O."""
     assert sys.flags.optimize == 0
+
+
+def test_code_that_runs_inside_a_users_test_does_not_use_a_clock_that_it_can_freeze() -> None:
+    """Use `brokerdemo.client.real_time` instead."""
+    inside = [module for module in MODULES if package_of(module) in ("brokerdemo.harness", "brokerdemo.pytest_plugin")]
+    assert [module for module in inside if "time" in dict(imports_of(module))] == []

@@ -4,7 +4,6 @@ Both are created before the cluster is healed.
 """
 
 import re
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Any
 
 import trio
 
+from brokerdemo.client import real_time as time
 from brokerdemo.cluster import state_dir
 from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.durations import NS_PER_S

@@ -4,7 +4,6 @@ import codecs
 import json
 import os
 import re
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import count
@@ -12,6 +11,7 @@ from pathlib import Path
 
 import trio
 
+from brokerdemo.client import real_time as time
 from brokerdemo.client.connection import Address
 from brokerdemo.client.event_loops import ProducerLoop
 from brokerdemo.client.partitions import partition_of

@@ -1,12 +1,12 @@
 """Reads the brokers' request logs and partition logs from disk, and passes them to the judge."""
 
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import trio
 
+from brokerdemo.client import real_time as time
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.observer import ClusterObserver
 from brokerdemo.harness.request_log_tail import RequestLogTail

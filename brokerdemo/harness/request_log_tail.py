@@ -2,11 +2,11 @@
 
 import heapq
 import json
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
+from brokerdemo.client import real_time as time
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.kafka.request_log_entry import LogEntry
 

@@ -5,7 +5,6 @@ with brokers.watch() as seen:
 assert seen.lost == 0
 """
 
-import time
 from collections.abc import Collection, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict, dataclass
@@ -14,6 +13,7 @@ from typing import Any
 
 import trio
 
+from brokerdemo.client import real_time as time
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.external.commands import only_here
 from brokerdemo.harness.observer import ClusterObserver

@@ -9,7 +9,6 @@ are tried only if `at` names them. The fault `kill_client` is not supported.
 Pytest loads this module wherever brokerdemo is installed, so it imports the rest of the package lazily.
 """
 
-import time
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from _pytest.runner import runtestprotocol
 
+from brokerdemo.client import real_time as time
 from brokerdemo.pytest_plugin.plugin import VARIANT
 
 if TYPE_CHECKING:
