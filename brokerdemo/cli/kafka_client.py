@@ -19,6 +19,7 @@ from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.znodes import check_topic_name
+from coordination.connect_string import host_and_port
 from coordination.exception_groups import leaves
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class Access:
     login: Login
 
     def __str__(self) -> str:
-        return ",".join(f"{host}:{port}" for host, port in self.addresses)
+        return ",".join(host_and_port(host, port) for host, port in self.addresses)
 
 
 def run(main: Callable[[], Awaitable[T]]) -> T:

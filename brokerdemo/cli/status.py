@@ -17,6 +17,7 @@ from brokerdemo.cluster import health
 from brokerdemo.durations import clock
 from brokerdemo.errors import Code
 from brokerdemo.observe.events import some
+from coordination.connect_string import host_and_port
 
 if TYPE_CHECKING:
     from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, MemberStatus, Status
@@ -66,7 +67,7 @@ def bootstrap(brokers: Sequence["BrokerProcess"]) -> str:
     """Return `bootstrap.servers` for a Kafka client: the live brokers, or all brokers if none is live."""
     live = [broker for broker in brokers if broker.get("state") == "live"]
     addresses = [(broker["host"], broker["port"]) for broker in live or brokers]
-    return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses)
+    return ",".join(host_and_port(host, port) for host, port in addresses)
 
 
 def _show(found: "Status", *, wide: bool, as_json: bool) -> None:
@@ -167,6 +168,8 @@ def _moves(found: "Status") -> list[str]:
         else:
             moves = paint(f"  replicas of broker {broker} move to other brokers {due}", "accent")
             lines.append(f"{moves}, unless it returns: {_repair(found, broker)}")
+    draining = [one["id"] for one in found["brokers"] if one.get("draining")]
+    lines += [paint(f"  broker {broker} is being drained, and receives no replicas", "accent") for broker in draining]
     moving = [
         f"{name} to {screen.ids(one['adding'])}"
         for name, one in health.partitions_of(found["topics"]).items()
@@ -194,7 +197,7 @@ def _broker_lines(brokers: list["BrokerStatus"], controller: int | None, *, wide
     for b in brokers:
         row = [
             b["id"], b["state"], "controller" if b["id"] == controller else "-", b["leads"], b["follows"],
-            b["pid"] or "-", f"{b['host']}:{b['port']}" if b["port"] else "-",
+            b["pid"] or "-", host_and_port(b["host"], b["port"]) if b["port"] else "-",
             clock(b["uptime_ms"]) if "uptime_ms" in b else "-",
         ]  # fmt: skip
         if wide:

@@ -21,6 +21,7 @@ from brokerdemo.harness.view import View
 from brokerdemo.harness.waiting import Condition, Event, NotInTime, Waiter, evaluate
 from brokerdemo.observe.events import matches
 from brokerdemo.observe.fault_report import FaultReport
+from coordination.connect_string import host_and_port
 
 WITHIN = "10s"
 
@@ -95,7 +96,7 @@ class ClusterObserver:
     def bootstrap(self) -> str:
         """The addresses of the live brokers as `host:port,...`, for a client's `bootstrap.servers`."""
         rows = self.view.status.get("brokers", ())
-        return ",".join(f"{b['host']}:{b['port']}" for b in rows if b["state"] == "live")
+        return ",".join(host_and_port(b["host"], b["port"]) for b in rows if b["state"] == "live")
 
     @property
     def secure_settings(self) -> dict[str, str]:

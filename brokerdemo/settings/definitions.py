@@ -47,6 +47,7 @@ from brokerdemo.settings.startup import (
 )
 from brokerdemo.storage.log_validator import LogSettings
 from brokerdemo.znodes import PARTITIONS_MAX
+from coordination.connect_string import host_and_port
 
 DAY_MS = 86_400_000
 RACK_LENGTH_MAX = 249
@@ -393,11 +394,11 @@ def start_values(start: StartSettings) -> dict[str, Value]:
 
 
 def _listeners(start: StartSettings, host: str) -> str:
-    listeners = [f"PLAINTEXT://{host}:{start.port}"]
+    listeners = [f"PLAINTEXT://{host_and_port(host, start.port)}"]
     if start.security_dir:
         sasl, tls = (os.path.exists(f"{start.security_dir}/{file}") for file in (USERS, CERTIFICATE))
         protocol = ("SASL_" if sasl else "") + ("SSL" if tls else "PLAINTEXT")
-        listeners.append(f"{protocol}://{host}:{start.secure_port}")
+        listeners.append(f"{protocol}://{host_and_port(host, start.secure_port)}")
     return ",".join(listeners)
 
 
