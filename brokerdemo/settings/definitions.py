@@ -82,7 +82,7 @@ LEADER_IMBALANCE_CHECK_INTERVAL_S = SETTINGS.define(
 )  # fmt: skip
 AUTO_REPLICA_REBALANCE = SETTINGS.define(
     "auto.replica.rebalance.enable", True, boolean, (CLUSTER,),
-    "Move a share of the replicas to a broker that joins the cluster without any.",
+    "Move a share of the replicas to a broker that has none, or that was down while replicas were placed.",
 )  # fmt: skip
 BROKER_RACK = SETTINGS.define(
     "broker.rack", "", short_text(RACK_LENGTH_MAX), (BROKER,),
