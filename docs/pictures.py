@@ -24,8 +24,7 @@ from brokerdemo.observe.waterfall import draw
 DOCS = Path(__file__).parent
 RUNS = 5
 WARM_S = 3.0  # the first writes after a start are slow
-SIZE = {"width": 1280, "height": 1085}
-PROJECTOR = {"width": 1280, "height": 720}
+SIZE = {"width": 1280, "height": 720}
 
 
 class Run(NamedTuple):
@@ -68,7 +67,7 @@ def main() -> None:
             while page.locator("#title").inner_text() != "The first record is acknowledged.":
                 page.keyboard.press("ArrowRight")
             page.screenshot(path=DOCS / f"dashboard-{theme}.png")
-        page = browser.new_page(viewport=PROJECTOR, color_scheme="light", reduced_motion="reduce")
+        page = browser.new_page(viewport=SIZE, color_scheme="light", reduced_motion="reduce")
         page.goto(election.page.as_uri())
         page.keyboard.press("f")
         page.evaluate("player.seek(player.captioned.find((step) => step.event === 'coordination_leading').at_s)")

@@ -1,4 +1,4 @@
-"""The commands `cut`, `slow`, `disk` and `on`, which inject lasting faults, and `heal`, which removes them."""
+"""The commands `cut`, `slow`, `disk` and `on`, whose faults stay active until `heal` removes them."""
 
 from typing import TYPE_CHECKING, Annotated, Any
 

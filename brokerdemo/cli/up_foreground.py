@@ -22,7 +22,7 @@ from brokerdemo.cli.screen import ReaderGone
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import Answers, ControlClient, decode
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.observe import event_line, waterfall
+from brokerdemo.observe import event_line
 
 if TYPE_CHECKING:
     from brokerdemo.observe.event_types import Event
@@ -101,9 +101,8 @@ def _print(event: "Event", client: ControlClient, as_json: bool) -> None:
             kill.show([client.call("timeline", fault=event["fault"])])
         screen.out()
     elif event["event"] not in _UNINTERESTING:
-        look = screen.look()
         line = event_line.line(event, clock=clock_of(event), numbered=False)
-        screen.out(look.paint(waterfall.cut(line, look.width, look.unicode), event_line.role_of(event)))
+        screen.out(screen.look().paint(line, event_line.role_of(event)))
 
 
 def _stop(name: str, client: ControlClient, wake: int, as_json: bool) -> int:

@@ -124,7 +124,7 @@ def _about_faults(e: "Event") -> str | None:
         case "request_fault_struck":
             return f"{e['rule']}: {e['at']}, client {e['client_id']}"
         case "request_fault_disarmed":
-            return f"{e['rule']}: {e['at']}, strikes: {e['strikes']}"
+            return f"{e['rule']}: {e['at']}, triggered {plural(e['strikes'], 'time')}"
         case "process_exited":
             return _exit(e)
         case "session_closed":

@@ -125,7 +125,7 @@ KINDS: Final = {
         request=ControlRequest("disk", {"kind": "failing"}), button=Button("Failing disk", "writes end with an error"),
     ),
     "request": FaultKind(
-        name="request fault", state="struck", caption=("A request to {who} triggers a fault.", "{strike}."),
+        name="request fault", state="triggered", caption=("A request to {who} triggers a fault.", "{strike}."),
         sentences={"both": "{strike}"},
     ),
 }  # fmt: skip
