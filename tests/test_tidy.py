@@ -206,7 +206,8 @@ def test_prose_names_only_files_that_exist() -> None:
     prose |= {path: path.read_text() for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"))}
     for page in ("tutorial.md", "certify.md", "teaching.md"):
         del prose[ROOT / "docs" / page]  # their readers write files of their own
-    named = [(path, name) for path, text in prose.items() for name in re.findall(r"\b(?:\w+/)*\w+\.py\b", text)]
+    file_name = re.compile(r"(?<!\.\./)\b(?:\w+/)*\w+\.py\b")  # `../name.py` is the reader's own file
+    named = [(path, name) for path, text in prose.items() for name in file_name.findall(text)]
     assert [f"{path.relative_to(ROOT)} names {name}" for path, name in named if name not in existing] == []
 
 
