@@ -23,6 +23,7 @@ from brokerdemo.client.group_member import GroupMember
 from brokerdemo.durations import parse_ms
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.plurals import plural
 
 
 def add(app: typer.Typer) -> None:
@@ -122,7 +123,8 @@ class _Run:
             with self._scope:
                 number = await kafka_client.partitions_of(self._topic, connections, create=False)
                 if chosen is not None and chosen[0] >= number:
-                    raise opt.usage(f"{self._topic} has {number} partitions", f"brokerdemo consume {self._topic}")
+                    what = f"{self._topic} has {plural(number, 'partition')}"
+                    raise opt.usage(what, f"brokerdemo consume {self._topic}")
                 if self._group:
                     member = GroupMember(self._group, self._topic, begin, connections, nursery)
                     await member.run(self._print, to_end=to_end)
