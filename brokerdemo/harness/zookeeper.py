@@ -4,21 +4,79 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
 
 from brokerdemo.errors import ClusterError, Code
+
+if TYPE_CHECKING:
+    from brokerdemo.harness.zookeeper_faults import Injector, SelectedZooKeeperRequest
 
 
 @dataclass(slots=True)
 class ZooKeeper:
-    """The address of a ZooKeeper-compatible service, as provided by the `zookeeper` fixture."""
+    """A ZooKeeper-compatible service, as provided by the `zookeeper` fixture: its address, and faults to inject.
+
+    The methods work in synchronous, asyncio and trio tests, and with clients in any process that connect to `hosts`.
+    """
 
     hosts: str
-    """The connect string for any ZooKeeper client. It includes the test's chroot."""
+    """The connect string for any ZooKeeper client. It names a proxy on this host, and the test's chroot."""
     external: bool = False
     """True if the service is an existing ensemble, given with `pytest --zookeeper`."""
     _tests: int = 0
+    direct_hosts: str = ""
+    """The connect string without the proxy, for clients that no fault may affect or that run on another host."""
+    _injector: "Injector | None" = None
+
+    def __post_init__(self) -> None:
+        self.direct_hosts = self.direct_hosts or self.hosts
+
+    def on(self, request: str, *, path: str = "", nth: int = 1, times: int = 1) -> "SelectedZooKeeperRequest":
+        """Select a ZooKeeper request for a fault. Call a method of the result to choose the fault.
+
+        For example: `with zookeeper.on("create", path="/locks/*").drop_reply(): ...`. Matching requests are counted
+        from the start of the block. A fault that follows a write counts only the writes that succeed. The block raises
+        `NotStruck` if the fault was never triggered.
+
+        Args:
+            request: `create`, `delete`, `setData`, `multi`, `exists`, `getData`, `getChildren`, `addWatch` or
+                `removeWatches`. A multi also matches the name of each of its operations.
+            path: Match only requests for this path, without the chroot. `*` stands for any text.
+            nth: The first matching request that triggers the fault, counting from 1.
+            times: The number of consecutive matching requests that trigger it.
+        """
+        from brokerdemo.harness.zookeeper_faults import SelectedZooKeeperRequest
+
+        return SelectedZooKeeperRequest(self._require_injector(), request, path, nth, times)
+
+    def expire(self, client: object = None) -> None:
+        """Expire a session on the server, and return once its ephemeral znodes are deleted.
+
+        Args:
+            client: A client of kazoo or `coordination`, or a session id. The default is every session of this test.
+
+        Raises:
+            ValueError: No such session is connected through `hosts`.
+        """
+        self._require_injector().interrupt(client, expire=True)
+
+    def disconnect(self, client: object = None) -> None:
+        """Close the connection of a session, which stays alive. `client` and the errors are those of `expire`."""
+        self._require_injector().interrupt(client, expire=False)
+
+    def _require_injector(self) -> "Injector":
+        if self._injector is None:
+            raise RuntimeError("ZooKeeper faults need the `zookeeper` fixture, in a process without gevent or eventlet")
+        return self._injector
+
+    @contextmanager
+    def behind_proxy(self) -> Iterator["ZooKeeper"]:
+        """Start a proxy in a thread, and yield a `ZooKeeper` that points to it and can inject faults."""
+        from brokerdemo.harness.zookeeper_faults import Injector
+
+        with Injector(self.hosts) as injector:
+            yield ZooKeeper(injector.hosts, self.external, direct_hosts=self.hosts, _injector=injector)
 
     @contextmanager
     def for_test(self) -> Iterator["ZooKeeper"]:
@@ -31,17 +89,20 @@ class ZooKeeper:
         from kazoo.exceptions import KazooException
         from kazoo.handlers.threading import KazooTimeoutError
 
-        client: Any = KazooClient(self.hosts)  # type: ignore[no-untyped-call]
+        client: Any = KazooClient(self.direct_hosts)  # type: ignore[no-untyped-call]
         try:
             client.start()
         except KazooTimeoutError:
             why = "it is down, or clients that earlier tests did not stop have used up its maxClientCnxns"
             do = "check the address, and call stop() on each client at the end of its test"
-            raise ClusterError(Code.NOT_FOUND, f"ZooKeeper at {self.hosts} accepts no connection", why, do) from None
+            what = f"ZooKeeper at {self.direct_hosts} accepts no connection"
+            raise ClusterError(Code.NOT_FOUND, what, why, do) from None
         try:
             self._tests += 1
             root = client.create(f"/pytest-{os.getpid()}-{self._tests}-", sequence=True)  # pids repeat across runs
-            yield ZooKeeper(self.hosts + root, self.external)
+            if self._injector is not None:
+                self._injector.begin_test(client.chroot + root)
+            yield replace(self, hosts=self.hosts + root, direct_hosts=self.direct_hosts + root)
             paths = [root]
             for path in paths:  # one pass, so that a client that keeps writing cannot delay the end
                 with suppress(KazooException):

@@ -1,12 +1,12 @@
-"""The history of a check: the requests of the student's programs, their watch events, and the injected faults.
+"""What the ZooKeeper proxy has seen: the requests of each program, their watch events, and the injected faults.
 
-A result can be correct by chance, so checks also assert how it was reached: which program held which ephemeral znode,
-and which had a watch. After a failure, `History.excerpt` selects the steps that the student sees as a sequence diagram.
+A result can be correct by chance, so the exercises also assert how it was reached: which program held which ephemeral
+znode, and which had a watch. After a failure, `History.excerpt` selects the steps for a sequence diagram.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from brokerdemo.observe.sequence_diagram import Kind, Message
@@ -51,11 +51,14 @@ class Step:
     is_fault: bool = False
     is_pinned: bool = False
     """True if the step explains the verdict, so that the excerpt shows it even if it happened long before."""
+    is_lost: bool = False
 
     def message(self) -> Message:
         kind = Kind.NOTE if self.receiver is None else Kind.RESPONSE if self.sender == SERVER else Kind.REQUEST
         text = f"{self.text} -> {self.result}" if self.result else self.text
-        return Message(self.sender, self.receiver or "", text, kind, marked=self.is_fault)
+        return Message(
+            self.sender, self.receiver or "", text, Kind.LOST if self.is_lost else kind, marked=self.is_fault
+        )
 
 
 @dataclass(eq=False)
@@ -83,9 +86,13 @@ class Call:
     session: int
     operations: list[Operation]
     error: str | None = None
+    is_multi: bool = False
     step: Step = field(init=False)
+    requested: list[Operation] = field(init=False)
+    """The operations as the program sent them, without the sequence numbers that the server appends."""
 
     def __post_init__(self) -> None:
+        self.requested = [replace(operation) for operation in self.operations]
         self.step = Step(self.program, SERVER, " + ".join(map(str, self.operations)))
 
     @property
@@ -162,7 +169,7 @@ class History:
         return self.steps[-1]
 
     def note(self, program: str, text: str) -> None:
-        """Record a fault, or another action of the referee on a program."""
+        """Record a fault, or another action on a program."""
         self.add(program, None, text).is_fault = True
 
     def sent(self, call: Call) -> None:

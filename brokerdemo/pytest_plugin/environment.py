@@ -43,13 +43,19 @@ def stable_home() -> Iterator[None]:
         yield
 
 
+def monkey_patcher() -> str:
+    """Return `gevent` or `eventlet` if that library has patched the modules that trio needs, or else ""."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent is not None and any(map(gevent.is_module_patched, ("select", "threading"))):
+        return "gevent"
+    return "eventlet" if eventlet is not None and any(map(eventlet.is_monkey_patched, ("select", "thread"))) else ""
+
+
 def require_trio() -> None:
     """Fail the test with advice if gevent or eventlet has patched the modules that trio needs."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    by_gevent = gevent is not None and any(map(gevent.is_module_patched, ("select", "threading")))
-    if by_gevent or (eventlet is not None and any(map(eventlet.is_monkey_patched, ("select", "thread")))):
+    if library := monkey_patcher():
         pytest.fail(
-            f"the `brokers` fixture cannot run in a process that {'gevent' if by_gevent else 'eventlet'} has patched\n"
+            f"the `brokers` fixture cannot run in a process that {library} has patched\n"
             "  try: brokerdemo run -- pytest; tests then read $KAFKA_BOOTSTRAP_SERVERS and call `brokerdemo kill`",
             pytrace=False,
         )

@@ -26,7 +26,7 @@ import pytest
 from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.zookeeper import ZooKeeper, zookeeper_server
-from brokerdemo.pytest_plugin.environment import require_sockets, require_trio, stable_home
+from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
 from brokerdemo.pytest_plugin.plugin import KEPT, external_options
 
 if TYPE_CHECKING:
@@ -295,11 +295,10 @@ class ExternalClusters(Clusters):
 
 @pytest.fixture(scope="session")
 def _zookeeper_server(request: pytest.FixtureRequest) -> Iterator[ZooKeeper]:
-    if given := request.config.getoption("--zookeeper"):
-        yield ZooKeeper(hosts=given, external=True)
-        return
-    with zookeeper_server() as server:
-        yield server
+    with ExitStack() as stack:
+        given = request.config.getoption("--zookeeper")
+        server = ZooKeeper(hosts=given, external=True) if given else stack.enter_context(zookeeper_server())
+        yield server if monkey_patcher() else stack.enter_context(server.behind_proxy())
 
 
 @pytest.fixture
@@ -307,6 +306,7 @@ def zookeeper(_zookeeper_server: ZooKeeper) -> Iterator[ZooKeeper]:
     """A running ZooKeeper-compatible server, as a `ZooKeeper` object: `KazooClient(zookeeper.hosts)`.
 
     Each test gets its own empty chroot. With `pytest --zookeeper HOSTS`, an existing ensemble is used instead.
+    `zookeeper.on(...)`, `zookeeper.expire()` and `zookeeper.disconnect()` inject faults.
     """
     require_sockets(unix=False)
     with _zookeeper_server.for_test() as own:

@@ -1,0 +1,153 @@
+"""Faults of the `zookeeper` fixture, as kazoo and our own client see them."""
+
+import queue
+import socket
+import subprocess
+import sys
+import time
+
+import pytest
+import trio
+from kazoo.client import KazooClient
+from kazoo.exceptions import ConnectionLoss
+
+import coordination
+from brokerdemo.harness.zookeeper import ZooKeeper
+from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.scenario import NotStruck
+from coordination.recipes import Counter
+
+
+@pytest.fixture
+def connect(zookeeper):
+    def connect(hosts=zookeeper.hosts):
+        client = KazooClient(hosts, connection_retry={"max_tries": -1, "delay": 0.01})
+        clients.append(client)
+        client.start()
+        client.states = queue.Queue()
+        client.add_listener(client.states.put)
+        return client
+
+    clients = []
+    yield connect
+    for client in clients:
+        client.stop()
+        client.close()
+
+
+def states_until_connected(client):
+    return list(iter(lambda: client.states.get(timeout=30), "CONNECTED"))
+
+
+@pytest.mark.parametrize(
+    ("fault", "arguments", "takes_effect", "states"),
+    [
+        ("drop_request", {}, False, ["SUSPENDED"]),
+        ("drop_reply", {}, True, ["SUSPENDED"]),
+        ("expire", {}, False, ["SUSPENDED", "LOST"]),
+        ("expire", {"after": True}, True, ["SUSPENDED", "LOST"]),
+    ],
+)
+def test_a_fault_strikes_the_nth_matching_request(zookeeper, connect, fault, arguments, takes_effect, states):
+    client = connect()
+    client.create("/locks")
+    with getattr(zookeeper.on("create", path="/locks/*", nth=2), fault)(**arguments) as armed:
+        client.create("/alive", ephemeral=True)
+        client.create("/locks/first")
+        with pytest.raises(ConnectionLoss):
+            client.create("/locks/second")
+        assert states_until_connected(client) == states
+        client.create("/locks/third")
+    assert (armed.struck, armed.seen) == (1, {"create": 4})
+    assert bool(client.exists("/locks/second")) == takes_effect
+    assert bool(client.exists("/alive")) == ("LOST" not in states)
+
+
+def test_kazoos_counter_repeats_a_change_and_ours_does_not(zookeeper, connect):
+    async def add():
+        async with coordination.connect(zookeeper.hosts) as zk:
+            counter = Counter(zk, "/ours")
+            await counter.add(1)
+            async with zookeeper.on("setData", path="/ours").drop_reply():
+                await counter.add(1)
+            return await counter.get()
+
+    counter = connect().Counter("/kazoo")
+    with zookeeper.on("set", times=2).drop_reply():
+        counter += 1
+    assert (counter.value, trio.run(add)) == (3, 2)
+
+
+def test_a_fault_that_never_strikes_lists_the_requests(zookeeper, connect):
+    client = connect()
+    client.create("/master")
+    with pytest.raises(NotStruck) as miss, zookeeper.on("create", path="/master").drop_reply():  # noqa: PT012
+        client.get_children("/")
+        client.create_async("/master").wait()
+    assert str(miss.value).splitlines()[1:] == [
+        "     1  create /master (not counted: it failed with NodeExists)",
+        "     1  getChildren /",
+    ]
+
+
+def test_a_reply_is_delayed(zookeeper, connect):
+    client, began_s = connect(), time.monotonic()
+    with zookeeper.on("getChildren", path="/").delay("100ms"):
+        assert client.get_children("/") == []
+    assert time.monotonic() - began_s >= 0.1
+
+
+def test_a_client_is_killed_and_its_session_is_expired(zookeeper, connect):
+    code = "import kazoo.client as k, sys; zk = k.KazooClient(sys.argv[1]); zk.start(); input(); "
+    command = [sys.executable, "-c", code + "zk.create('/master', ephemeral=True)", zookeeper.hosts]
+    observer = connect(zookeeper.direct_hosts)
+    process = subprocess.Popen(command, stdin=subprocess.PIPE)
+    with zookeeper.on("create").kill_client(process, delay="1ms"):
+        process.communicate(b"\n")
+    assert process.returncode == -9
+    assert observer.exists("/master")
+    zookeeper.expire()
+    assert not observer.exists("/master")
+
+
+def test_one_session_is_disconnected_and_expired(zookeeper, connect):
+    with pytest.raises(ValueError, match="no client has a session"):
+        zookeeper.expire()
+    client, other = connect(), connect()
+    zookeeper.disconnect(client)
+    assert states_until_connected(client) == ["SUSPENDED"]
+    zookeeper.expire(client)
+    assert states_until_connected(client) == ["SUSPENDED", "LOST"]
+    assert other.states.empty()
+
+
+def test_the_proxy_skips_a_dead_member_and_forwards_four_letter_words(zookeeper, connect, unused_address):
+    with ZooKeeper(f"{zookeeper.direct_hosts.replace('/', f',{unused_address}/', 1)}").behind_proxy() as ensemble:
+        with ensemble.for_test() as own, own.on("exists", path="/a").drop_request():
+            client = connect(own.hosts)
+            assert client.retry(client.exists, "/a") is None
+        assert "Mode: " in client.command(b"srvr")
+        client.stop()
+
+
+@pytest.fixture
+def unused_address():
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("crate:after:drop@/a", "use create, delete"),
+        ("create#0:after:drop", "counted from 1"),
+        ("create:after:NOT_COORDINATOR", "not a fault of ZooKeeper requests"),
+        ("create:after:delay", "needs a duration"),
+        ("create:after:drop=3s", "cannot last"),
+        ("create:after:drop@master", "does not begin with a slash"),
+    ],
+)
+def test_an_invalid_point_is_explained(text, error):
+    with pytest.raises(ValueError, match=error):
+        parse_point(text)
