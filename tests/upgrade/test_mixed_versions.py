@@ -17,7 +17,7 @@ from coordination.testing.process import Process
 
 from .stored_data import ROOT, check_out
 
-LAST_RELEASE = "34d4b522"
+LAST_RELEASE = "3aa574fe"
 PATIENCE_S = 60
 
 
