@@ -17,6 +17,7 @@ WORKERS = ("worker 1", "worker 2", "worker 3")
 NEWCOMER = "worker 4"
 TASKS = ("a", "b", "c", "d", "e", "f", "g")
 ELECTIONS_LOST = 4
+QUIET_S = 0.5
 
 
 async def call(member: Any, zk: Any, ask: Any) -> None:
@@ -169,6 +170,8 @@ async def kill_before_watches(tasks: Tasks) -> None:
 
 async def replace_worker(programs: Any, tasks: Tasks) -> None:
     """Replace a worker while the master is held back, so that the master never sees the number of workers change."""
+    await programs.wait(lambda: all(map(programs.history.ephemerals_of, tasks.workers)), 2)
+    await programs.polling(QUIET_S)  # lets the master see all workers first
     master = tasks.current_master()
     old = max((worker for worker in tasks.running if worker != master), key=lambda worker: len(tasks.running[worker]))
     tasks.workers[tasks.workers.index(old)] = NEWCOMER
