@@ -115,7 +115,7 @@ def _members(apis: KafkaApis, body: Any) -> list[str]:
 
 def _led(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple[TopicPartition, Replica, FetchPartition]]:
     for topic in body.topics:
-        for asked in topic.partitions if point.topic in ("", name := topic_name(apis, topic)) else ():
+        for asked in topic.partitions if point.concerns(name := topic_name(apis, topic)) else ():
             if not isinstance(replica := apis.led_replica(name, asked.partition), ErrorCode):
                 yield (name, asked.partition), replica, asked
 

@@ -283,7 +283,7 @@ class _Strike:
 
     def _reject_topics(self, response: MetadataResponse) -> None:
         for topic in response.topics:
-            if self._point.topic in ("", topic.name):
+            if self._point.concerns(topic.name or ""):
                 reject_metadata(topic, ErrorCode[self._point.error])
         self.pending.answer(response)
 
@@ -294,8 +294,7 @@ class _Strike:
             (topic.name, data)
             for topic in body.topic_data
             for data in topic.partition_data
-            if point.topic in ("", topic.name)
-            and (not self.repeats_for or self.repeats_for in _records(topic.name, data))
+            if point.concerns(topic.name) and (not self.repeats_for or self.repeats_for in _records(topic.name, data))
         ]
         partitions = {(name, data.index) for name, data in selected}
         if point.ms:

@@ -26,6 +26,7 @@ from brokerdemo.certify.faults import (
     separate_output_leader,
 )
 from brokerdemo.certify.faults import TITLES as TITLES
+from brokerdemo.certify.outcome import CHECK
 from brokerdemo.certify.outcome import Outcome as Outcome
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
@@ -36,7 +37,7 @@ from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.feed import Feed
 from brokerdemo.harness.fresh_cluster import fresh_cluster
-from brokerdemo.harness.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access
+from brokerdemo.harness.program import BOOTSTRAP, BOOTSTRAP_VARIABLE, STOP_WITHIN_S, STOPPED, client_access, run_check
 from brokerdemo.harness.program import Program as Program
 from brokerdemo.harness.program_output import PORT_IN_USE
 from brokerdemo.harness.request_log_reader import RequestLogs
@@ -56,6 +57,8 @@ WITHIN_S = 60.0
 NEW_LEADER_S = 6.0
 """How long to wait for the program to write to a leader that was moved, before that leader is paused."""
 ASSIGNED_WITHIN_S = 15.0
+DRAINED_NS = 6 * NS_PER_S
+"""A program that has made no progress for this long after the feed has ended is done. It exceeds an auto-commit."""
 SECOND_WORKS_S = 3.0
 """How long a second instance runs if it never commits, which happens if it is assigned no partition."""
 
@@ -77,6 +80,8 @@ class CertifyOptions:
     expect: tuple[Expectation, ...]
     feed: Feed = field(default_factory=Feed)
     stop_within_ms: int = round(STOP_WITHIN_S * 1000)
+    check: str = ""
+    """A command that verifies the program's effects after the last fault."""
     is_script: bool = False
     """True if the program may exit with code 0 at any time."""
     listeners: UpOptions = field(default_factory=UpOptions)
@@ -111,6 +116,7 @@ class _Certification:
         self._cluster = Cluster(AsyncControlClient(state_dir.layout(name).socket_path))
         self._started_ns = 0
         self._needs_start = True
+        self._feeding = trio.CancelScope()
         self._is_short = False
         """True if the program exited during the warm-up. Faults are then injected as soon as it starts to work."""
 
@@ -126,8 +132,7 @@ class _Certification:
         outcomes: list[Outcome] = []
         async with trio.open_nursery() as nursery:
             if options.feed_per_s:
-                addresses, topic = parse_bootstrap(cluster.bootstrap), options.topics[0].name
-                nursery.start_soon(partial(options.feed.write, addresses, topic, per_s=options.feed_per_s))
+                nursery.start_soon(self._feed)
             try:
                 for name in options.faults:
                     outcome = Outcome(name)
@@ -138,11 +143,40 @@ class _Certification:
                     notify(outcome)
                     if not is_started:
                         break
+                if options.check and is_started:
+                    outcomes.append(
+                        await self._check(
+                            Program(options.check, bootstrap, self._directory / "check.txt", environment=environment)
+                        )
+                    )
+                    notify(outcomes[-1])
             finally:
                 with trio.CancelScope(shield=True):
                     await self._program.stop(min(options.stop_within_ms / 1000, STOP_WITHIN_S / 3))
             nursery.cancel_scope.cancel()
         return outcomes
+
+    async def _feed(self) -> None:
+        options = self._options
+        with self._feeding:
+            addresses = parse_bootstrap(self._cluster.bootstrap)
+            await options.feed.write(addresses, options.topics[0].name, per_s=options.feed_per_s)
+
+    async def _check(self, check: Program) -> Outcome:
+        """End the feed, let the program finish its input, stop it, and run the user's check."""
+        history, program = self._history, self._program
+        self._feeding.cancel()
+        if self._options.feed_per_s:
+            since_ns = time.monotonic_ns()
+            if not program.runs():
+                history.started(since_ns)
+                await program.start()
+                await self._until(lambda: history.positions, self._within_s + history.takeover_ns / NS_PER_S)
+            await self._until(
+                lambda: time.monotonic_ns() - max(since_ns, history.advanced_ns) > DRAINED_NS, self._within_s
+            )
+        await program.stop(self._options.stop_within_ms / 1000)
+        return Outcome(CHECK, check_failure=await run_check(check))
 
     async def _until(self, holds: Callable[[], object], within_s: float) -> bool:
         """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""

@@ -1,11 +1,16 @@
 """The result of one fault of a certification."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from brokerdemo.judge.advice import Advice
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.verdict import Evidence, Verdict
+from brokerdemo.observe.junit import Case
+
+CHECK = "check"
+"""The name of the outcome of `--check`, which follows those of the faults."""
 
 
 @dataclass(slots=True)
@@ -18,6 +23,8 @@ class Outcome:
     """The program's exit code, or None if it was still running."""
     ended: str = ""
     """A description of how the program or its second instance exited, if that exit is a failure."""
+    check_failure: str = ""
+    """The last output of `--check`, if that failed."""
     last_output: str = ""
     """The last lines that the program printed before it exited."""
     not_judged: str = ""
@@ -36,7 +43,7 @@ class Outcome:
     def verdict(self) -> Verdict:
         return Evidence(
             is_triggered=not self.skipped, is_finished=not self.missing, is_compared=not self.not_judged,
-            lost=self.lost, has_crashed=bool(self.ended),
+            lost=self.lost, has_crashed=bool(self.ended), check_failed=bool(self.check_failure),
         ).verdict  # fmt: skip
 
     @property
@@ -56,7 +63,13 @@ class Outcome:
         if not self.is_judged:
             return [self.skipped or self.not_judged]
         ended = [self.ended, *(f"  | {line}" for line in self.last_output.splitlines())] if self.ended else []
+        ended += [f"the check failed: {line}" for line in self.check_failure.splitlines()]
         return [*ended, *(f"it did not go on {what}" for what in self.missing), *self.findings.lines()]
+
+    def as_junit(self) -> Case:
+        notes = [*self.notes(), *map(str, self.advice)]
+        result: Literal["", "failure", "skipped"] = "failure" if self.failed else "" if self.survived else "skipped"
+        return Case(self.fault, result, notes[0] if notes else "", "\n".join(notes))
 
     def as_json(self) -> dict[str, Any]:
         findings = self.findings
@@ -74,3 +87,15 @@ class Outcome:
             "notes": self.notes(),
             "advice": [advice._asdict() for advice in self.advice],
         }
+
+
+def verdict_on(outcomes: Sequence[Outcome]) -> tuple[Verdict, str]:
+    """Return the verdict on a certification, and the reason if it is "not judged"."""
+    tried = [outcome for outcome in outcomes if not outcome.skipped]
+    if any(outcome.failed for outcome in tried):
+        return Verdict.FAILED, ""
+    if unjudged := [outcome.fault for outcome in tried if not outcome.survived]:
+        return Verdict.NOT_JUDGED, f"there is no evidence for {', '.join(unjudged)}"
+    if all(outcome.fault == CHECK for outcome in tried):
+        return Verdict.NOT_JUDGED, "no fault applies to this program"
+    return Verdict.PASSED, ""

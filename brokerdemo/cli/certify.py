@@ -3,6 +3,7 @@
 import os
 import shlex
 import sys
+import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,7 +14,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec, parse_load
-from brokerdemo.errors import Code
+from brokerdemo.judge.verdict import Verdict
 
 if TYPE_CHECKING:
     from brokerdemo.certify.outcome import Outcome
@@ -55,6 +56,9 @@ def certify(
     group: Annotated[
         str, typer.Option("--group", metavar="NAME", help="Consumer group that --expect applies to.")
     ] = "",
+    check: Annotated[
+        str, typer.Option("--check", metavar="COMMAND", help="Command that verifies the end (exit 0 = ok).")
+    ] = "",
     brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", help="Number of brokers.")] = "3",
     within: Annotated[
         str, typer.Option("--within", metavar="DURATION", help="Time to resume after a fault (default: 60s).")
@@ -67,14 +71,16 @@ def certify(
     advertise: program_options.Advertise = "",
     tls: program_options.Tls = False,
     sasl: program_options.Sasl = "",
+    junit: program_options.Junit = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Test whether your Kafka client survives broker failures."""
+    """Run your Kafka client under load through broker failures."""
     from brokerdemo.certify import certification
-    from brokerdemo.harness.program import parse_command
+    from brokerdemo.certify.outcome import verdict_on
     from brokerdemo.harness.watch import expectations, parse_expect
+    from brokerdemo.observe.junit import junit_xml
 
-    parse_command(command)
+    program_options.check_commands(command, check)
     names = tuple(fault or certification.TITLES)
     if unknown := [name for name in names if name not in certification.TITLES]:
         raise opt.usage(f"there is no fault {unknown[0]!r}", f"--fault with {', '.join(certification.TITLES)}")
@@ -95,6 +101,7 @@ def certify(
         expect=tuple(expectations([parse_expect(text) for text in expect or ()], id_field, group)),
         feed=program_options.feed(feed_from, key_delimiter),
         stop_within_ms=30_000 if stop_within_ms is None else stop_within_ms,
+        check=check,
         is_script=script,
         listeners=program_options.listeners(host, advertise, tls, sasl),
     )
@@ -102,32 +109,47 @@ def certify(
     print_line = screen.say if as_json else screen.out
     print_line(screen.look().paint(HEADER, "dim"))
 
+    outcomes: list[Outcome] = []
+    began_s = time.monotonic()
+
+    def xml(error: str) -> str:
+        cases = (outcome.as_junit() for outcome in outcomes)
+        return junit_xml("brokerdemo.certify", cases, time.monotonic() - began_s, error or verdict_on(outcomes)[1])
+
     def show(outcome: "Outcome") -> None:
+        outcomes.append(outcome)
         for line in _lines(outcome):
             print_line(line)
 
-    with cleaning_up_first("\nStopped; the program and its cluster are gone."):
-        outcomes = certification.certify(options, directory, show)
+    with (
+        program_options.saving_junit(junit, xml),
+        cleaning_up_first("\nStopped; the program and its cluster are gone."),
+    ):
+        certification.certify(options, directory, show)
     tried = [outcome for outcome in outcomes if not outcome.skipped]
-    survived = bool(tried) and all(outcome.survived for outcome in tried)
+    verdict, doubt = verdict_on(outcomes)
     warnings = list(dict.fromkeys(warning for outcome in outcomes for warning in outcome.warnings))
     for comparison in next((one.findings.comparisons for one in reversed(tried) if one.findings.comparisons), ()):
         print_line(f"expect   {comparison}")
     for warning in warnings:
         print_line(f"{screen.look().paint('warning', 'warn')}  {warning}")
     print_line(f"output   {directory / certification.OUTPUT}")
+    label, role = {Verdict.PASSED: ("passed", "good"), Verdict.FAILED: ("FAILED", "bad")}.get(
+        verdict, (verdict, "warn")
+    )
+    print_line(f"verdict  {screen.look().paint(label, role)}{': ' * bool(doubt)}{doubt}")
     if as_json:
         result = {
             "command": command,
-            "survived": survived,
+            "survived": verdict is Verdict.PASSED,
+            "verdict": verdict.value,
             "faults": [outcome.as_json() for outcome in tried],
             "skipped_faults": [{"fault": one.fault, "why": one.skipped} for one in outcomes if one.skipped],
             "warnings": [warning._asdict() for warning in warnings],
             "directory": str(directory),
         }
         screen.emit(result, schema=certification.SCHEMA)
-    if not survived:
-        raise typer.Exit(Code.THRESHOLD if any(outcome.failed for outcome in tried) else Code.SCENARIO_BROKEN)
+    raise typer.Exit(program_options.exit_code(verdict))
 
 
 def _lines(outcome: "Outcome") -> list[str]:

@@ -4,7 +4,7 @@ import os
 import sys
 from dataclasses import replace
 from datetime import datetime
-from pathlib import Path
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -15,7 +15,6 @@ from brokerdemo.cli.app import cleaning_up_first
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.errors import ClusterError, Code
 
 if TYPE_CHECKING:
     from brokerdemo.explore.exploration import Exploration
@@ -80,7 +79,7 @@ def explore(
     advertise: program_options.Advertise = "",
     tls: program_options.Tls = False,
     sasl: program_options.Sasl = "",
-    junit: Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")] = "",
+    junit: program_options.Junit = "",
     as_json: opt.Json = False,
 ) -> None:
     """Inject a fault at each type of request that your program sends."""
@@ -88,11 +87,9 @@ def explore(
     from brokerdemo.explore.exploration import Exploration
     from brokerdemo.explore.plan import Plan
     from brokerdemo.explore.runner import Subject
-    from brokerdemo.harness.program import parse_command
     from brokerdemo.kafka.request_faults import INPUT
 
-    for line in filter(None, [command or " ", check]):
-        parse_command(line)
+    program_options.check_commands(command, check)
     topics = tuple(TopicSpec.parse(text) for text in topic or ())
     if too_wide := [spec for spec in topics if spec.rf > BROKERS]:
         raise opt.usage(
@@ -133,23 +130,14 @@ def _explore(exploration: "Exploration", junit: str, *, as_json: bool) -> None:
     from brokerdemo.explore import report
     from brokerdemo.explore.exploration import explore
 
-    def save_junit(error: str) -> None:
-        if junit:
-            _write(Path(junit), report.junit(exploration, error))
-
-    display, error = _Display(exploration, as_json=as_json), ""
-    save_junit("the exploration did not finish")  # this stays if we are killed, and a bad path fails now
-    screen.say("running the program without a fault ...")
+    display, stopped = _Display(exploration, as_json=as_json), "\nStopped; the program and its clusters are gone."
     try:
-        with cleaning_up_first("\nStopped; the program and its clusters are gone."):
+        with program_options.saving_junit(junit, partial(report.junit, exploration)), cleaning_up_first(stopped):
+            screen.say("running the program without a fault ...")
             explore(exploration, display.show)
-    except BaseException as cause:
-        error = str(cause) if isinstance(cause, ClusterError) else "the exploration did not finish"
-        raise
     finally:
-        save_junit(error)
         if exploration.outcomes:
-            _write(exploration.directory / "report.html", report.page(exploration))
+            program_options.write(exploration.directory / "report.html", report.page(exploration))
             display.finish()
 
 
@@ -177,14 +165,6 @@ def _point(text: str, option: str = "--at") -> "Point":
 
 def _pattern(text: str) -> str:
     return text if "*" in text else str(_point(text, "--accept"))
-
-
-def _write(path: Path, text: str) -> None:
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, encoding="utf-8")
-    except OSError as error:
-        raise ClusterError(Code.ENVIRONMENT, f"{path} cannot be written", str(error.strerror), "") from None
 
 
 class _Display:

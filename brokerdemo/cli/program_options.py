@@ -1,5 +1,7 @@
 """Command-line options shared by `certify` and `explore`, which run a user's program on a temporary cluster."""
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -9,7 +11,7 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import up_options
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.errors import Code
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.judge.verdict import Verdict
 
 if TYPE_CHECKING:
@@ -43,6 +45,44 @@ KeyDelimiter = Annotated[
 IdField = Annotated[
     str, typer.Option("--id-field", metavar="NAME", help="JSON field that links an output to its input.")
 ]
+Junit = Annotated[str, typer.Option("--junit", metavar="FILE", help="Also write JUnit XML to this file.")]
+
+
+def check_commands(command: str, check: str) -> None:
+    """Raise ClusterError (usage) if a command cannot be parsed, and warn if `python` would be uvx's interpreter."""
+    from brokerdemo.harness.program import parse_command, uses_our_python
+
+    for line in filter(None, [command or " ", check]):
+        parse_command(line)
+        if uses_our_python(line):
+            screen.warn(f"`python` is the interpreter that uvx made for brokerdemo, without your packages: {line}")
+
+
+def write(path: Path, text: str) -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text, encoding="utf-8")
+    except OSError as error:
+        raise ClusterError(Code.ENVIRONMENT, f"{path} cannot be written", str(error.strerror), "") from None
+
+
+@contextmanager
+def saving_junit(path: str, xml: Callable[[str], str]) -> Iterator[None]:
+    """Keep valid JUnit XML in a file, however the block ends. `xml` gets the reason why there is no verdict, if any."""
+
+    def save(error: str) -> None:
+        if path:
+            write(Path(path), xml(error))
+
+    save(error := "the command did not finish")  # this stays if we are killed, and a bad path fails now
+    try:
+        yield
+        error = ""
+    except ClusterError as cause:
+        error = str(cause)
+        raise
+    finally:
+        save(error)
 
 
 def listeners(host: str, advertise: str, tls: bool, sasl: str) -> UpOptions:

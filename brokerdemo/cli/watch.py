@@ -1,5 +1,6 @@
 """The `watch begin` and `watch end` commands, which offer `brokers.watch()` to tests in any language."""
 
+import os
 from typing import Annotated, Any
 
 import typer
@@ -61,6 +62,10 @@ def end(expect: Expect = None, id_field: IdField = "", group: Group = "", as_jso
     else:
         for line in seen.lines():
             screen.out(line)
+    # Some test runners show only the stderr of a command that failed.
+    if seen.verdict != Verdict.PASSED and (as_json or not os.path.sameopenfile(1, 2)):
+        for line in seen.lines():
+            screen.say(line)
     raise typer.Exit(exit_code(Verdict(seen.verdict)))
 
 

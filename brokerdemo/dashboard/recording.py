@@ -212,11 +212,11 @@ class Recording:
         """Mark the cluster as stopped, which may happen without an event. Return False if that changes nothing."""
         return self._state.stopped()
 
-    def keep_only(self, fault: str) -> None:
-        """Drop the replays of all faults except this one."""
-        self._replays = {name: replay for name, replay in self._replays.items() if name == fault}
-        self._unfinished = {name: replay for name, replay in self._unfinished.items() if name == fault}
-        self._summaries = {key: value for key, value in self._summaries.items() if key == f"fault {fault}"}
+    def keep_only(self, *faults: str) -> None:
+        """Drop the replays of all faults except these."""
+        self._replays = {name: replay for name, replay in self._replays.items() if name in faults}
+        self._unfinished = {name: replay for name, replay in self._unfinished.items() if name in faults}
+        self._summaries = {key: value for key, value in self._summaries.items() if key.removeprefix("fault ") in faults}
 
     def replay(self, fault: str) -> dict[str, Any] | None:
         """Return the replay of a fault as JSON for the page, or None if the fault is unknown."""
@@ -321,14 +321,13 @@ def page_with(
     message: str = "",
     thresholds: Sequence[Mapping[str, Any]] = (),
     comparison: str = "",
-    diagram: str = "",
     external: bool = False,
 ) -> str:
     """Return the HTML of a report. Several recordings represent the runs of a scenario.
 
     The page opens with the replay of `fault`, by default the last one. With a `status` it shows the outcome of a test
-    or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. `diagram` is
-    the URL of an image of the last requests. For an `external` cluster the page shows no znodes.
+    or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. For an
+    `external` cluster the page shows no znodes.
     """
     values: dict[str, Any] = {}
     replays: dict[str, Any] = {}
@@ -346,7 +345,6 @@ def page_with(
         "message": message,
         "thresholds": thresholds,
         "comparison": comparison,
-        "diagram": diagram,
     }
     return _page(
         title, {"title": title, "values": values, "replays": replays, "fault": fault, "external": external, **outcome}

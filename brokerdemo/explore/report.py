@@ -5,7 +5,6 @@ from collections import Counter
 from collections.abc import Sequence
 from math import inf
 from typing import Any
-from xml.etree import ElementTree
 
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.outcomes import Outcome, Status
@@ -16,9 +15,10 @@ from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.events import some
+from brokerdemo.observe.junit import Case, junit_xml
 from brokerdemo.observe.request_diagram import PROGRAM, request_diagram
 from brokerdemo.observe.sequence_diagram import Kind, Message, Paint, Section
-from brokerdemo.observe.visible_text import visible_line, visible_lines
+from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.observe.waterfall import cut
 from brokerdemo.plurals import plural
 
@@ -212,27 +212,16 @@ def junit(exploration: Exploration, error: str = "") -> str:
 
     An exploration that ended with `error`, or without a verdict, gets one more test case with an error.
     """
-    suite = ElementTree.Element("testsuite", name="brokerdemo.explore", time=f"{exploration.seconds:.3f}")
-
-    def case(name: str, seconds: float) -> ElementTree.Element:
-        return ElementTree.SubElement(
-            suite, "testcase", classname="brokerdemo.explore", name=name, time=f"{seconds:.3f}"
-        )
-
+    cases = []
     for outcome in exploration.outcomes:
-        element = case(str(outcome.point), outcome.run.seconds)
+        case = Case(str(outcome.point), seconds=outcome.run.seconds)
         if exploration.is_failure(outcome):
             text = "\n".join([*details(outcome), "", *sequence_diagram.render(diagram(outcome))])
-            ElementTree.SubElement(element, "failure", message=_symptoms(outcome.evidence)).text = text
+            case = case._replace(result="failure", message=_symptoms(outcome.evidence), text=text)
         elif outcome.status is not Status.SURVIVED:
-            ElementTree.SubElement(element, "skipped", message=outcome.known_bug or outcome.status.value)
-    if error := error or _doubt(exploration):
-        ElementTree.SubElement(case("verdict", 0), "error", message=f"not judged: {error.splitlines()[0]}").text = error
-    for attribute, tag in (("tests", "testcase"), ("failures", "failure"), ("skipped", "skipped"), ("errors", "error")):
-        suite.set(attribute, str(len(list(suite.iter(tag)))))
-    root = ElementTree.Element("testsuites")
-    root.append(suite)
-    return f'<?xml version="1.0" encoding="utf-8"?>\n{visible_lines(ElementTree.tostring(root, encoding="unicode"))}\n'
+            case = case._replace(result="skipped", message=outcome.known_bug or outcome.status.value)
+        cases.append(case)
+    return junit_xml("brokerdemo.explore", cases, exploration.seconds, error or _doubt(exploration))
 
 
 def page(exploration: Exploration) -> str:
@@ -244,4 +233,5 @@ def page(exploration: Exploration) -> str:
     ]
     rows = [row(exploration, outcome) for outcome in exploration.outcomes]
     table = Section(summary(exploration), "\n".join([*conclusion(exploration), "", *rows]))
-    return sequence_diagram.page(f"brokerdemo explore {shlex.quote(exploration.subject.command)}", [*sections, table])
+    title = f"brokerdemo explore {shlex.quote(exploration.subject.command)}"
+    return sequence_diagram.page(title, [*sections, table], exploration.verdict)

@@ -26,7 +26,7 @@ from brokerdemo.explore.working_directory import environment_for, files_open_out
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.feed import Feed
-from brokerdemo.harness.program import Program, client_access
+from brokerdemo.harness.program import Program, client_access, run_check
 from brokerdemo.harness.program_output import PORT_IN_USE
 from brokerdemo.harness.request_faults import RequestFault
 from brokerdemo.harness.request_log_reader import RequestLogs
@@ -35,7 +35,6 @@ from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.reference import Reference
 from brokerdemo.kafka.request_faults import INPUT, Point, Rule
 
-CHECK_WITHIN_S = 60.0
 STOP_WITHIN_S = 5.0
 CLUSTER_WITHIN = "60s"
 SETTINGS = {"group.initial.rebalance.delay.ms": "50", "auto.leader.rebalance.enable": "false"}
@@ -143,7 +142,8 @@ class _Execution:
             for one in filter(None, (program, self._second)):
                 await one.kill()
         await self._compare()
-        run.check_failure = await self._check()
+        if self.subject.check:
+            run.check_failure = await run_check(self._command(self.subject.check, "check.txt"))
 
     def _command(self, command: str, output: str) -> Program:
         bootstrap, environment = client_access(self.cluster)
@@ -269,19 +269,6 @@ class _Execution:
         now_ns = time.monotonic_ns()
         self.run.logs = await self.logs.partition_logs()
         self.run.compare(self.references, now_ns)
-
-    async def _check(self) -> str:
-        """Run the `--check` command in the program's working directory. Return its output if it fails, else ""."""
-        if not self.subject.check:
-            return ""
-        check = self._command(self.subject.check, "check.txt")
-        try:
-            await check.start()
-            with trio.move_on_after(CHECK_WITHIN_S):
-                await check.wait()
-        finally:
-            await check.kill()
-        return "" if check.exit_code == 0 else check.last_output() or f"exit code {check.exit_code}"
 
 
 async def _fence_producers(admin: AdminClient, history: ProgramHistory, since_ns: int = 0) -> None:

@@ -3,9 +3,9 @@
 Both are created before the cluster is healed.
 """
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -17,37 +17,73 @@ from brokerdemo.dashboard.recording import Recording, page_with
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.evidence_folder import folder_for, keep_logs
-from brokerdemo.harness.request_log_tail import RequestLogTail
 from brokerdemo.harness.view import View
 from brokerdemo.harness.waiting import drawn
 from brokerdemo.harness.watch import WatchStart, follow
 from brokerdemo.internal_topics import PROBER_TOPIC
 from brokerdemo.judge.advice import advise, portability_warnings
 from brokerdemo.judge.records import RETRY_NS
-from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_log_entry import LogEntry, error_name
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.request_diagram import request_diagram
+from brokerdemo.observe.sequence_diagram import Message, Section
 from brokerdemo.observe.visible_text import visible_line
 from brokerdemo.plurals import plural
 
 MIN_ISR = "min.insync.replicas"
 CLIENTS_SHOWN = 20
+REPLAY = "replay.html"
+STATE, WATCHED, REQUESTS, ADVICE = "When the test failed", "What watch() found", "The last requests", "What may help"
+HEALTHY = "When the test failed, the cluster was healthy, and no client had been rejected."
 ROUTINE_ERRORS = (ErrorCode.MEMBER_ID_REQUIRED, ErrorCode.REBALANCE_IN_PROGRESS)
 """The errors that are ordinary steps of a rebalance."""
 
 
-async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mapping[str, Any]] = ()) -> list[str]:
+@dataclass(slots=True)
+class Diagnosis:
+    """What the cluster knows about a failed test. `sections` maps each title to its lines."""
+
+    faults: list[str] = field(default_factory=list)
+    """The ids of the faults since the test began."""
+    charts: list[str] = field(default_factory=list)
+    sections: dict[str, list[str]] = field(default_factory=dict)
+    requests: list[Message] = field(default_factory=list)
+    advice: list[str] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        diagram = sequence_diagram.render(self.requests, width=110, unicode=False)
+        lines = [*self.charts, *[HEALTHY] * (not self.sections[STATE])]
+        for title, body in (*self.sections.items(), (REQUESTS, diagram), (ADVICE, self.advice)):
+            lines += [f"{title}:", *(f"  {visible_line(line)}" for line in body)] if body else []
+        return "\n".join(lines)
+
+    def page(self, test: str, failure: str) -> str:
+        """Return an HTML page that begins with the test's own failure, the lost records and the advice."""
+        texts = {"The failure": failure.splitlines(), WATCHED: self.sections[WATCHED], ADVICE: self.advice}
+        texts |= self.sections | {STATE: self.sections[STATE] or [HEALTHY]}
+        sections = [Section(title, "\n".join(lines)) for title, lines in texts.items() if lines]
+        sections += [Section(REQUESTS, messages=self.requests)] if self.requests else []
+        if self.faults:
+            sections.append(Section("The faults", "\n".join(self.charts), link=("Replay them in slow motion", REPLAY)))
+        sections.append(
+            Section("The logs", link=("The recorded events, beside the logs of all processes", "events.ndjson"))
+        )
+        return sequence_diagram.page(test, sections, "failed")
+
+
+async def diagnose(
+    cluster: Cluster, start: WatchStart, verdicts: Sequence[Mapping[str, Any]] = (), services: Sequence[str] = ()
+) -> Diagnosis:
     """Describe the faults since `start`, the cluster's current problems, and the clients' activity.
 
-    `verdicts` are the results (`Seen.as_json()`) of the test's own watches.
+    `verdicts` are the results (`Seen.as_json()`) of the test's own watches, and `services` describes its services.
     """
     view = await cluster.refresh()
     events = await cluster.events(since=start.seq)
-    lines: list[str] = []
-    for fault in (event["fault"] for event in events if event["event"] == "fault_injected"):
-        lines += [*drawn(await cluster.timeline(fault)), ""]
+    diagnosis = Diagnosis([event["fault"] for event in events if event["event"] == "fault_injected"])
+    for fault in diagnosis.faults:
+        diagnosis.charts += [*drawn(await cluster.timeline(fault)), ""]
     requests: Iterable[LogEntry] = ()
     findings: list[str] = []
     advice: list[str] = []
@@ -60,43 +96,33 @@ async def explain(cluster: Cluster, start: WatchStart, verdicts: Sequence[Mappin
         advice = [str(one) for one in advise(judged, logs.history, events)]
         advice += [f"warning: {one}" for one in portability_warnings(logs.history)]
     rejected, activity = _clients(requests)
-    if wrong := [*_brokers(view), *await _partitions(cluster, view), *rejected]:
-        lines += _section("When the test failed:", wrong)
-    else:
-        lines.append("When the test failed, the cluster was healthy, and no client had been rejected.")
     watched = [line for verdict in verdicts for line in verdict["lines"]]
     already_shown = {line.strip() for line in watched}
-    lines += _section("Until then:", [*activity[:CLIENTS_SHOWN], *(x for x in findings if x not in already_shown)])
-    lines += _section("What watch() found:", watched)
-    if not cluster.external:
-        diagram = sequence_diagram.render(_last_requests(cluster.place, start), width=110, unicode=False)
-        lines += _section("The last requests:", diagram)
-    return lines + _section("What may help:", [line for line in advice if line not in already_shown])
+    diagnosis.sections = {
+        STATE: [*_brokers(view), *await _partitions(cluster, view), *rejected],
+        "Until then": [*activity[:CLIENTS_SHOWN], *(line for line in findings if line not in already_shown)],
+        WATCHED: watched,
+        "The services": list(services),
+    }
+    diagnosis.requests = request_diagram(requests)
+    diagnosis.advice = [line for line in advice if line not in already_shown]
+    return diagnosis
 
 
-def _last_requests(place: state_dir.StateDir, start: WatchStart) -> list[sequence_diagram.Message]:
-    entries = RequestLogTail(place, start.request_logs).read()
-    return request_diagram(entry for entry in entries if not is_internal_client(entry.client_id))
-
-
-def _section(title: str, lines: Sequence[str]) -> list[str]:
-    return [title, *(f"  {visible_line(line)}" for line in lines)] if lines else []
-
-
-def save(name: str, test: str, text: str, reports: Path, start: WatchStart) -> Path:
-    """Save the report text, an HTML report, the events and the logs in a subdirectory of `reports`, and return it."""
+def save(name: str, test: str, failure: str, diagnosis: Diagnosis, reports: Path) -> str:
+    """Save the report, its pages, the events and the logs in a subdirectory of `reports`, and return the report."""
     folder = folder_for(test, reports)
     (reports / ".gitignore").write_text("*\n")
     place = state_dir.layout(name)
-    recording, external = Recording(state_dir.recorded_events(place)), not place.cluster_json.exists()
-    messages = _last_requests(place, start)
-    diagram = sequence_diagram.image_source(messages) if messages else ""
-    message = re.sub(r"The last requests:\n?(  .*\n?)*", "", text)  # the page shows them as a diagram
-    page = page_with(test, [recording], status="failed", message=message, diagram=diagram, external=external)
-    (folder / "report.html").write_text(page, encoding="utf-8")
-    (folder / "brokers.txt").write_text(text + "\n", encoding="utf-8")
+    if diagnosis.faults:
+        recording = Recording(state_dir.recorded_events(place))
+        recording.keep_only(*diagnosis.faults)
+        replay = page_with(test, [recording], external=not place.cluster_json.exists())
+        (folder / REPLAY).write_text(replay, encoding="utf-8")
+    (folder / "report.html").write_text(diagnosis.page(test, failure), encoding="utf-8")
+    (folder / "brokers.txt").write_text(f"{diagnosis}\n", encoding="utf-8")
     keep_logs(place, folder)
-    return folder
+    return f"{diagnosis}\nreport.html, events and logs: {folder}"
 
 
 def _brokers(view: View) -> Iterator[str]:

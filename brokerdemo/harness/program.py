@@ -6,7 +6,9 @@ The group is also terminated if this process dies.
 import os
 import re
 import shlex
+import shutil
 import signal
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -27,6 +29,7 @@ STOP_WITHIN_S = 30.0
 """The time between SIGTERM and SIGKILL, as in Kubernetes."""
 STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 """The exit codes that count as a clean shutdown after SIGTERM."""
+CHECK_WITHIN_S = 60.0
 OUTPUT_LINES_SHOWN = 5
 _TAIL_BYTES = 1 << 18
 _POLL_S = 0.05
@@ -50,7 +53,8 @@ class Program:
     ) -> None:
         self._line = command.replace(BOOTSTRAP, bootstrap)
         self._arguments = parse_command(self._line)
-        self._environment = {**os.environ, BOOTSTRAP_VARIABLE: bootstrap, **(environment or {})}
+        own = {BOOTSTRAP_VARIABLE: bootstrap, "PATH": _search_path()}
+        self._environment = {**os.environ, **own, **(environment or {})}
         self._directory = directory
         self._output = output
         self._output_start = 0
@@ -139,12 +143,40 @@ def client_access(cluster: ClusterObserver) -> tuple[str, dict[str, str]]:
     """Return the bootstrap address for a program, and its environment variables: the cluster's name, TLS and SASL."""
     settings = cluster.secure_settings
     environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
+    environment["SPRING_KAFKA_BOOTSTRAP_SERVERS"] = settings["bootstrap.servers"]  # Spring Boot's default is port 9092
     environment["BROKERDEMO_CLUSTER"] = cluster.place.name  # the program's own commands must not reach another cluster
     environment["BROKERDEMO_HOME"] = os.fspath(state_dir.home())  # it may change its directory, or $HOME
     if "security.protocol" in settings:
         environment["KAFKA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.CLIENT)
         environment["KAFKA_JAVA_CLIENT_PROPERTIES"] = str(cluster.place.security_dir / security_files.JAVA_CLIENT)
     return settings["bootstrap.servers"], environment
+
+
+def _search_path() -> str:
+    """Return $PATH for a program. uvx puts its temporary environment first, which would hide the user's `python`."""
+    return os.pathsep.join(sorted(os.get_exec_path(), key=_is_of_uvx))
+
+
+def _is_of_uvx(directory: str) -> bool:
+    prefix = Path(sys.prefix).resolve()
+    return prefix.parent.name.startswith("archive-v") and Path(directory).resolve() == prefix / "bin"
+
+
+def uses_our_python(command: str) -> bool:
+    """Return whether a command runs a bare `python` that only the temporary environment of uvx provides."""
+    found = (shutil.which(name, path=_search_path()) for name in re.findall(r"(?<![\w/.-])python[\d.]*\b", command))
+    return any(path and _is_of_uvx(os.path.dirname(path)) for path in found)
+
+
+async def run_check(check: Program) -> str:
+    """Run the user's `--check` command. Return its last output if it fails, or else an empty string."""
+    try:
+        await check.start()
+        with trio.move_on_after(CHECK_WITHIN_S):
+            await check.wait()
+    finally:
+        await check.kill()
+    return "" if check.exit_code == 0 else check.last_output() or f"exit code {check.exit_code}"
 
 
 def _is_alive(group: int) -> bool:

@@ -68,9 +68,8 @@ class ShellFixture:
         # must not be checked.
         start = replace(starts[-1], seq=starts[0].seq)
         verdicts = [entry["verdict"] for entry in entries if "verdict" in entry]
-        text = "\n".join(_run(partial(failure_report.explain, self._cluster, start, verdicts)))
-        folder = failure_report.save(self._place.name, title, text, reports, start)
-        return f"{text}\nreport.html, events and logs: {folder}"
+        diagnosis = _run(partial(failure_report.diagnose, self._cluster, start, verdicts))
+        return failure_report.save(self._place.name, title, "", diagnosis, reports)
 
     def _note(self, kind: str, value: Mapping[str, Any]) -> None:
         if self._journal.exists():

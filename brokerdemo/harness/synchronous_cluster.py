@@ -8,8 +8,10 @@ import fcntl
 import gc
 import hashlib
 import inspect
+import os
 import random
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+import tempfile
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial, wraps
@@ -31,12 +33,14 @@ from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.isolation import Baseline
 from brokerdemo.harness.observer import WITHIN
 from brokerdemo.harness.request_faults import SelectedRequest
+from brokerdemo.harness.service import Service
 from brokerdemo.harness.view import ConfigChange
 from brokerdemo.harness.waiting import ASK_AGAIN_S, Condition, NotInTime, run_in_real_time, wants_view
 from brokerdemo.harness.watch import WatchStart
 from coordination.exception_groups import first_leaf
 
 _P = ParamSpec("_P")
+SERVICE_STOPS_WITHIN = "5s"
 _T = TypeVar("_T")
 
 
@@ -122,6 +126,9 @@ class Brokers:
         self._first: Baseline | None = None
         self._before: Baseline | None = None
         self._begin = WatchStart(0, 0, {})
+        self.services: list[Service] = []
+        """The services that `service` has started."""
+        self._services_before = 0
         self.failed = False
         """True if the current test has failed."""
         self.isolate = True
@@ -253,9 +260,37 @@ class Brokers:
         """Mark the cluster as used by a session-scoped fixture. Called by the plugin."""
         self.kept = True
 
+    def service(
+        self,
+        command: str | Sequence[str | os.PathLike[str]],
+        *,
+        cwd: str | os.PathLike[str] | None = None,
+        env: Mapping[str, str] | None = None,
+    ) -> Service:
+        """Start a program, capture its output, and stop it when the test ends.
+
+        The `explore` marker also kills and stops it at its requests, and then starts it again.
+
+        Args:
+            command: A command line or a list of arguments. The program gets the brokers' address as `{bootstrap}` and
+                in `$KAFKA_BOOTSTRAP_SERVERS`.
+            cwd: The working directory. The default is the current one.
+            env: Additional environment variables.
+        """
+        directory = Path(tempfile.mkdtemp(prefix="service-", dir=state_dir.layout(self.name).state_dir))
+        service = Service(command, self.aio, directory / "output.txt", cwd=Path(cwd) if cwd else None, env=env or {})
+        service.start()
+        self.services.append(service)
+        return service
+
+    def stop_services(self, *, keep: int = 0) -> None:
+        """Stop all but the first `keep` services. Called by the plugin."""
+        while len(self.services) > keep:
+            self.services.pop().stop(SERVICE_STOPS_WITHIN)
+
     def begin_test(self) -> None:
         """Record the topics, groups and settings that `clean_up` will restore. Called by the plugin before a test."""
-        self.failed = False
+        self.failed, self._services_before = False, len(self.services)
         self.aio.unique_topics.clear()  # keep the topics of session-scoped fixtures
         self.refresh()
         if self.isolate:
@@ -267,17 +302,17 @@ class Brokers:
         self._begin = self._run(partial(WatchStart.now, self.aio))
         self.aio.watches.clear()
 
-    def explain(self, test: str, reports: Path) -> str:
+    def explain(self, test: str, reports: Path, failure: str = "") -> str:
         """Mark the test as failed, and return the `brokers` section of its report. Called by the plugin.
 
-        The HTML report, the events and the logs are saved in a subdirectory of `reports`.
+        The HTML report, the events and the logs are saved in a subdirectory of `reports`. `failure` is pytest's own
+        description of the failure.
         """
         self.failed = True
         verdicts = [watch.seen.as_json() for watch in self.aio.watches if watch.seen.is_known]
-        lines = self._run(partial(failure_report.explain, self.aio, self._begin, verdicts))
-        text = "\n".join(lines)
-        folder = failure_report.save(self.name, test, text, reports, self._begin)
-        return f"{text}\nreport.html, events and logs: {folder}"
+        services = [line for service in self.services for line in service._describe()]
+        diagnosis = self._run(partial(failure_report.diagnose, self.aio, self._begin, verdicts, services))
+        return failure_report.save(self.name, test, failure, diagnosis, reports)
 
     def clean_up(self) -> str:
         """Heal the cluster and undo the test's changes. Called by the plugin after a test.
@@ -289,6 +324,7 @@ class Brokers:
         # Otherwise they would auto-create the deleted topics again during the next test.
         gc.collect()
         try:
+            self.stop_services(keep=self._services_before)
             self.heal()
             self.load("0")
             if self.isolate:
@@ -340,7 +376,7 @@ class ExternalBrokers(Brokers):
 
     def begin_test(self) -> None:
         """Acquire the lock, record the cluster's state, and apply the topics and settings of the test's marker."""
-        self.failed = False
+        self.failed, self._services_before = False, len(self.services)
         self._lock.enter_context(one_at_a_time(self._options))
         try:
             self._found = self._run(self._read)

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import StrEnum
+from fnmatch import fnmatchcase
 from typing import Final, NamedTuple, Self
 
 from brokerdemo.durations import format_ms, parse_ms
@@ -239,6 +240,10 @@ class Point:
         retries = "these records" if self.persists_for_records else "its retries"
         return f"{sentence}, and so are {retries} for {format_ms(self.ms)}" if self.error and self.ms else sentence
 
+    def concerns(self, topic: str) -> bool:
+        """Return whether the point applies to a topic. Its own `topic` may be empty, or have `*` as a wildcard."""
+        return fnmatchcase(topic, self.topic or "*")
+
     @property
     def persists_for_records(self) -> bool:
         """True if the error belongs to a record, so that only requests with that record get it again."""
@@ -361,7 +366,7 @@ class Rule:
         return (
             facts.request == self.point.request
             and self.client in ("", facts.client_id)
-            and self.point.topic in ("", *facts.topics)
+            and (not self.point.topic or any(map(self.point.concerns, facts.topics)))
             and self.group in ("", *facts.groups)
         )
 

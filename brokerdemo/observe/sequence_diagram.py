@@ -177,22 +177,28 @@ class Section:
     heading: str
     text: str = ""
     messages: Sequence[Message] = ()
+    link: tuple[str, str] | None = None
+    """The text and the URL of a link below the heading."""
 
 
 _PAGE_STYLE = """
   :root { color-scheme: light dark; }
   body { font: 16px system-ui, sans-serif; max-width: 76rem; margin: 2rem auto; padding: 0 1rem; }
   body { background: light-dark(#ffffff, #0d1117); color: light-dark(#1f2328, #e6edf3); }
-  h1, h2 { overflow-wrap: anywhere; } h1 { font-size: 1.4rem; } h2 { font-size: 1.1rem; margin-top: 2.5rem; }
+  h1, h2 { overflow-wrap: anywhere; } h1 { font-size: 1.4rem; font-weight: 400; }
+  h2 { font-size: 1.1rem; margin-top: 2.5rem; }
   pre { font-size: 13px; white-space: pre-wrap; overflow-wrap: anywhere; } img { max-width: 100%; }
 """
 
 
-def page(title: str, sections: Iterable[Section]) -> str:
-    """Return a self-contained HTML page with these sections."""
+def page(title: str, sections: Iterable[Section], verdict: str = "") -> str:
+    """Return a self-contained HTML page with these sections, and with the `verdict` after its title."""
+    heading = _escape(title) + (f": <b>{_escape(verdict)}</b>" if verdict else "")
     parts = []
     for section in sections:
         parts.append(f"<h2>{_escape(section.heading)}</h2>")
+        if section.link:
+            parts.append(f'<p><a href="{_escape(section.link[1])}">{_escape(section.link[0])}</a></p>')
         if section.text:
             parts.append("<pre>" + "\n".join(map(_escape, section.text.split("\n"))) + "</pre>")
         if section.messages:
@@ -202,5 +208,5 @@ def page(title: str, sections: Iterable[Section]) -> str:
         '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n<link rel="icon" href="data:,">\n'
         f"<title>{_escape(title)}</title>\n<style>{_PAGE_STYLE}</style>\n</head>\n<body>\n<main>\n"
-        f"<h1>{_escape(title)}</h1>\n" + "\n".join(parts) + "\n</main>\n</body>\n</html>\n"
+        f"<h1>{heading}</h1>\n" + "\n".join(parts) + "\n</main>\n</body>\n</html>\n"
     )

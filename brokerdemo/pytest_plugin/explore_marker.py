@@ -4,13 +4,14 @@
     def test_every_order_is_billed(brokers): ...
 
 The test's own assertions decide each run, and pytest sees a single result. Faults that a correct program may exit on
-are tried only if `at` names them. The fault `kill_client` is not supported.
+are tried only if `at` names them. A service that the test starts with `brokers.service(...)` is also killed and
+stopped, and then started again.
 
 Pytest loads this module wherever brokerdemo is installed, so it imports the rest of the package lazily.
 """
 
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -54,6 +55,7 @@ class _Run:
     client: str
     history: "ProgramHistory"
     reports: list[pytest.TestReport] = field(default_factory=list)
+    has_service: bool = False
     subtests: list[pytest.TestReport] = field(default_factory=list)
 
     @property
@@ -109,48 +111,35 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """Arm the fault of this run for the body of the test, and record the requests."""
     if (run := item.stash.get(_RUN, None)) is None:
         return (yield)
-    from brokerdemo.cluster import state_dir
-    from brokerdemo.harness.request_faults import RequestFault
-    from brokerdemo.harness.request_log_tail import RequestLogTail
-    from brokerdemo.kafka.request_faults import Rule
+    from brokerdemo.pytest_plugin.explored_run import explored_run
 
     fixtures = getattr(item, "funcargs", {})
     brokers = fixtures.get("brokers") or fixtures["session_brokers"]
-    tail = RequestLogTail(state_dir.layout(brokers.name))
-    with ExitStack() as stack:
-
-        @stack.callback
-        def record_requests() -> None:
-            for entry in tail.read():
-                if run.client in ("", entry.client_id):
-                    run.history.add(entry)
-
-        if run.point is not None:
-            rule = Rule(run.point, client=run.client)
-            stack.enter_context(RequestFault(rule, None, brokers.aio, brokers._run, must_strike=False))
-        return (yield)
+    with explored_run(brokers, run.point, run.client, run.history):
+        try:
+            return (yield)
+        finally:
+            run.has_service = bool(brokers.services)
 
 
 def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestReport]:
     """Run the test once without faults and once per fault point. Return the first run's reports with all outcomes."""
     from brokerdemo.explore.outcomes import Results
-    from brokerdemo.explore.points import points_of
-    from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action, Point
+    from brokerdemo.kafka.request_faults import Point
+    from brokerdemo.pytest_plugin.explored_run import default_points, why_impossible
 
     mistake, options, points = "", _Options(), []
     try:
         options = _Options(*marker.args, **marker.kwargs) if marker else options
         points = [Point.parse(text) for text in item.config.getoption("--brokers-explore-at") or _texts(options.at)]
-        if any(point.action in SIGNALS_CLIENT for point in points):
-            raise ValueError("kill_client needs a process: use brokers.on(...).kill_client(process)")
     except (TypeError, ValueError) as error:
         mistake = f"@pytest.mark.explore: {error}"
     clean = _run(item, None, options.client)
     if len(clean.reports) < 3 or clean.failure or not all(report.passed for report in clean.reports):
         return clean.reports
-    # Topic names differ between runs, so a fault point cannot include one.
-    offered = (one for one in points_of(clean.history, by_topic=False) if one.action is not Action.KILL_CLIENT)
-    is_chosen, points = bool(points), points or [point for point in offered if not point.is_lasting]
+    if reasons := [reason for point in points if (reason := why_impossible(point, has_service=clean.has_service))]:
+        mistake = f"@pytest.mark.explore: {reasons[0]}"
+    is_chosen, points = bool(points), points or default_points(clean.history, has_service=clean.has_service)
     call = clean.reports[1]
     if mistake or (marker and not points):
         whose = f"no client with the id {options.client!r}" if options.client else "no client"

@@ -244,7 +244,8 @@ class Clusters:
 
     def close(self) -> None:
         while self._by_shape:
-            _, (_, stack) = self._by_shape.popitem()
+            _, (brokers, stack) = self._by_shape.popitem()
+            brokers.stop_services()
             stack.close()
 
 
@@ -286,6 +287,8 @@ class ExternalClusters(Clusters):
         """Restore the cluster to its original state. Raise `NotRestored` if that fails."""
         from brokerdemo.harness.synchronous_cluster import one_at_a_time
 
+        if self._brokers is not None:
+            self._brokers.stop_services()
         with stable_home(), one_at_a_time(self._options):
             self._stack.close()
 

@@ -124,9 +124,8 @@ def pytest_runtest_makereport(
     if not report.failed or call.when == "teardown" or found is None:
         return report
     try:
-        text = found.explain(
-            item.nodeid + item.stash.get(VARIANT, ""), item.config.rootpath / item.config.getoption("--brokers-report")
-        )
+        reports = item.config.rootpath / item.config.getoption("--brokers-report")
+        text = found.explain(item.nodeid + item.stash.get(VARIANT, ""), reports, report.longreprtext)
     except Exception as error:
         text = f"the cluster state could not be read: {error!r}"
     if item.config.getoption("--brokers-keep"):

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from brokerdemo.errors import ClusterError, Code
     from brokerdemo.harness.cluster import Cluster
     from brokerdemo.harness.request_faults import NotStruck, RequestFault
+    from brokerdemo.harness.service import Service
     from brokerdemo.harness.synchronous_cluster import Brokers
     from brokerdemo.harness.view import ConfigChange, Fault, Recovery, View
     from brokerdemo.harness.waiting import NotInTime, NotRecovered
@@ -23,13 +24,14 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Brokers", "Cluster", "ClusterError", "Code", "ConfigChange", "Fault", "NotInTime", "NotRecovered", "NotStruck",
-    "Recovery", "RequestFault", "Scenario", "View", "ZooKeeper", "scenario",
+    "Recovery", "RequestFault", "Scenario", "Service", "View", "ZooKeeper", "scenario",
 ]  # fmt: skip
 
 _NAMES_BY_MODULE = {
     "brokerdemo.errors": ("ClusterError", "Code"),
     "brokerdemo.harness.cluster": ("Cluster",),
     "brokerdemo.harness.request_faults": ("NotStruck", "RequestFault"),
+    "brokerdemo.harness.service": ("Service",),
     "brokerdemo.harness.synchronous_cluster": ("Brokers",),
     "brokerdemo.harness.view": ("ConfigChange", "Fault", "Recovery", "View"),
     "brokerdemo.harness.waiting": ("NotInTime", "NotRecovered"),

@@ -305,7 +305,7 @@ if (recording) {
 }
 
 /** Draw a report: its verdict, and the replay of its last fault. */
-function drawReport({ title, status, message, thresholds, fault, comparison, diagram, external }) {
+function drawReport({ title, status, message, thresholds, fault, comparison, external }) {
   at("znodes").hidden = Boolean(external); // an external cluster has no znodes to show
   drawName(title);
   setText(at("connection"), "recorded");
@@ -315,7 +315,6 @@ function drawReport({ title, status, message, thresholds, fault, comparison, dia
       element("p", { class: status }, element("b", {}, status)),
       ...thresholds.sort((a, b) => a.passed - b.passed).map(thresholdButton),
       ...(message ? [element("pre", {}, message)] : []),
-      ...(diagram ? [element("img", { src: diagram, alt: "Sequence diagram of the last requests" })] : []),
       ...(comparison ? [element("pre", { class: "comparison" }, comparison)] : []),
     );
   }

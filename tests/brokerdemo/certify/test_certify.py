@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
 
@@ -76,6 +77,15 @@ def test_a_crash_is_reported_with_its_output_and_nothing_is_lost(careful: Path) 
     assert (code, crashed["gone"], crashed["advice"]) == (10, 0, [])
     assert crashed["notes"][0].startswith("it crashed")
     assert "not JSON" in "".join(crashed["notes"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("check", "code"), [("true", 0), ("echo 'a row is missing'; false", 10)])
+def test_the_check_decides_the_verdict_and_the_junit_file(careful: Path, tmp_path: Path, check: str, code: int) -> None:
+    result = certify(careful, "--fault=stop_program", "--check", check, "--junit", str(tmp_path / "junit.xml"))
+    assert (result[0], result[1]["verdict"]) == (code, "failed" if code else "passed")
+    failures = [one.get("message") for one in ElementTree.parse(tmp_path / "junit.xml").iter("failure")]
+    assert failures == ["the check failed: a row is missing"] * bool(code)
 
 
 @pytest.mark.long

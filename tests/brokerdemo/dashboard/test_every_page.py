@@ -62,8 +62,9 @@ def written(tmp_path_factory):
 
 
 TEXTS = {
-    "brokers-report/*without_a_fault*/report.html": ["failed", "broker 2", "No fault yet."],
-    "brokers-report/*with_a_fault*/report.html": ["failed", "Broker 2 is killed."],
+    "brokers-report/*without_a_fault*/report.html": ["failed", "assert False", "the cluster was healthy"],
+    "brokers-report/*with_a_fault*/report.html": ["assert False", "broker 2 was dead", "Replay them"],
+    "brokers-report/*with_a_fault*/replay.html": ["Broker 2 is killed."],
     "scenario/report.html": ["failed", "recovery_ms max", "Broker 2 is killed."],
     "timeline.html": ["Broker 2 is killed."],
     "timeline.svg": ["DETECT", "fault f1"],

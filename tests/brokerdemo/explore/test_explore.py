@@ -13,6 +13,7 @@ import pytest
 from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 BILLING = (Path(__file__).parents[3] / "examples/explore/billing.py").read_text()
+FIXED = BILLING.replace("commit()\n        producer.flush()", "producer.flush()\n        commit()")
 COMMAND = [
     sys.executable, "-m", "brokerdemo", "explore", f"{sys.executable} billing.py {{bootstrap}}",
     "--topic", "orders:2", "--topic", "invoices:2", "--feed", "12", "--jobs", "1", "--within", "60s",
@@ -44,8 +45,7 @@ def test_the_bug_of_the_manual_is_found_and_drawn():
 
 
 def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():
-    fixed = BILLING.replace("commit()\n        producer.flush()", "producer.flush()\n        commit()")
-    Path("billing.py").write_text(f"import os\nprint(os.getpid(), file=open({os.getcwd() + '/pids'!r}, 'a'))\n{fixed}")
+    Path("billing.py").write_text(f"import os\nprint(os.getpid(), file=open({os.getcwd() + '/pids'!r}, 'a'))\n{FIXED}")
     with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
         row = next(line for line in process.stdout if "kill_client" in line)
         process.send_signal(signal.SIGINT)
@@ -94,3 +94,45 @@ def test_an_explored_test_fails_once_and_names_the_point(tmp_path, context):
     assert "FAULT: it takes effect, and the response is lost" in out
     (page,) = tmp_path.glob("brokers-report/*drop*/report.html")
     assert "data:image/svg+xml" in page.read_text()
+    assert "assert [1] == [0]" in page.read_text()
+
+
+PROCESS_POINTS = [
+    "Produce:before:stop_client@invoices", "Produce:before:stop_client@orders", "OffsetCommit:after:kill_client",
+    "Fetch#2:before:kill_client",
+]  # fmt: skip
+SERVICE_TEST = """
+import sys
+import pytest
+from confluent_kafka import Consumer, Producer
+
+@pytest.mark.brokers(n=1, session_timeout="8s", topics={"orders": (1, 1), "invoices": (1, 1)})
+@pytest.mark.explore(POINTS)
+def test_billed(brokers):
+    cluster = {"bootstrap.servers": brokers.bootstrap, "log_level": 0}
+    producer = Producer(cluster)
+    producer.produce("orders", b"100001")
+    producer.flush()
+    brokers.service([sys.executable, "billing.py", "{bootstrap}"])
+    reader = Consumer({**cluster, "group.id": "test", "auto.offset.reset": "earliest"})
+    reader.subscribe(["invoices"])
+    invoice = reader.poll(15)
+    reader.close()
+    assert invoice is not None
+"""
+
+
+@pytest.mark.parametrize(
+    ("is_fixed", "points", "text"),
+    [
+        (True, "at='Produce:before:kill_client@invoices'", "1 of 1 points survived"),
+        pytest.param(True, f"at={PROCESS_POINTS}", "4 of 4 points survived", marks=pytest.mark.long),
+        pytest.param(False, "first=True", "billing.py '{bootstrap}' was running", marks=pytest.mark.long),
+    ],
+)
+def test_the_marker_kills_a_service_and_starts_it_again(tmp_path, is_fixed, points, text):
+    Path("pytest.ini").write_text("")
+    Path("billing.py").write_text(FIXED if is_fixed else BILLING)
+    Path("test_shop.py").write_text(SERVICE_TEST.replace("POINTS", points))
+    code, out = run(tmp_path, *PLAIN)
+    assert (code, text in out) == (int(not is_fixed), True), out
