@@ -23,6 +23,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.frames import FRAME_BYTES_MAX
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.plurals import plural
 from coordination.text_files import LineSplitter, TextFileError
 
 CHUNK_BYTES = 1 << 16
@@ -145,7 +146,8 @@ class _Run:
         async with kafka_client.connected(cluster) as (connections, nursery):
             self._partitions = await kafka_client.partitions_of(self._topic, connections, create=True)
             if self._partition is not None and self._partition >= self._partitions:
-                raise opt.usage(f"{self._topic} has {self._partitions} partitions", f"brokerdemo produce {self._topic}")
+                what = f"{self._topic} has {plural(self._partitions, 'partition')}"
+                raise opt.usage(what, f"brokerdemo produce {self._topic}")
             producer = Producer(self._topic, self._partitions)
             sending = ProducerLoop(producer, connections, nursery, self._report)
             nursery.start_soon(sending.run)
@@ -217,7 +219,7 @@ class _Run:
         if report.event == "write_failed":
             raise ClusterError(
                 Code.USAGE,
-                f"broker {fields['broker']} rejected {fields['records']} records for {where}",
+                f"broker {fields['broker']} rejected {plural(fields['records'], 'record')} for {where}",
                 ErrorCode[fields["error"]].message,
                 "earlier lines of the input have been written",
             )
@@ -232,21 +234,22 @@ class _Run:
     def finish(self, *, as_json: bool) -> None:
         """Report what was written. Raise ClusterError if some records were not acknowledged."""
         if self._lines_without_key:
-            lines, delimiter = screen.count(self._lines_without_key, "line"), os.fsdecode(self._expected_delimiter)
+            lines, delimiter = plural(self._lines_without_key, "line"), os.fsdecode(self._expected_delimiter)
             first = self._first_line_without_key
             screen.warn(f"{lines} had no {delimiter!r} and got no key; the first is line {first}")
         took_ms = (time.monotonic_ns() - self._began_ns) / 1e6
         result = {"topic": self._topic, "records": self._written, "ms": round(took_ms, 3)}
         if self._unwritten:
-            what = f"{self._written} records were written, and {self._unwritten} were not acknowledged"
+            written = plural(self._written, "record was", "records were")
+            what = f"{written} written, and {plural(self._unwritten, 'was', 'were')} not acknowledged"
             why = "the unacknowledged records may or may not have been stored"
             raise ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status", result=result)
         if self._input_error:
-            why = f"the lines before it are written: {screen.count(self._written, 'record')}"
+            why = f"the lines before it are written: {plural(self._written, 'record')}"
             raise ClusterError(Code.USAGE, str(self._input_error), why, result=result)
         if as_json:
             screen.emit(result, schema="brokerdemo.produced/1")
         else:
-            screen.say(f"{screen.count(self._written, 'record')} in {took_ms:.0f} ms")
+            screen.say(f"{plural(self._written, 'record')} in {took_ms:.0f} ms")
         if self._interrupted:
             raise Interrupted

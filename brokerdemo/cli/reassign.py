@@ -20,6 +20,7 @@ from brokerdemo.controller.replica_moves import spread_evenly
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.events import partition_name
+from brokerdemo.plurals import plural
 from coordination.text_files import TextFileError, decode, parse_json, read_bytes, read_stream
 
 APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
@@ -107,7 +108,7 @@ def plan(
     else:
         screen.emit(plan)
     if found.assignments:
-        screen.say(f"{screen.count(found.moves, 'replica')} to copy.   move them: {APPLY}")
+        screen.say(f"{plural(found.moves, 'replica')} to copy.   move them: {APPLY}")
     else:
         screen.say("nothing to move: replicas and leaders are spread evenly already")
 

@@ -28,7 +28,6 @@ from typing import Any, TextIO
 from brokerdemo.cli import COMMANDS
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.visible_text import visible_line, visible_lines
-from brokerdemo.plurals import plural
 
 _CODES = {"strong": "1", "dim": "2", "bad": "1;31", "good": "32", "warn": "33", "accent": "36"}
 _COLOURS = {role: chr(0xFDD0 + n) for n, role in enumerate(_CODES)}
@@ -258,9 +257,6 @@ def emit(value: Mapping[str, Any], *, schema: str = "") -> None:
 def ids(found: Iterable[int]) -> str:
     """Format broker ids for a table cell: comma-separated, or `-` if there are none."""
     return ",".join(map(str, found)) or "-"
-
-
-count = plural
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[int] = ()) -> None:

@@ -33,6 +33,7 @@ from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name, some
+from brokerdemo.plurals import plural
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
 
@@ -313,7 +314,7 @@ class Startup:
                 nursery.cancel_scope.cancel()
             self._marks["led"] = time.monotonic_ns()
             made.append(entry)
-            await self._step(f"topic {topic.name}", f"{partitions} partitions, {detail}, all led")
+            await self._step(f"topic {topic.name}", f"{plural(partitions, 'partition')}, {detail}, all led")
         return made
 
     async def _fail_if_brokers_are_missing(self, topic: str) -> None:

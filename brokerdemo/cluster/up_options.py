@@ -10,6 +10,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.durations import parse_ms
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import NO_FENCE
+from brokerdemo.plurals import plural
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
@@ -307,7 +308,7 @@ class UpOptions:
             )
         if self.observers > OBSERVERS_MAX:
             yield (
-                f"{self.observers} observers cannot be started",
+                f"{plural(self.observers, 'observer')} cannot be started",
                 f"the limit is {OBSERVERS_MAX}",
                 f"brokerdemo up --coordination {self.coordination} --observers 2",
             )

@@ -10,6 +10,7 @@ from pathlib import Path
 from brokerdemo.cluster.replies import Status
 from brokerdemo.kafka import record_batch
 from brokerdemo.observe.event_types import Event, RecordsChecked
+from brokerdemo.plurals import plural
 
 SHOWN_MAX = 5
 
@@ -18,7 +19,7 @@ def problems_of(found: RecordsChecked, status: Status, events: Iterable[Event]) 
     """Return a message for each violated invariant. `found` is the prober's `records_checked` event."""
     problems = [*found.get("problems", ()), *leaders_of_one_epoch(events)]
     if found["unreadable"]:
-        problems.append(f"{found['unreadable']} acknowledged records cannot be read")
+        problems.append(f"{plural(found['unreadable'], 'acknowledged record')} cannot be read")
     rows = {row["id"]: row for row in status["brokers"]}
     (topic,) = (topic for topic in status["internal_topics"] if topic["name"] == found["topic"])
     for row, end_offset in zip(topic["partitions"], found["end_offsets"], strict=True):

@@ -9,6 +9,7 @@ import trio
 from brokerdemo.cluster.processes.host import cpu_s
 from brokerdemo.harness.observer import ClusterObserver
 from brokerdemo.harness.view import View
+from brokerdemo.plurals import plural
 
 OBSERVE_S = 1.0
 # A process counts as busy if it uses this much more of a core than twice what the busiest one used before the faults.
@@ -44,7 +45,9 @@ def unfinished(view: View, emptied: Container[int] = ()) -> list[str]:
     held = Counter(broker for _name, partition in view.partitions() for broker in partition["replicas"])
     share = held.total() // len(view.brokers)
     short = [broker for broker in view.live if held[broker] < share // 2 and broker not in emptied]
-    return work + [f"broker {broker} has {held[broker]} replicas, and its share is {share}" for broker in short]
+    return work + [
+        f"broker {broker} has {plural(held[broker], 'replica')}, and its share is {share}" for broker in short
+    ]
 
 
 async def converged(

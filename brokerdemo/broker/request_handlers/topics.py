@@ -49,6 +49,7 @@ from brokerdemo.kafka.api.topics import (
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.observe.events import some
+from brokerdemo.plurals import plural
 from brokerdemo.replication.leader_epochs import NO_OFFSET
 from brokerdemo.replication.partition import Role
 from brokerdemo.settings.definitions import (
@@ -371,7 +372,7 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
     if added <= 0:
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS,
-            f"topic {asked.name} has {present} partitions: ask for more than that, not for {asked.count}",
+            f"topic {asked.name} has {plural(present, 'partition')}: ask for more than that, not for {asked.count}",
         )
     if not present:
         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {asked.name} is still being created")
@@ -390,7 +391,7 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
         if len(placed[present]) != replication_factor:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                f"partition {present} needs {replication_factor} replicas, as the others have",
+                f"partition {present} needs {plural(replication_factor, 'replica')}, as the others have",
             )
     new = {number: ReplicaAssignment(replicas) for number, replicas in placed.items()}
     hashed_partitions = topic.hashed_partitions or (present if asked.name in INTERNAL_TOPICS else 0)

@@ -17,6 +17,7 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
 from brokerdemo.controller.replica_moves import drain_obstacle, off_brokers
 from brokerdemo.errors import ClusterError, Code
+from brokerdemo.plurals import plural
 
 # Changes on remote brokers cause no local event, so a drain also polls.
 POLL_S = 0.5
@@ -53,7 +54,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
                 Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", "brokerdemo add"
             )
         if held := _held(state, ids):
-            request.step("moving", f"{held} replicas")
+            request.step("moving", plural(held, "replica"))
         while _held(state, ids):
             if removed := sorted(ids - context.brokers.by_id.keys()):
                 what = f"broker {removed[0]} was removed by another command"
@@ -68,7 +69,8 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], within
         return
     raise ClusterError(
         Code.TIMED_OUT,
-        f"{_held(state, ids)} partitions still have replicas on the brokers to remove after {within_ms:.0f} ms",
+        f"{plural(_held(state, ids), 'partition still has', 'partitions still have')} replicas on the brokers to remove"
+        f" after {within_ms:.0f} ms",
         "no broker was stopped; the reassignment continues",
         "brokerdemo status --wide, then run the same command again",
     )

@@ -26,6 +26,7 @@ from brokerdemo.controller.limits import check_partitions
 from brokerdemo.controller.placement import assign_new_topic
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.observe.events import partition_name, some
+from brokerdemo.plurals import plural
 
 REBALANCE_WITHIN_MS = 600_000
 
@@ -192,7 +193,7 @@ async def topics_rebalance(context: ClusterContext, request: Request) -> Rebalan
             moving = sum(partition.moving for partition in partitions.values())
             if moving != left:
                 left = moving
-                request.step("moving", f"{left} partitions are not complete yet" if left else "complete")
+                request.step("moving", f"{plural(left, 'partition')} not complete yet" if left else "complete")
             if left:
                 await context.coordination.wait_for_change(seen)
     if left != 0:

@@ -62,7 +62,7 @@ def test_a_waiting_drain_is_shown_and_does_not_block_the_restart_that_ends_it(up
     cluster.call("kill", targets=1, wait=False)
     since = status_once(cluster, "partition_offline", 0)["last_seq"]
 
-    with pytest.raises(ClusterError, match="1 partitions still have replicas"):
+    with pytest.raises(ClusterError, match="1 partition still has replicas"):
         cluster.call("remove", targets=1, drain=True, within_ms=300)
     assert not any(broker["draining"] for broker in status_once(cluster, "assignment_written", since)["brokers"])
     cluster.call("topics_create", name="with-1", partitions=1, rf=3)
