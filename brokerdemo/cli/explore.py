@@ -1,6 +1,7 @@
 """The `explore` command: inject each fault at each request type of a program, and report which ones break it."""
 
 import os
+import re
 import sys
 from dataclasses import replace
 from datetime import datetime
@@ -27,6 +28,7 @@ SESSION_TIMEOUT_MS = 10_000
 """The brokers' session timeout. No explored fault waits for it, so it is long enough for a busy machine."""
 JOBS_PER_CORE, JOBS_MAX = 4, 12
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
+INSTANCES_MAX = 16
 BAR_WIDTH = 24
 
 
@@ -38,6 +40,7 @@ def add(app: typer.Typer) -> None:
             "brokerdemo explore './pay {bootstrap}' --topic payments:1 --first",
             "brokerdemo explore 'java -jar ledger.jar' --topic orders \\",
             "    --feed-from orders.jsonl --check ./balanced.sh",
+            "brokerdemo explore './master {zookeeper}' --instances 2",
         )
     )(explore)
 
@@ -60,6 +63,9 @@ def explore(
     check: Annotated[
         str, typer.Option("--check", metavar="COMMAND", help="Command that verifies each run (exit 0 = ok).")
     ] = "",
+    instances: Annotated[
+        str, typer.Option("--instances", metavar="N", help="Run N copies at once. Faults hit the first.")
+    ] = "1",
     at: Annotated[
         list[str] | None, typer.Option("--at", metavar="POINT", help="Try only this fault point. Repeatable.")
     ] = None,
@@ -104,6 +110,7 @@ def explore(
         inputs=templates.records(topics[0].name, topics[0].partitions, records) if records else (),
         partitions=topics[0].partitions if records else 0,
         within_ns=within_ms * NS_PER_MS, once=once, ordered=ordered, has_check=bool(check), strict=strict,
+        instances=_instances(instances),
     )  # fmt: skip
     points = list(dict.fromkeys(map(_point, at or ())))
     if not records and (odd_input or any(point.request == INPUT for point in points)):
@@ -119,8 +126,13 @@ def explore(
         points=points, are_chosen=bool(at), needs_crash=not at,
         accept=tuple(map(_pattern, accept or ())), first=first, strict=strict,
         jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else min(JOBS_MAX, JOBS_PER_CORE * _cores())),
+        zookeeper_jobs=1 if jobs or re.search(r"\bcd ", command) else min(JOBS_MAX, JOBS_PER_CORE * _cores()),
         cores=_cores(), odd_input=odd_input,
     )  # fmt: skip
+    if os.environ.get("ZOOKEEPER_CONNECT"):
+        screen.warn(
+            "$ZOOKEEPER_CONNECT is set, so the program gets that address, and its requests there are not explored"
+        )
     _explore(exploration, junit, as_json=as_json)
     raise typer.Exit(program_options.exit_code(exploration.verdict))
 
@@ -145,6 +157,12 @@ def _cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
+def _instances(text: str) -> int:
+    if not 1 <= (instances := opt.whole(text, "--instances")) <= INSTANCES_MAX:
+        raise opt.usage(f"--instances must be from 1 to {INSTANCES_MAX}", "--instances 2")
+    return instances
+
+
 def _records(feed: str, default: int, topics: tuple[TopicSpec, ...]) -> int:
     records = opt.whole(feed, "--feed") if feed else default
     if records > RECORDS_MAX:
@@ -155,10 +173,10 @@ def _records(feed: str, default: int, topics: tuple[TopicSpec, ...]) -> int:
 
 
 def _point(text: str, option: str = "--at") -> "Point":
-    from brokerdemo.kafka.request_faults import Point
+    from brokerdemo.harness.zookeeper_points import parse_point
 
     try:
-        return Point.parse(text)
+        return parse_point(text)
     except ValueError as error:
         raise opt.usage(f"{option}: {error}", "brokerdemo on --help") from None
 

@@ -6,8 +6,10 @@ from dataclasses import dataclass, field, replace
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.plan import Habits, Plan
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.judge.matching import TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import Reference
+from brokerdemo.observe.events import some
 
 INTERNAL_SUFFIXES = ("-changelog", "-repartition")
 """The internal topics of Kafka Streams and similar frameworks. They are compared if possible, but need not be."""
@@ -19,11 +21,14 @@ class CleanRuns:
     id_field: str | None = None
     habits: Habits = field(default_factory=Habits)
     references: list[Reference] = field(default_factory=list)
+    zookeeper: ZooKeeperCleanRuns = field(default_factory=ZooKeeperCleanRuns)
     _runs: list[Run] = field(default_factory=list)
 
     def learn(self, run: Run) -> bool:
         """Learn the program's habits from a run. Return False if it was fed in the wrong way and must be repeated."""
-        if run.crashes or run.is_stuck:
+        if not self.zookeeper.learn(run.zookeeper, check_failed=bool(run.check_failure)):
+            return False
+        if run.has_crashed or run.is_stuck:
             return True
         before, learned = run.habits, run.learned(self.habits)
         is_fed_right = before.starts_at_end == learned.starts_at_end and before.is_finite >= run.has_exited
@@ -36,12 +41,13 @@ class CleanRuns:
     def problem(self, run: Run) -> ClusterError | None:
         """Return the error that makes a run unusable as a reference, or None if it is usable."""
         output = run.last_output or "it printed nothing"
-        if run.crashes:
-            what = f"the program ended with exit code {run.exit_codes[0]} without any fault"
+        if run.has_crashed:
+            crash = run.zookeeper.crash
+            what = f"the program ended with exit code {crash.code if crash else run.exit_codes[0]} without any fault"
             do = "it runs in an empty directory: name its files by path, or begin the command with 'cd . && '"
-        elif not run.history.requests:
+        elif not run.history.requests and not run.zookeeper.is_used:
             what = "the program sent no request"
-            do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS"
+            do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
         elif run.is_stuck and self.plan.inputs:
             what = f"the program did not read all of {self.plan.inputs[0].topic} without any fault"
             do = "name its input in the first --topic, or allow more time with --within"
@@ -58,6 +64,9 @@ class CleanRuns:
     def add(self, *runs: Run) -> None:
         """Add runs to the samples, and choose the comparison of each topic anew. Raises ClusterError (usage)."""
         self._runs += runs
+        self.zookeeper.add(*(run.zookeeper for run in runs))
+        if self.zookeeper.tree or self.plan.instances > 1:
+            self.habits = replace(self.habits, runs_alone="--instances sets the number of instances")
         shared = set.intersection(*(set(run.history.exclusive_ids) for run in self._runs))
         if shared or self.habits.is_finite:
             reason = f"every instance uses {min(shared)}" if shared else "it exits when it has done its work"
@@ -81,6 +90,11 @@ class CleanRuns:
         return references
 
     @property
+    def uses_kafka(self) -> bool:
+        """False once the clean runs have shown that the program uses only ZooKeeper."""
+        return not self.zookeeper.tree or any(run.history.requests for run in self._runs)
+
+    @property
     def methods(self) -> dict[str, str]:
         """The method by which each output topic is compared, or an empty string if there is none."""
         return {reference.topic: reference.method for reference in self.references}
@@ -96,6 +110,10 @@ class CleanRuns:
         read = {topic for run in self._runs for topic in run.history.reads.topics}
         if self.plan.has_check or outputs.keys() - (read if self.plan.inputs else set()):
             return ""
+        if (tree := self.zookeeper.tree) and tree.unjudged:
+            return f"the clean runs disagree on the znodes {some(tree.unjudged, 3)}; judge them with --check"
+        if tree:
+            return "" if tree.size else "it left no znode and wrote no record; judge its effects with --check"
         return (
             f"it wrote only to topics of its own: {', '.join(self.methods)}" if self.methods else "it wrote no record"
         )
@@ -113,4 +131,4 @@ class CleanRuns:
                 f"warning: the program writes {files[0]}, so its state may leak from one run into the next; give it a "
                 "relative path (Kafka Streams: state.dir=state)"
             ] = True
-        return [note for note, applies in notes.items() if applies]
+        return [note for note, applies in notes.items() if applies] + self.zookeeper.notes

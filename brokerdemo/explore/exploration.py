@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack, nullcontext
 from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
@@ -18,11 +18,13 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.outcomes import Outcome, Results
+from brokerdemo.explore.outcomes import Outcome, Results, Status
 from brokerdemo.explore.plan import instalments
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.runner import Runner, Subject
+from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
+from brokerdemo.explore.zookeeper.points import zookeeper_points
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.fresh_cluster import fresh_cluster
 from brokerdemo.judge.known_bugs import known_bug
@@ -31,6 +33,8 @@ from brokerdemo.kafka.request_faults import INPUT, ODD_INPUTS, Point
 
 EXTRA_CLEAN_RUNS_MAX = 2
 IDLE_CORE_S = 0.25
+ATTEMPTS_TO_REACH = 3
+"""Which requests an instance sends depends on its races with the others, so a ZooKeeper point may need several runs."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -48,7 +52,9 @@ class Exploration(Results[Run]):
     first: bool = False
     odd_input: bool = False
     jobs: int = 1
-    """The most clusters, and so the most runs at once."""
+    """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper."""
+    zookeeper_jobs: int = 1
+    """`jobs` for a program that uses ZooKeeper, if its clean runs also pass in parallel."""
     cores: int = 1
     notes: list[str] = field(default_factory=list)
     runs: int = 0
@@ -83,12 +89,24 @@ class _Explorer:
         self._notify = notify
         self._cores = trio.CapacityLimiter(max(2, exploration.cores))
         self._runners: list[Runner] = []
+        self._cleanup = AsyncExitStack()
         self._remaining: deque[Point] = deque()
         self._samples = count(2)
         self._extra_clean_runs = 0
+        self._sampling = trio.Lock()
 
     async def run(self) -> None:
+        async with self._cleanup:
+            await self._explore()
+
+    async def _explore(self) -> None:
         exploration, clean = self._exploration, await self._clean_runs()
+        if (
+            self._clean.zookeeper.tree
+            and exploration.zookeeper_jobs > exploration.jobs
+            and len(exploration.points) != 1
+        ):
+            await self._try_parallel_runs()
         exploration.points = exploration.points or self._points(clean)
         self._remaining.extend(exploration.points)
         self._notify(None)
@@ -96,7 +114,7 @@ class _Explorer:
             for runner in self._runners:
                 nursery.start_soon(self._work, runner, nursery.cancel_scope)
             # Most runs wait most of the time, so add a cluster whenever a core is idle.
-            while len(self.clusters) < exploration.jobs and len(self._remaining) > len(self.clusters) // 2:
+            while len(self._runners) < exploration.jobs and len(self._remaining) > len(self._runners) // 2:
                 await trio.sleep(IDLE_CORE_S)
                 if self._cores.available_tokens and self._remaining:
                     async with self._cores:
@@ -108,9 +126,16 @@ class _Explorer:
             clean.history, until_ns=clean.feeds_ns[1] if len(clean.feeds_ns) > 1 else None,
             is_service=not habits.is_finite, may_run_twice=not habits.runs_alone, pause_ns=habits.pause_ns,
         )  # fmt: skip
+        points[:0] = zookeeper_points(self._clean.zookeeper.runs)
         return points + [Point(INPUT, action) for action in ODD_INPUTS if self._exploration.odd_input]
 
     async def _start_runner(self) -> Runner:
+        runner = await self._start_cluster() if self._clean.uses_kafka else self._runners[0].sharing_its_cluster()
+        self._cleanup.push_async_callback(runner.server.stop)
+        self._runners.append(runner)
+        return runner
+
+    async def _start_cluster(self) -> Runner:
         options = replace(self._exploration.cluster, name=f"explore-{os.getpid()}-{len(self.clusters)}")
         self.clusters.append(stack := ExitStack())
         name = await trio.to_thread.run_sync(stack.enter_context, fresh_cluster(options))
@@ -123,8 +148,9 @@ class _Explorer:
         self._exploration.runs += 1
         directory, habits = self._exploration.directory / f"run-{self._exploration.runs}", self._clean.habits
         plan = self._clean.plan.with_odd_input(point)
-        run = Run(plan, habits, point, instalments(plan, habits, sample), directory)
-        await runner.run(run, self._references(run))
+        zookeeper = self._clean.zookeeper.new_run(plan, point, sample)
+        run = Run(plan, habits, point, instalments(plan, habits, sample), directory, zookeeper)
+        await runner.run(run, self._references(run), uses_kafka=self._clean.uses_kafka)
         return run
 
     def _references(self, run: Run) -> list[Reference]:
@@ -139,16 +165,16 @@ class _Explorer:
         runs: dict[int, Run] = {}
 
         async def first_run(sample: int) -> None:
-            self._runners.append(runner := await self._start_runner())
-            runs[sample] = await self._clean_run(runner, sample)
+            runs[sample] = await self._clean_run(await self._start_runner(), sample)
 
         async with trio.open_nursery() as nursery:
             for sample in range(min(2, self._exploration.jobs)):
                 nursery.start_soon(first_run, sample)
-        if len(runs) > 1 and any(run.crashes for run in runs.values()):
+        if len(runs) > 1 and any(run.has_crashed for run in runs.values()):
             del self._runners[1:]
             runs.clear()
-            self._exploration.jobs = 1
+            self._exploration.jobs = self._exploration.zookeeper_jobs = 1
+            self._clean.zookeeper.needs_first_ahead = False
             self._clean.habits = replace(self._clean.habits, runs_alone="two instances cannot run at once")
             self._exploration.notes.append("two instances of the program cannot run at once, so the runs take turns")
         while len(runs) < 2 and not any(map(self._clean.problem, runs.values())):
@@ -156,11 +182,32 @@ class _Explorer:
         if problem := next(filter(None, map(self._clean.problem, runs.values())), None):
             raise problem
         self._clean.add(*runs.values())
-        if not any(self._clean.methods.values()) and not self._exploration.subject.check:
+        if (
+            not any(self._clean.methods.values())
+            and not self._exploration.subject.check
+            and not self._clean.zookeeper.tree
+        ):
             do = "judge its effects with --check COMMAND, or give it input with --topic orders --feed 12"
             what = "a loss could not be noticed in this program's output"
             raise ClusterError(Code.SCENARIO_BROKEN, what, "\n".join([self._clean.doubt, *self._clean.notes]), do)
         return runs[0]
+
+    async def _try_parallel_runs(self) -> None:
+        """Allow parallel runs if two clean runs pass at once, which suggests that they share no state."""
+        runs = []
+
+        async def clean_run(runner: Runner) -> None:
+            runs.append(await self._run(runner, None, 0))
+
+        await self._start_runner()
+        async with trio.open_nursery() as nursery:
+            for runner in self._runners:
+                nursery.start_soon(clean_run, runner)
+        if any(map(self._clean.problem, runs)):
+            del self._runners[1:]
+            self._exploration.notes.append("two runs of the program disturb each other, so the runs take turns")
+        else:
+            self._exploration.jobs = self._exploration.zookeeper_jobs
 
     async def _clean_run(self, runner: Runner, sample: int) -> Run:
         while not self._clean.learn(run := await self._run(runner, None, sample)):
@@ -184,19 +231,32 @@ class _Explorer:
     async def _attempt(self, runner: Runner, point: Point) -> Outcome[Run]:
         """Run a fault point once, and judge the run."""
         run, clean = await self._run(runner, point), self._clean
+        for _ in range(ATTEMPTS_TO_REACH - 1):
+            if run.zookeeper.point and not run.zookeeper.struck:
+                shutil.rmtree(run.directory, ignore_errors=True)
+                run = await self._run(runner, point)
         # The clean runs may have agreed by accident, as on a coarse timestamp, so take another sample.
-        while run.may_depend_on_timing and self._extra_clean_runs < EXTRA_CLEAN_RUNS_MAX:
-            self._extra_clean_runs += 1
-            methods = clean.methods
-            if not clean.problem(sample := await self._clean_run(runner, next(self._samples))):
-                clean.add(sample)
-            if clean.methods != methods:
-                self._notify(None)
-            run.compare(self._references(run), time.monotonic_ns())
-        run.compare(self._references(run), time.monotonic_ns())  # another runner may have added a sample
+        async with self._sampling if run.wrong_znodes else nullcontext():  # a sample in progress may explain the tree
+            while run.may_depend_on_timing and self._extra_clean_runs < EXTRA_CLEAN_RUNS_MAX:
+                self._extra_clean_runs += 1
+                methods = clean.methods
+                if not clean.problem(sample := await self._clean_run(runner, next(self._samples))):
+                    clean.add(sample)
+                if clean.methods != methods:
+                    self._notify(None)
+                self._compare(run)
+        self._compare(run)  # another runner may have added a sample
         evidence = run.evidence(is_compared=not clean.doubt)
         if not evidence.failures and not run.doubts:
             shutil.rmtree(run.directory, ignore_errors=True)
-        return self._exploration.outcome(
-            point, evidence, run, known_bug(run.history, evidence.failures, run.last_output)
-        )
+        bug = known_bug(run.history, evidence.failures, run.last_output)
+        outcome = self._exploration.outcome(point, evidence, run, bug)
+        if outcome.status is not Status.FAILED:
+            return outcome
+        if may_be_harmless(point, run.zookeeper, evidence):
+            return replace(outcome, status=Status.TREE_DIFFERS)
+        return replace(outcome, cause=classic_cause(run.zookeeper, evidence))
+
+    def _compare(self, run: Run) -> None:
+        run.zookeeper.reference = self._clean.zookeeper.tree
+        run.compare(self._references(run), time.monotonic_ns())

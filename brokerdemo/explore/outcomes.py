@@ -25,6 +25,8 @@ class Status(StrEnum):
     ACCEPTED = "accepted"
     NOT_REPEATED = "not repeated"
     """The point failed once, and the failure could not be reproduced."""
+    TREE_DIFFERS = "tree differs"
+    """A crash or an expiry left surplus znodes or other values, which is harmless in many programs."""
     NOT_REACHED = "not reached"
     NOT_JUDGED = "not judged"
 
@@ -39,6 +41,10 @@ class Outcome(Generic[R]):
     evidence: Evidence
     run: R
     known_bug: str = ""
+    cause: str = ""
+    """The classic cause of a failure, if the requests show it."""
+    repeats: Point | None = None
+    """The point of an earlier failure with the same cause."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -52,7 +58,7 @@ class Results(Generic[R]):
     needs_crash: bool = False
     accept: Sequence[str] = ()
     strict: bool = False
-    """True if known client bugs and failures that cannot be reproduced fail the exploration."""
+    """True if known client bugs, failures that cannot be reproduced and differing trees fail the exploration."""
 
     def outcome(self, point: Point, evidence: Evidence, run: R, known_bug: str) -> Outcome[R]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
@@ -89,17 +95,22 @@ class Results(Generic[R]):
         return first.point if sum(one.point == first.point for one in repeats) < 2 else None
 
     def confirmed(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
-        """Return the outcome of the point of the first run. A failure counts if two runs at one request show it."""
+        """Return the outcome of the point of the first run.
+
+        A failure counts if two runs at one request show it, or if its cause is that of a confirmed failure.
+        """
         first, last = outcomes[0], outcomes[-1]
         if first.status is not Status.FAILED:
             return first
+        if earlier := next((one for one in self.failures if first.cause and one.cause == first.cause), None):
+            return replace(first, repeats=earlier.point)
         alike = [one for one in outcomes if one.point == last.point and _is_alike(first, one)]
         if len(alike) >= 2 or (alike and last.known_bug):
             return replace(last, point=first.point)
         return replace(first, status=Status.NOT_REPEATED)
 
     def is_failure(self, outcome: Outcome[R]) -> bool:
-        is_doubtful = outcome.status in (Status.KNOWN_BUG, Status.NOT_REPEATED)
+        is_doubtful = outcome.status in (Status.KNOWN_BUG, Status.NOT_REPEATED, Status.TREE_DIFFERS)
         return outcome.status is Status.FAILED or (self.strict and is_doubtful)
 
     @property

@@ -19,6 +19,7 @@ class Plan:
     ordered: bool = False
     has_check: bool = False
     strict: bool = False
+    instances: int = 1
 
     @property
     def half(self) -> int:

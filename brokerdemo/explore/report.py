@@ -3,15 +3,18 @@
 import shlex
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from math import inf
 from typing import Any
 
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.zookeeper.run import FIRST
+from brokerdemo.explore.zookeeper.tree import shortened
 from brokerdemo.judge.advice import Advice, advise_on_losses
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.verdict import Evidence, Verdict
+from brokerdemo.judge.verdict import Verdict
 from brokerdemo.kafka.request_faults import INPUT, Action
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.events import some
@@ -25,6 +28,7 @@ from brokerdemo.plurals import plural
 SCHEMA = "brokerdemo.exploration/1"
 RECORDS_NAMED = 3
 RECORDS_IN_JSON = 20
+ZOOKEEPER_STEPS_SHOWN = 22
 TRANSACTIONS_V2 = {"Java": (4, 0), "franz-go": (1, 19)}
 """The libraries that use version 2 of the transaction protocol (KIP-890) on Kafka 4, and since which version."""
 _ROLES = {"survived": "good", "passed": "good", "FAILED": "bad"}
@@ -40,20 +44,31 @@ def introduction(exploration: Exploration) -> list[str]:
         f"{topic} is compared with the clean runs {method}" if method else f"{topic} varies too much to be judged"
         for topic, method in exploration.clean.methods.items()
     ]
+    lines += [f"compared: {text}" for text in _tree_comparison(exploration)]
     return [*map(visible_line, lines), *exploration.notes, *exploration.clean.notes]
+
+
+def _tree_comparison(exploration: Exploration) -> list[str]:
+    if not (tree := exploration.clean.zookeeper.tree) or exploration.subject.check:
+        return []
+    unjudged = [f"the znodes {some(tree.unjudged, RECORDS_NAMED)}: not judged"] * bool(tree.unjudged)
+    return ["the final tree of ZooKeeper, where the clean runs agree", *unjudged]
 
 
 def row(exploration: Exploration, outcome: Outcome[Run], paint: Paint = _plain) -> str:
     """Format a fault point and its outcome as one table row."""
     point, label = exploration.row(outcome)
-    return f"{point}  {paint(label, _ROLES.get(label, 'warn'))}   {_symptoms(outcome.evidence)}".rstrip()
+    return f"{point}  {paint(label, _ROLES.get(label, 'warn'))}   {_symptoms(outcome)}".rstrip()
 
 
-def _symptoms(evidence: Evidence) -> str:
+def _symptoms(outcome: Outcome[Run]) -> str:
+    evidence = outcome.evidence
     texts = {
         "lost": f"{plural(evidence.lost, 'record')} lost",
         "twice": f"{plural(evidence.twice, 'record')} twice",
-        "changed": f"{plural(evidence.changed, 'record')} unexpected",
+        "changed": "the tree differs"
+        if outcome.run.wrong_znodes
+        else f"{plural(evidence.changed, 'record')} unexpected",
         "reordered": f"{plural(evidence.reordered, 'record')} out of order",
         "check": "the check failed",
     }
@@ -66,13 +81,19 @@ def details(outcome: Outcome[Run]) -> list[str]:
     if not failures or outcome.status is Status.ACCEPTED:
         reasons = [] if failures else filter(None, [run.skipped, *run.doubts])
         return [f"because:   {visible_line(reason)}" for reason in reasons]
+    if outcome.repeats:
+        return [f"cause:     the same as at {visible_line(str(outcome.repeats))}"]
     lines = [(name, _named(records)) for name, records in _affected(outcome)]
+    lines += [("tree", text) for text in run.wrong_znodes[:RECORDS_NAMED]]
     changed = [pair for one in run.findings.differences for pair in one.changed if "changed" in failures]
     lines += [
         ("wrong", f"{record} is {_value(record)}, not {_value(clean)}") for record, clean in changed[:RECORDS_NAMED]
     ]
     lines += [("order", f"{late} came before {early}") for late, early in run.reordered[:RECORDS_NAMED]]
-    if "crashed" in failures and not run.crashes:
+    if crash := run.zookeeper.crash:
+        when = "after its restart" if crash.is_after_restart else "although the fault did not end its session"
+        lines.append(("crashed", f"{crash.instance} with exit code {crash.code}, {when}"))
+    elif "crashed" in failures and not run.crashes:
         lines.append(("crashed", f"the second instance, with exit code {run.second_exit_code}"))
     elif "crashed" in failures:
         when = (
@@ -87,16 +108,24 @@ def details(outcome: Outcome[Run]) -> list[str]:
         lines.append(
             ("stuck", "it ended with work left" if run.has_exited else "it kept running, and made no more progress")
         )
+        lines += [("stuck", text) for text in run.zookeeper.explain_stuck()]
     if "check" in failures:
         lines += [("check", line) for line in run.check_failure.splitlines()]
     if "crashed" in failures or "stuck" in failures:
         lines += [("output", line) for line in run.last_output.splitlines()]
     lines += [("cause", outcome.known_bug)] if outcome.known_bug else [("advice", str(one)) for one in _advice(outcome)]
+    lines.append(("cause", outcome.cause))
     libraries = {client.library for client in run.history.clients.values()}
-    if outcome.point.action is Action.EXPIRE and any(v >= TRANSACTIONS_V2.get(name, (inf,)) for name, v in libraries):
+    if (
+        run.history.strike
+        and outcome.point.action is Action.EXPIRE
+        and any(v >= TRANSACTIONS_V2.get(name, (inf,)) for name, v in libraries)
+    ):
         lines.append(("note", "this is version 1 of the transaction protocol; on Kafka 4 the client uses version 2"))
     if outcome.status is Status.NOT_REPEATED:
         lines.append(("warning", f"it did not fail again; the run that failed is in {run.directory}"))
+    elif outcome.status is Status.TREE_DIFFERS:
+        lines.append(("warning", f"this may be harmless; decide with --check and --at '{outcome.point}'"))
     else:
         lines += [("again", f"--at '{outcome.smallest}'"), ("in a test", outcome.smallest.as_python())]
     return [f"{label + ':':<11}{visible_line(text)}" for label, text in lines if text]
@@ -122,10 +151,15 @@ def _named(records: Sequence[TopicRecord]) -> str:
 
 def diagram(outcome: Outcome[Run]) -> list[Message]:
     """Return a sequence diagram of the requests around the fault, followed by the affected records."""
-    messages = request_diagram(outcome.run.history.requests, outcome.run.notes, one_program=True)
+    run, program = outcome.run, FIRST if outcome.run.zookeeper.point else PROGRAM
+    if run.zookeeper.point:
+        steps = run.zookeeper.history.excerpt(ZOOKEEPER_STEPS_SHOWN, run.zookeeper.names)
+        messages = [replace(step, text=shortened(step.text)) for step in steps]
+    else:
+        messages = request_diagram(run.history.requests, run.notes, one_program=True)
     results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in _affected(outcome)]
-    results = results or [_symptoms(outcome.evidence)]
-    return messages + [Message(PROGRAM, "", text, Kind.NOTE, marked=True) for text in results]
+    results = results or [_symptoms(outcome)]
+    return messages + [Message(program, "", text, Kind.NOTE, marked=True) for text in results]
 
 
 def summary(exploration: Exploration) -> str:
@@ -140,9 +174,16 @@ def summary(exploration: Exploration) -> str:
 def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
     """Return the report's closing lines: the comparison that was used, what was not tried, and the verdict."""
     compared = [f"{topic}: {method or 'not judged'}" for topic, method in exploration.clean.methods.items()]
+    compared += _tree_comparison(exploration)
     compared += ["the effects that --check verifies"] * bool(exploration.subject.check)
     label = "FAILED" if exploration.failures else exploration.verdict.value
+    causes = Counter(one.cause for one in exploration.failures if one.cause)
     return [
+        *(
+            f"cause      {plural(count, 'point')}: {visible_line(cause)}"
+            for cause, count in causes.items()
+            if causes.total() > 1
+        ),
         *(f"compared   {visible_line(text)}" for text in compared),
         f"not tried  {', '.join(_not_tried(exploration))}",
         f"verdict    {paint(label, _ROLES.get(label, 'warn'))}{': ' * bool(_doubt(exploration))}{_doubt(exploration)}",
@@ -155,15 +196,21 @@ def _doubt(exploration: Exploration) -> str:
 
 def _not_tried(exploration: Exploration) -> list[str]:
     plan, runs_alone = exploration.subject.plan, exploration.clean.habits.runs_alone
+    uses_kafka = exploration.clean.uses_kafka
     written = {*exploration.clean.methods, *(one.topic for one in plan.inputs[:1])}
     return [
         *(["the points that --at does not name"] if exploration.are_chosen else []),
         *(f"{point} (not reached)" for point in exploration.with_status(Status.NOT_REACHED)),
         *(f"{spec.name} (no clean run wrote to it)" for spec in exploration.subject.topics if spec.name not in written),
-        *([] if plan.once else ["duplicates (--once)"]),
-        *([] if plan.ordered else ["the order of records (--ordered)"]),
+        *([] if plan.once or not uses_kafka else ["duplicates (--once)"]),
+        *([] if plan.ordered or not uses_kafka else ["the order of records (--ordered)"]),
+        *(["effects outside ZooKeeper and Kafka (--check)"] if _tree_comparison(exploration) else []),
         *([] if exploration.odd_input or exploration.are_chosen or not plan.inputs else ["odd input (--odd-input)"]),
-        *([f"a second instance ({runs_alone})"] if runs_alone and not exploration.are_chosen else []),
+        *(
+            [f"a second instance ({runs_alone})"]
+            if runs_alone and plan.instances == 1 and not exploration.are_chosen
+            else []
+        ),
         "pairs of faults",
     ]
 
@@ -200,6 +247,8 @@ def _point_json(outcome: Outcome[Run]) -> dict[str, Any]:
         "exit_codes": outcome.run.exit_codes,
         "smallest": str(outcome.smallest) if failures else None,
         "test": (outcome.smallest.as_python() or None) if failures else None,
+        "cause": outcome.cause or None,
+        "znodes": outcome.run.wrong_znodes[:RECORDS_IN_JSON],
         "known_bug": outcome.known_bug or None,
         "advice": [advice._asdict() for advice in _advice(outcome)],
         "records": {name: [one.as_json() for one in records[:RECORDS_IN_JSON]] for name, records in _affected(outcome)},
@@ -217,7 +266,7 @@ def junit(exploration: Exploration, error: str = "") -> str:
         case = Case(str(outcome.point), seconds=outcome.run.seconds)
         if exploration.is_failure(outcome):
             text = "\n".join([*details(outcome), "", *sequence_diagram.render(diagram(outcome))])
-            case = case._replace(result="failure", message=_symptoms(outcome.evidence), text=text)
+            case = case._replace(result="failure", message=_symptoms(outcome), text=text)
         elif outcome.status is not Status.SURVIVED:
             case = case._replace(result="skipped", message=outcome.known_bug or outcome.status.value)
         cases.append(case)
@@ -226,9 +275,9 @@ def junit(exploration: Exploration, error: str = "") -> str:
 
 def page(exploration: Exploration) -> str:
     """Return an HTML page with the diagram of each failed run, and the table of all points."""
-    failed = [one for one in exploration.outcomes if one.evidence.failures and details(one)]
+    failed = [one for one in exploration.outcomes if one.evidence.failures and details(one) and not one.repeats]
     sections = [
-        Section(f"{one.smallest}: {_symptoms(one.evidence)}", "\n".join(details(one)), diagram(one))
+        Section(f"{one.smallest}: {_symptoms(one)}", "\n".join(details(one)), diagram(one))
         for one in sorted(failed, key=lambda one: not exploration.is_failure(one))
     ]
     rows = [row(exploration, outcome) for outcome in exploration.outcomes]

@@ -11,6 +11,7 @@ from pathlib import Path
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.plan import Habits, Plan
 from brokerdemo.explore.process_faults import Step, steps_of
+from brokerdemo.explore.zookeeper.run import ZooKeeperRun
 from brokerdemo.judge.findings import Findings, Judge
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.known_bugs import known_bug
@@ -53,6 +54,7 @@ class Run:
     point: Point | None
     instalments: list[int]
     directory: Path = Path()
+    zookeeper: ZooKeeperRun = field(default_factory=ZooKeeperRun)
     history: ProgramHistory = field(default_factory=lambda: ProgramHistory(0))
     findings: Findings = field(default_factory=Findings)
     logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
@@ -81,6 +83,8 @@ class Run:
     reordered: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
     now_ns: int = 0
     """The time of the latest call of `next_step`."""
+    is_signalled: bool = False
+    """True from our SIGKILL or SIGTERM at a Kafka request until the exit."""
     _steps: Iterator[Step] | None = None
     """The remaining steps of the fault, once it has been triggered."""
     _is_in_steps: bool = False
@@ -88,7 +92,6 @@ class Run:
     _observed: Habits = field(default_factory=Habits)
     _fed: int = 0
     _active_ns: int = 0
-    _is_signalled: bool = False
     _has_outputs: bool = False
     """True if the latest comparison found every record of the clean runs."""
 
@@ -107,7 +110,7 @@ class Run:
 
     def ended(self, code: int, now_ns: int) -> Step:
         """Record the exit of the program, and return whether to restart it or to end the run."""
-        was_signalled, self._is_signalled = self._is_signalled, False
+        was_signalled, self.is_signalled = self.is_signalled, False
         self._steps, self._is_in_steps = iter(()), False
         self.exit_codes.append(code)
         self.notes.append(
@@ -134,13 +137,30 @@ class Run:
             self._second_has_crashed, self.last_output = True, output
 
     def next_step(self, now_ns: int) -> Step:
-        """Decide what to do while the program is running. Call this whenever the history has been updated."""
+        """Decide what to do while the program is running. Call this whenever the history has been updated.
+
+        If the program uses ZooKeeper, `END` without a failure only means that the Kafka side has nothing to wait for.
+        """
+        zookeeper = self.zookeeper
+        if zookeeper.crash:
+            return Step.END
+        if not zookeeper.is_used:
+            return self._next_step(now_ns)
+        if zookeeper.is_injecting or zookeeper.is_starting(now_ns):
+            self._active_ns = now_ns
+        if self.history.advanced_ns > zookeeper.progress_ns.get("record", 0):
+            zookeeper.progressed("record", self.history.advanced_ns)
+        step = self._next_step(now_ns)
+        zookeeper.disturbed(now_ns if step is not Step.END or self.idle_ns(now_ns) < 0 else self.history.struck_ns)
+        return step
+
+    def _next_step(self, now_ns: int) -> Step:
         self._note_progress()
         self.now_ns, point = now_ns, self.point
         if step := self._next_step_of_fault():
             return step
         idle_ns = self.idle_ns(now_ns)
-        if self.point is None and self._skips_input:
+        if (self.point is None and self._skips_input) or (self.zookeeper.is_used and not self.plan.inputs):
             return Step.END
         if self.next_instalment and self._wants_input(idle_ns):
             return Step.FEED
@@ -162,7 +182,7 @@ class Run:
         if step is None and self._is_in_steps:
             self._active_ns = self.now_ns  # until now the program has been waiting for us
         self._is_in_steps = step is not None
-        self._is_signalled |= step in (Step.KILL, Step.TERMINATE)
+        self.is_signalled |= step in (Step.KILL, Step.TERMINATE)
         if step is Step.START_SECOND:
             self.second_started_ns = self.now_ns
         if step in _NOTES:
@@ -176,6 +196,8 @@ class Run:
 
     def is_starting(self, now_ns: int) -> bool:
         """Return whether the process is still starting, and so needs a core to itself."""
+        if self.zookeeper.habits.is_known:
+            return self.zookeeper.is_starting(now_ns)
         started_ns, history = self.starts_ns[-1], self.history
         has_begun = history.positions or max(history.writes.last_sent_ns, history.struck_ns) > started_ns
         return not has_begun and now_ns < started_ns + 2 * self.habits.startup_ns
@@ -212,6 +234,8 @@ class Run:
 
     @property
     def _is_triggered(self) -> bool:
+        if self.zookeeper.point:
+            return self.zookeeper.struck is not None and not self.zookeeper.is_injecting
         return bool(self._fed) if self.point and self.point.request == INPUT else self.history.strike is not None
 
     @property
@@ -347,13 +371,30 @@ class Run:
 
     @property
     def _gave_up(self) -> bool:
-        return any(self.crashes)  # only the first process is restarted after a crash
+        return any(self.crashes) or bool(self.zookeeper.crash)  # only the first process is restarted after a crash
+
+    @property
+    def has_crashed(self) -> bool:
+        return bool(self.crashes or self.zookeeper.crash)
+
+    @property
+    def is_complete(self) -> bool:
+        """True if the fault, if any, was triggered, and the latest comparisons found everything of the clean runs."""
+        return (self.point is None or self._is_triggered) and self._has_outputs and not self.wrong_znodes
+
+    @property
+    def wrong_znodes(self) -> list[str]:
+        """How the final tree differs from the clean runs, unless a check or another failure takes precedence."""
+        differences = self.zookeeper.differences
+        is_compared = not (self.plan.has_check or self.is_stuck or self._gave_up)
+        return [*differences.missing, *differences.unexpected] if is_compared else []
 
     @property
     def may_depend_on_timing(self) -> bool:
         """True if another clean run could show that this run's records differ for another reason than the fault."""
         differences = self.findings.differences if not self.is_stuck and not self._gave_up else ()
-        return any(one.may_depend_on_timing or (one.unexpected and self._must_not_repeat) for one in differences)
+        may_records = (one.may_depend_on_timing or (one.unexpected and self._must_not_repeat) for one in differences)
+        return any(may_records) or bool(self.wrong_znodes)
 
     @property
     def doubts(self) -> list[str]:
@@ -369,7 +410,8 @@ class Run:
     def _must_not_repeat(self) -> bool:
         if self.point and self.point.action is Action.ABORTED_TRANSACTION:
             return True  # any additional output stems from the aborted record
-        return self.plan.once and (bool(self.plan.inputs) or len(self.starts_ns) == 1)
+        was_killed = len(self.starts_ns) > 1 or (self.point is not None and self.point.action is Action.KILL_CLIENT)
+        return self.plan.once and (bool(self.plan.inputs) or not was_killed)
 
     def evidence(self, *, is_compared: bool) -> Evidence:
         """Return what this run with a fault has shown. `is_compared` is false if an output topic is not judged."""
@@ -384,9 +426,10 @@ class Run:
             is_compared=is_compared and not self.doubts,
             lost=len(findings.gone),
             twice=len(self.twice),
-            changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
+            changed=(changed + len(self.wrong_znodes))
+            * is_finished,  # the last values of an unfinished run are out of date
             reordered=len(self.reordered),
-            check_failed=bool(self.check_failure) and not self.is_stuck,
+            check_failed=bool(self.check_failure) and not self.is_stuck and not self.zookeeper.crash,
             has_crashed=self._gave_up or self._second_has_crashed or (bool(self.crashes) and not may_exit),
         )
 

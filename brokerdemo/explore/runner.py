@@ -6,10 +6,11 @@ their timeouts.
 
 import signal
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import trio
@@ -23,6 +24,9 @@ from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.process_faults import Step, is_held
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.working_directory import environment_for, files_open_outside, with_absolute_paths
+from brokerdemo.explore.zookeeper.instances import Instances
+from brokerdemo.explore.zookeeper.run import FIRST
+from brokerdemo.explore.zookeeper.server import Server
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.feed import Feed
@@ -36,6 +40,7 @@ from brokerdemo.judge.reference import Reference
 from brokerdemo.kafka.request_faults import INPUT, Point, Rule
 
 STOP_WITHIN_S = 5.0
+INSPECT_EVERY_S = 1.0
 CLUSTER_WITHIN = "60s"
 SETTINGS = {"group.initial.rebalance.delay.ms": "50", "auto.leader.rebalance.enable": "false"}
 """Cluster settings that let groups form quickly, and keep preferred leader elections from disturbing later runs."""
@@ -58,9 +63,11 @@ class Runner:
     """Runs the program under test on one cluster, and resets the cluster between runs.
 
     A run holds one of `cores` while it resets the cluster and while the program starts. After that it mostly waits.
+    Runners share a cluster, and leave it as it is, if the program uses only ZooKeeper.
     """
 
     def __init__(self, cluster: Cluster, subject: Subject, cores: trio.CapacityLimiter) -> None:
+        self.server = Server()
         self._cluster = cluster
         self._subject = subject
         self._cores = cores
@@ -73,16 +80,25 @@ class Runner:
         async with connected(self._addresses) as admin:
             await admin.create_internal_topics()
 
-    async def run(self, run: Run, references: Sequence[Reference]) -> None:
+    def sharing_its_cluster(self) -> "Runner":
+        runner = Runner(self._cluster, self._subject, self._cores)
+        runner._addresses = self._addresses
+        return runner
+
+    async def run(self, run: Run, references: Sequence[Reference], *, uses_kafka: bool = True) -> None:
         """Execute a run in its new directory."""
         async with self._cores:
             began_s = trio.current_time()
-            await self._reset()
+            await self.server.empty()
+            if uses_kafka:
+                await self._reset()
         (run.directory / "work").mkdir(parents=True)
         logs = RequestLogs(self._cluster, start_ns=time.monotonic_ns(), copy=run.directory / "requests.ndjson")
         self._history = run.history = logs.history
-        async with connected(self._addresses) as admin:
-            await _Execution(run, references, self._subject, self._cluster, admin, logs, self._cores).execute()
+        async with connected(self._addresses) as admin, trio.open_nursery() as nursery:
+            execution = _Execution(run, references, self._subject, self._cluster, admin, logs, self._cores, self.server)
+            await execution.execute(nursery)
+            nursery.cancel_scope.cancel()
         run.seconds = trio.current_time() - began_s
 
     async def _reset(self) -> None:
@@ -114,42 +130,51 @@ class _Execution:
     admin: AdminClient
     logs: RequestLogs
     cores: trio.CapacityLimiter
+    server: Server
+    _instances: Instances = field(init=False)
     _program: Program = field(init=False)
+    """Instance 1."""
     _second: Program | None = None
     _tally: Tally | None = None
     _has_core: bool = False
+    _inspected_s: float = -inf
+    _is_checked: bool = False
 
-    async def execute(self) -> None:
-        run, plan = self.run, self.run.plan
-        program = self._program = self._command(self.subject.command, "output.txt")
+    async def execute(self, nursery: trio.Nursery) -> None:
+        run, plan, zookeeper = self.run, self.run.plan, self.run.zookeeper
+        new_program = partial(self._command, self.subject.command)
+        instances = self._instances = Instances(zookeeper, self.server, nursery, new_program, self._evict)
+        program = self._program = instances.programs[FIRST]
         try:
             if run.next_instalment and not run.habits.starts_at_end:
                 await self._feed()
             async with AsyncExitStack() as stack:
-                if run.point is not None and run.point.request != INPUT:
+                if run.point is not None and run.point.request != INPUT and not zookeeper.point:
                     await self._arm(run.point, stack)
                 await self._supervise()
-            run.last_output = run.last_output or program.last_output()
-            if program.runs():
+            run.last_output = run.last_output or instances.last_output()
+            zookeeper.tree = await self.server.tree()
+            if any(one.runs() for one in instances.programs.values()):
                 run.outside_files = [] if run.point else files_open_outside(program.pid, run.directory)
                 # Only a graceful stop can still add records. They matter if some are missing, or if extra ones count.
                 is_missing = any(one.missing for one in run.findings.differences)
                 matters = not run.point or plan.once or plan.has_check or is_missing
-                await program.stop(STOP_WITHIN_S if matters and not run.is_stuck else 0)
+                await instances.stop(STOP_WITHIN_S if matters and not run.is_stuck and not zookeeper.crash else 0)
                 run.exit_codes.append(program.exit_code or 0)
         finally:
             self._release_core()
-            for one in filter(None, (program, self._second)):
+            for one in filter(None, (*instances.programs.values(), self._second)):
                 await one.kill()
         await self._compare()
-        if self.subject.check:
-            run.check_failure = await run_check(self._command(self.subject.check, "check.txt"))
+        if not (self._is_checked or zookeeper.crash or zookeeper.is_stuck):
+            run.check_failure = await self._check()
 
-    def _command(self, command: str, output: str) -> Program:
+    def _command(self, command: str, output: str, zookeeper: str, variables: Mapping[str, str]) -> Program:
         bootstrap, environment = client_access(self.cluster)
+        environment |= variables
         origin, directory = self.subject.origin, self.run.directory
         return Program(
-            with_absolute_paths(command, origin), bootstrap, directory / output,
+            with_absolute_paths(command, origin).replace("{zookeeper}", zookeeper), bootstrap, directory / output,
             directory=directory / "work", environment=environment | environment_for(command, origin),
         )  # fmt: skip
 
@@ -177,13 +202,44 @@ class _Execution:
             if self._second and run.second_exit_code is None and (code := self._second.exit_code) is not None:
                 output = self._second.last_output()
                 run.second_ended(code, output, lacks_port=bool(PORT_IN_USE.search(output)))
-            if (code := program.exit_code) is None:
+            await self._instances.poll(run.directory / "work", ignores_first=run.is_signalled)
+            if (code := self._instances.exit_code(of_first=run.is_signalled)) is None:
                 step = run.next_step(time.monotonic_ns())
+                if step is Step.END and not await self._has_zookeeper_side_ended():
+                    step = Step.WAIT
                 continue
             self.logs.read()
             step = run.ended(code, time.monotonic_ns())
             if len(run.exit_codes) - 1 in run.crashes:
                 run.last_output = program.last_output()
+
+    async def _has_zookeeper_side_ended(self) -> bool:
+        """Inspect the results of a program that may have settled. A service is checked while it is running."""
+        run, zookeeper, now_ns = self.run, self.run.zookeeper, time.monotonic_ns()
+        if not zookeeper.is_used or zookeeper.crash or run.is_stuck:
+            return True
+        if not zookeeper.may_have_settled(now_ns) or trio.current_time() < self._inspected_s + INSPECT_EVERY_S:
+            return False
+        zookeeper.tree = await self.server.tree()
+        await self._compare()
+        self._is_checked = not zookeeper.habits.is_checked_late and (
+            zookeeper.is_serving or not zookeeper.habits.is_known
+        )
+        run.check_failure = await self._check() if self._is_checked else ""
+        is_over = zookeeper.is_over(now_ns, is_complete=run.is_complete and not run.check_failure)
+        run.is_stuck, self._is_checked, self._inspected_s = (
+            zookeeper.is_stuck,
+            self._is_checked and is_over,
+            trio.current_time(),
+        )
+        return is_over
+
+    async def _evict(self) -> None:
+        """Empty the groups after an instance has died or was paused. We cannot tell which members are its own."""
+        self.logs.read()
+        await self._remove_members()
+        if self._tally and self.run.history.strike:
+            self._tally.disarm()  # an error that persists must not end the new process too
 
     async def _carry_out(self, step: Step) -> None:
         match step:
@@ -203,7 +259,9 @@ class _Execution:
             case Step.RESUME:
                 self._program.send_signal(signal.SIGCONT)
             case Step.START_SECOND:
-                self._second = self._command(self.subject.command, "output-second-instance.txt")
+                self._second = self._command(
+                    self.subject.command, "output-second-instance.txt", *self._instances.access("second", 2)
+                )
                 await self._second.start()
             case Step.STOP_SECOND:
                 await self._stop_second()
@@ -214,16 +272,16 @@ class _Execution:
             await self._program.kill()
             await self._stop_second()
             self.logs.read()
-            run.history.killed(time.monotonic_ns())
-            await self._remove_members()
-            await _fence_producers(self.admin, run.history)
-            if self._tally and run.history.strike:
-                self._tally.disarm()  # an error that persists must not end the new process too
+            if run.plan.instances == 1:
+                run.history.killed(time.monotonic_ns())
+                await _fence_producers(self.admin, run.history)
+            await self._evict()
         if not self._has_core:
             await self.cores.acquire()
             self._has_core = True
+        names = [FIRST] if run.starts_ns else run.zookeeper.names
         run.started(time.monotonic_ns())
-        await self._program.start()
+        await self._instances.start(*names)
 
     def _release_core(self) -> None:
         if self._has_core:
@@ -269,6 +327,12 @@ class _Execution:
         now_ns = time.monotonic_ns()
         self.run.logs = await self.logs.partition_logs()
         self.run.compare(self.references, now_ns)
+
+    async def _check(self) -> str:
+        """Run the `--check` command in the program's working directory. Return its output if it fails, else ""."""
+        if not self.subject.check:
+            return ""
+        return await run_check(self._command(self.subject.check, "check.txt", *self._instances.access("check")))
 
 
 async def _fence_producers(admin: AdminClient, history: ProgramHistory, since_ns: int = 0) -> None:

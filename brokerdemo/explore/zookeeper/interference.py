@@ -1,0 +1,160 @@
+"""The proxy's hooks in one run: they make the instances contend in a fixed order, and inject the ZooKeeper fault.
+
+Left alone, one instance is often done before another has started. So the others wait until the lead has made its first
+*claim*, an ephemeral create (any write, in a program without those), and the lead gets its reply only when they have
+made the same claim. Each of these waits ends early if the instance that is waited for does something else.
+"""
+
+import signal
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AsyncExitStack
+
+import trio
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
+from brokerdemo.explore.zookeeper.tree import parent_pattern
+from brokerdemo.harness.program import Program
+from brokerdemo.harness.zookeeper_history import SERVER, Call, Step
+from brokerdemo.harness.zookeeper_points import Trigger, ZooKeeperPoint, name_and_path
+from brokerdemo.harness.zookeeper_proxy import Lose, Proxy
+from brokerdemo.kafka.request_faults import Action
+
+TURN_NS = 400 * NS_PER_MS
+"""An instance has had its turn when it has sent no new kind of request for this long."""
+TAKEOVER_NS = 3 * NS_PER_S
+"""How long a pause lasts if the other instances show no reaction to it. They may poll for the leadership."""
+UNAWARE_S = 0.3
+"""How long a paused instance runs again before its connection closes, so that it acts on what it knew."""
+_POLL_S = 0.01
+
+
+class Interference:
+    def __init__(
+        self,
+        run: ZooKeeperRun,
+        proxy: Proxy,
+        first: Program,
+        nursery: trio.Nursery,
+        evict: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._run = run
+        self._proxy = proxy
+        self._first = first
+        self._nursery = nursery
+        self._evict = evict
+        self._trigger = Trigger(run.point) if run.point else None
+        self._claims = defaultdict[str, set[object]](set)
+        self._first_sent_ns = defaultdict[str, dict[object, int]](dict)
+        """When each instance first sent each kind of request."""
+        proxy.before_request, proxy.before_reply = self._before_request, self._before_reply
+        proxy.after_reply = self._after_reply
+
+    async def _before_request(self, call: Call) -> None:
+        run, name = self._run, call.program
+        if name not in run.names:
+            return
+        run.requested(call, time.monotonic_ns())
+        is_first = not self._first_sent_ns[name]
+        self._first_sent_ns[name].setdefault(_kind(call), time.monotonic_ns())
+        if is_first and name != run.lead:
+            await self._let_run([run.lead], lambda lead: run.struck or (self._claims[lead] and not run.is_first_slow))
+        if name != run.lead and self._is_new_claim(call):
+            await self._let_run([run.lead], lambda lead: run.struck or _kind(call) in self._claims[lead])
+        await self._inject(call, after=False)
+
+    async def _before_reply(self, call: Call) -> None:
+        run, name = self._run, call.program
+        if name not in run.names:
+            return
+        run.replied(call, time.monotonic_ns())
+        if self._is_new_claim(call):
+            self._claims[name].add(_kind(call))
+            if name == run.lead and not run.is_first_slow:
+                await self._let_run(run.names, lambda other: run.struck or _kind(call) in self._claims[other])
+        await self._inject(call, after=True)
+
+    async def _after_reply(self, call: Call) -> None:
+        if call is self._run.struck and (point := self._run.point) and point.action is Action.PAUSE_CLIENT:
+            self._nursery.start_soon(self._pause, point)
+
+    def _is_new_claim(self, call: Call) -> bool:
+        is_claim = any(one.ephemeral for one in call.requested) if self._run.habits.has_ephemerals else call.is_write
+        return is_claim and _kind(call) not in self._claims[call.program]
+
+    async def _let_run(self, names: Iterable[str], is_done: Callable[[str], object]) -> None:
+        """Wait until each of these instances is done, has exited, or has had its turn."""
+        run, began_ns = self._run, time.monotonic_ns()
+
+        def is_busy(name: str, now_ns: int) -> bool:
+            turn_ends_ns = max(began_ns, *self._first_sent_ns[name].values(), 0) + TURN_NS * (1 + 2 * run.is_first_slow)
+            is_starting = name in run.starting_ns and run.is_starting(now_ns)
+            return name not in run.exited and not is_done(name) and (is_starting or now_ns < turn_ends_ns)
+
+        await _wait_while(lambda now_ns: any(is_busy(name, now_ns) for name in names), run.within_ns)
+
+    async def _inject(self, call: Call, *, after: bool) -> None:
+        run = self._run
+        if call.program != FIRST:
+            return
+        run.times_ns[call] = time.monotonic_ns()
+        if self._trigger is None or not self._trigger.fires(call, after=after):
+            return
+        point = self._trigger.point
+        run.triggered(call)
+        if point.action is Action.PAUSE_CLIENT:
+            if not point.ms:
+                self._first.send_signal(signal.SIGSTOP)  # the reply then waits in its socket
+            return
+        ends = (SERVER, FIRST) if after else (FIRST, SERVER)
+        text = f"FAULT: {point.effect}" if after else f"FAULT: {call.step.text}: {point.effect}"
+        run.history.steps.append(Step(*ends, text, is_fault=True, is_lost=point.action is not Action.DELAY))
+        with trio.CancelScope(shield=True):  # the connection may end first
+            if point.action is Action.DROP:
+                await self._let_run(run.names[1:], lambda _other: False)  # they overtake the retry
+            elif point.action is Action.EXPIRE:
+                await self._proxy.expire(call.session)
+            else:
+                await trio.sleep(point.duration_ms / 1000)
+                if point.action is Action.KILL_CLIENT:
+                    await self._first.kill()
+        run.fault_ended(time.monotonic_ns())
+        if point.action is not Action.DELAY:
+            raise Lose
+
+    async def _pause(self, point: ZooKeeperPoint) -> None:
+        run = self._run
+        await trio.sleep(point.ms / 1000)
+        self._first.send_signal(signal.SIGSTOP)
+        run.history.note(FIRST, f"FAULT: {point.effect}")
+        async with AsyncExitStack() as isolation:
+            for session_id in run.history.sessions_of(FIRST):
+                await isolation.enter_async_context(self._proxy.isolated(session_id))
+                await self._proxy.close_session(session_id)
+            await self._evict()
+            paused_ns = time.monotonic_ns()
+
+            def are_others_busy(now_ns: int) -> bool:
+                active_ns = max(run.progress_ns.values(), default=0)
+                idle_from_ns = active_ns if active_ns > paused_ns else paused_ns + TAKEOVER_NS * bool(run.ephemerals)
+                is_busy = now_ns < max(paused_ns, idle_from_ns) + run.quiet_ns or run.is_starting(now_ns)
+                return is_busy and not run.exited.issuperset(run.names[1:])
+
+            await _wait_while(are_others_busy, TAKEOVER_NS + run.quiet_ns + 2 * run.habits.work_ns)
+            self._first.send_signal(signal.SIGCONT)
+            run.history.note(FIRST, "resumes")
+            await trio.sleep(UNAWARE_S)
+        run.fault_ended(time.monotonic_ns())
+
+
+def _kind(call: Call) -> tuple[str, str]:
+    name, path = name_and_path(call)
+    return name, parent_pattern(path) if parent_pattern(path) != "/" else path
+
+
+async def _wait_while(is_busy: Callable[[int], bool], within_ns: int) -> None:
+    with trio.move_on_after(within_ns / NS_PER_S):
+        while is_busy(time.monotonic_ns()):  # noqa: ASYNC110 - the condition depends on the time
+            await trio.sleep(_POLL_S)

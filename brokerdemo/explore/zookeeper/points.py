@@ -1,0 +1,68 @@
+"""Derives the ZooKeeper fault points from the requests of instance 1 in the clean runs."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import zip_longest
+from typing import Final
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
+from brokerdemo.explore.zookeeper.tree import pattern
+from brokerdemo.harness.zookeeper_history import Call
+from brokerdemo.harness.zookeeper_points import ZooKeeperPoint, name_and_path
+from brokerdemo.kafka.request_faults import Action
+
+FAULTS: Final = (
+    # action, after, also at reads
+    (Action.DROP, True, False),
+    (Action.PAUSE_CLIENT, True, True),
+    (Action.EXPIRE, False, True),
+    (Action.KILL_CLIENT, True, False),
+    (Action.DROP, False, True),
+    (Action.KILL_CLIENT, False, False),
+)
+"""The faults to try, with those that find the most bugs first."""
+PAUSE_AFTER_MS_MIN, PAUSE_AFTER_MS_MAX = 5, 50
+"""A second pause begins halfway to the next request, within these limits. It lands between a read and a write of a
+resource that ZooKeeper does not see."""
+NTH_MAX: Final = 3
+"""Later occurrences of a request depend on polling and conflicts, and would often not be reached."""
+
+
+def zookeeper_points(runs: Sequence[ZooKeeperRun]) -> list[ZooKeeperPoint]:
+    """Return the points at the first request of each kind: by name, path pattern, flags and success of a write."""
+    found: dict[object, ZooKeeperPoint] = {}
+    for run in sorted(runs, key=lambda run: run.lead):
+        for kind, point in _points(run):
+            found.setdefault(kind, point)
+    order = [fault[:2] for fault in FAULTS]
+    return sorted(dict.fromkeys(found.values()), key=lambda point: order.index((point.action, point.after)))
+
+
+def _points(run: ZooKeeperRun) -> Iterator[tuple[object, ZooKeeperPoint]]:
+    calls, kinds = run.history.calls[FIRST], set()
+    has_writes = any(call.is_write for call in calls)
+    for index, (call, following) in enumerate(zip_longest(calls, calls[1:])):
+        name, path = name_and_path(call)
+        kind = name, pattern(path), call.requested[0].ephemeral, bool(call.watched), call.is_write and not call.error
+        if kind in kinds or call.error is None:
+            continue
+        kinds.add(kind)
+        for action, after, is_for_reads in FAULTS:
+            point = ZooKeeperPoint(name, action, after, topic=pattern(path))
+            nth = _count(point, calls[: index + 1])
+            if not (call.is_write or is_for_reads or not has_writes) or not point.selects(call) or nth > NTH_MAX:
+                continue
+            yield (kind, action, after), replace(point, nth=nth)
+            gap_ms = (run.times_ns[following] - run.times_ns[call]) // NS_PER_MS if following else 1000
+            if action is Action.PAUSE_CLIENT and gap_ms >= 4 * PAUSE_AFTER_MS_MIN:
+                yield (kind, "later"), replace(point, nth=nth, ms=min(PAUSE_AFTER_MS_MAX, gap_ms // 10 * 5))
+
+
+def _count(point: ZooKeeperPoint, calls: Sequence[Call]) -> int:
+    return sum(map(point.selects, calls))
+
+
+def lead_for(point: ZooKeeperPoint, runs: Sequence[ZooKeeperRun]) -> str:
+    """Return the instance that must lead for instance 1 to send the request, which may be one of a waiter."""
+    return min((run.lead for run in runs if _count(point, run.history.calls[FIRST]) >= point.nth), default=FIRST)

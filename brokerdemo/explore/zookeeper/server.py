@@ -1,0 +1,113 @@
+"""The coordination server of one runner. It starts when a program first connects, and is emptied for each run."""
+
+import secrets
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from subprocess import DEVNULL, PIPE
+
+import trio
+
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.zookeeper.tree import Znode
+from brokerdemo.harness.zookeeper_history import History
+from brokerdemo.harness.zookeeper_proxy import Proxy
+from coordination.auth.acl import generate_digest
+from coordination.testing.raw_client import RawClient
+from coordination.tools.process_group import Guard
+from coordination.wire import opcodes, replies, requests
+from coordination.wire.records import OPEN_ACL
+
+SESSION_TIMEOUT_MS = 60_000
+"""The timeout of every session, whatever the program requests. A late ping on a busy machine must not be a fault."""
+
+
+class Server:
+    def __init__(self) -> None:
+        self._credential = f"super:{secrets.token_hex()}"  # the program's ACLs do not apply to the super user
+        self._guard = Guard()
+        self._starting = trio.Lock()
+        self._process: trio.Process | None = None
+        self._port = 0
+
+    async def address(self) -> str:
+        """Return the connect string. The first call starts the server."""
+        with trio.CancelScope(shield=True):
+            async with self._starting:
+                self._port = self._port or await self._start()
+        return f"127.0.0.1:{self._port}"
+
+    async def _start(self) -> int:
+        with tempfile.NamedTemporaryFile("w", suffix=".properties") as properties:
+            digest = f"zookeeper.DigestAuthenticationProvider.superDigest={generate_digest(self._credential)}"
+            print("maxClientCnxns=0", f"znode.container.checkIntervalMs={2**31 - 1}", digest, sep="\n", file=properties)
+            properties.flush()
+            command = [sys.executable, "-P", "-m", "coordination", "serve", "--in-memory", "--props", properties.name]
+            command += ["--host", "127.0.0.1", "--port", "0", "--ready-fd", "1"]
+            command += [f"--{limit}-session-timeout={SESSION_TIMEOUT_MS}" for limit in ("min", "max")]
+            self._process = await self._guard.open_process(
+                command, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL, start_new_session=True
+            )
+            assert self._process.stdout is not None
+            async with self._process.stdout as ready:
+                if not (line := await ready.receive_some()):
+                    raise ClusterError(Code.ENVIRONMENT, "the coordination server did not start", "", "")
+        return int(line.split()[1])
+
+    async def stop(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+            with trio.CancelScope(shield=True):
+                await self._process.wait()
+            self._guard.release()
+
+    async def tree(self) -> list[Znode]:
+        """Return all znodes except ZooKeeper's own, parents first."""
+        return await trio.to_thread.run_sync(self._read) if self._port else []
+
+    async def empty(self) -> None:
+        if self._port:
+            await trio.to_thread.run_sync(self._empty)
+
+    @contextmanager
+    def _client(self) -> Iterator[RawClient]:
+        client = RawClient(self._port, answer_timeout_s=60)
+        try:
+            client.call(requests.Auth(opcodes.XID_AUTH, "digest", self._credential.encode()))
+            yield client
+        finally:
+            client.end_session()
+
+    def _read(self) -> list[Znode]:
+        paths, znodes = ["/"], []
+        with self._client() as client:
+            for path in paths:
+                data, children = (
+                    client.call(read(0, path, False)) for read in (requests.GetData, requests.GetChildren)
+                )
+                if path != "/zookeeper" and not data.err and not children.err:
+                    value, stat = data.decode(replies.data)
+                    znodes.append(
+                        Znode(path, (value or b"").decode(errors="backslashreplace"), stat.ephemeral_owner != 0)
+                    )
+                    paths += [f"{path.rstrip('/')}/{child}" for child in children.decode(replies.children)]
+        return znodes[1:]
+
+    def _empty(self) -> None:
+        with self._client() as client:
+            client.error_codes(requests.SetData(0, "/", b"", -1), requests.SetAcl(0, "/", OPEN_ACL, -1))
+            for znode in reversed(self._read()):
+                client.call(requests.Delete(0, znode.path, -1))
+
+
+class LazyProxy(Proxy):
+    """A proxy that starts its server on the first connection, so that a program without ZooKeeper needs none."""
+
+    def __init__(self, server: Server, history: History, nursery: trio.Nursery) -> None:
+        super().__init__("", history, nursery)
+        self._server = server
+
+    async def connect_to_server(self) -> trio.SocketStream:
+        self.hosts = await self._server.address()
+        return await super().connect_to_server()

@@ -1,0 +1,165 @@
+"""Explores this project's own use of ZooKeeper: the recipes, and the requests of the brokers."""
+
+import os
+import subprocess
+import sys
+import time
+from contextlib import nullcontext, suppress
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import pytest
+import trio
+
+from brokerdemo.client.admin import connected
+from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions
+from brokerdemo.errors import ClusterError
+from brokerdemo.explore.zookeeper.points import zookeeper_points
+from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
+from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.convergence import converged, observe
+from brokerdemo.harness.fresh_cluster import fresh_cluster
+from brokerdemo.harness.waiting import NotInTime
+from brokerdemo.harness.zookeeper_history import History
+from brokerdemo.harness.zookeeper_points import Trigger
+from brokerdemo.harness.zookeeper_proxy import Lose, Proxy
+from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
+from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.kafka.request_faults import Action
+from coordination.testing.server import serve
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+RECIPES = ["Lock", "SimpleLock", "WriteLock", "Semaphore", "Election", "Counter", "Queue", "LockingQueue", "Party"]
+
+
+@pytest.fixture(autouse=True)
+def _home(tmp_path, monkeypatch):
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path / "home"))
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_a_recipe_survives_every_point(recipe):
+    program = f"{sys.executable} {Path(__file__).with_name('recipes_program.py')} {recipe}"
+    command = [sys.executable, "-m", "brokerdemo", "explore", program, "--instances", "2", "--strict"]
+    done = subprocess.run([*command, "--check", f"{program} check"], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+class Brokers:
+    """Records the brokers' ZooKeeper requests, and injects a fault into the broker that sends the selected one."""
+
+    def __init__(self, hosts, nursery):
+        self.proxy = Proxy(hosts, History(), nursery)
+        self.proxy.before_request = partial(self._inject, after=False)
+        self.proxy.before_reply = partial(self._inject, after=True)
+        self.cluster = self.trigger = self.nursery = None
+        self.run = ZooKeeperRun()
+        self._broker_of = {}
+
+    async def _inject(self, call, *, after):
+        for path in call.paths("create"):
+            if path.startswith("/workers/"):
+                self._broker_of[call.session] = int(path.rpartition("/")[2])
+        if (broker := self._broker_of.get(call.session)) is None:  # the supervisor
+            return
+        if not after:
+            self.run.history.calls[FIRST].append(call)
+        self.run.times_ns[call] = time.monotonic_ns()
+        if self.trigger is None or not self.trigger.fires(call, after=after):
+            return
+        action, nursery = self.trigger.point.action, self.nursery
+        with trio.CancelScope(shield=True):
+            if action is Action.PAUSE_CLIENT:
+                await self.cluster.pause(broker)
+                nursery.start_soon(self._expire_and_resume, broker, call.session)
+                return
+            if action is Action.KILL_CLIENT:
+                await self.cluster.kill(broker)
+            elif action is Action.EXPIRE:
+                await self.proxy.expire(call.session)
+        raise Lose
+
+    async def _expire_and_resume(self, broker, session_id):
+        async with self.proxy.isolated(session_id):
+            await self.cluster.refresh()  # the reply is on its way meanwhile
+            await self.proxy.close_session(session_id)
+            await self.cluster.until(lambda view: broker not in view.live, "the expiry", within="60s")
+            await self.cluster.resume(broker)
+
+
+async def election(cluster, _number):
+    controller = (await cluster.refresh()).status["controller"]["id"]
+    await cluster.recovered(await cluster.kill(controller), within="5s")
+    return lambda view: view.status["controller"]["id"] in view.live
+
+
+async def topic_creation(cluster, number):
+    topic = CreatableTopic(name=f"new-{number}", num_partitions=2, replication_factor=2, assignments=[], configs=[])
+    async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
+        await admin.ask(CREATE_TOPICS, CreateTopicsRequest(topics=[topic], timeout_ms=5000), lambda one: one.topics)
+    return lambda view: {f"new-{number}/0", f"new-{number}/1"} <= dict(view.partitions()).keys()
+
+
+async def reassignment(cluster, _number):
+    before = dict((await cluster.refresh()).partitions())["demo/0"]["replicas"]
+    replicas = [*({1, 2, 3} - set(before)), before[0]]
+    async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
+        assert not await admin.move({("demo", 0): replicas})
+    return lambda view: dict(view.partitions())["demo/0"]["replicas"] == replicas
+
+
+@pytest.mark.parametrize("operation", [election, topic_creation, reassignment])
+def test_the_cluster_converges_after_a_fault_at_any_zookeeper_request_of_a_broker(operation):
+    with serve() as server:
+        trio.run(explore_brokers, server.connect, operation)
+
+
+async def explore_brokers(hosts, operation):
+    async with trio.open_nursery() as nursery:
+        brokers = Brokers(hosts, nursery)
+        options = UpOptions(
+            name=f"ourselves-{os.getpid()}", brokers=3, base_port=0, connect=brokers.proxy.address_for("cluster"),
+            session_timeout_ms=30_000, topics=(TopicSpec(name="demo", partitions=1, rf=2),),
+        )  # fmt: skip
+        running = fresh_cluster(options)
+        await trio.to_thread.run_sync(running.__enter__)
+        try:
+            brokers.cluster = Cluster(AsyncControlClient(state_dir.layout(options.name).socket_path))
+            await try_every_point(brokers, brokers.cluster, operation)
+        finally:
+            await trio.to_thread.run_sync(running.__exit__, None, None, None)
+        nursery.cancel_scope.cancel()
+
+
+async def try_every_point(brokers, cluster, operation):
+    await cluster.configure("cluster", {"leader.imbalance.check.interval.seconds": "1", "reassign.delay.ms": "600000"})
+    await cluster.in_sync(within="60s")
+    before, numbers = await observe(cluster), count()
+
+    async def run(point):
+        """Carry out the operation, and check its effect if it was acknowledged. Return whether the fault struck."""
+        brokers.run, brokers.trigger, has_effect = ZooKeeperRun(), point and Trigger(point), None
+        async with trio.open_nursery() as brokers.nursery:
+            with suppress(ClusterError, KafkaError, AssertionError) if point else nullcontext():
+                has_effect = await operation(cluster, next(numbers))
+            with suppress(NotInTime):
+                await cluster.until(has_effect or bool, within="1s")
+            await observe(cluster)  # the requests that follow the acknowledgement
+            trigger, brokers.trigger, requests, brokers.run = brokers.trigger, None, brokers.run, ZooKeeperRun()
+        await cluster.heal()
+        await converged(cluster, before, emptied=(1, 2, 3), within_s=60)
+        assert has_effect is None or has_effect(await cluster.refresh()), "an acknowledged operation had no effect"
+        return trigger.struck if point else requests
+
+    points = [point for point in zookeeper_points([await run(None)]) if not point.ms]
+    reached = 0
+    for point in points:
+        print(point, flush=True)  # shown if the cluster does not converge
+        reached += await run(point)
+    await cluster.check()
+    print(f"{reached} of {len(points)} points were reached")
+    assert reached > 0.7 * len(points) > 5

@@ -1,0 +1,256 @@
+"""`explore` for programs that use ZooKeeper: the points, the trees, the end of a run, the causes, and the command."""
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from brokerdemo.explore.outcomes import Results
+from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
+from brokerdemo.explore.zookeeper.points import lead_for, zookeeper_points
+from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperHabits, ZooKeeperRun
+from brokerdemo.explore.zookeeper.tree import TreeReference, Znode, pattern
+from brokerdemo.harness.zookeeper_history import Call, Operation
+from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.judge.verdict import Evidence
+
+MS, S = 10**6, 10**9
+UUID = "0f8fad5bd9cb469fa16570867728950e"
+STUCK = Evidence(is_triggered=True, is_finished=False, is_compared=True)
+CHANGED = replace(STUCK, is_finished=True, changed=1)
+
+
+def run_of(*requests, **fields):
+    """Return a run in which instance 1 sent requests such as `create /a ephemeral -> NodeExists`, 1 ms apart."""
+    run = ZooKeeperRun(**fields)
+    for index, text in enumerate(requests):
+        request, _, error = text.partition(" -> ")
+        verb, path, *flags = request.split()
+        call = Call(FIRST, 1, [Operation(verb, path, **dict.fromkeys(flags, True))], error)
+        run.history.sent(call)
+        run.times_ns[call] = index * MS
+    return run
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        (f"/lock/{UUID}__lock__0000000003", "/lock/*__lock__*"),
+        ("/lock/_c_0f8fad5b-d9cb-469f-a165-70867728950e-lock-", "/lock/_c_*-lock-"),
+        ("/tasks/task-12/added", "/tasks/task-*/added"),
+    ],
+)
+def test_numbers_and_uuids_become_wildcards(path, expected):
+    assert pattern(path) == expected
+
+
+def test_each_kind_of_request_gets_its_faults_and_a_waiters_request_needs_another_lead():
+    leader = run_of("create /t/1 -> NoNode", "create /t/1", "create /t/2", "get /t/1", "get /t/2")
+    waiter = run_of("create /t/1 -> NodeExists", "exists /m watch", lead="instance 2")
+    points = zookeeper_points([waiter, leader])
+    assert {str(point) for point in points if point.request != "exists"} == {
+        *(f"create#1:after:{fault}@/t/*" for fault in ("drop", "pause_client", "kill_client")),
+        *(f"create#{nth}:before:{fault}@/t/*" for nth in (1, 2) for fault in ("drop", "expire", "kill_client")),
+        *(f"getData#1:{fault}@/t/*" for fault in ("before:drop", "before:expire", "after:pause_client")),
+    }
+    assert parse_point("exists:after:pause_client=50ms@/m") in points  # no request follows, so it may be working
+    assert [parse_point(str(point)) for point in points] == points
+    leads = {point.request: lead_for(point, [waiter, leader]) for point in points}
+    assert leads == {"create": FIRST, "getData": FIRST, "exists": "instance 2"}
+
+
+def tree(*znodes):
+    return [Znode(text.lstrip("~").partition("=")[0], text.partition("=")[2], text[0] == "~") for text in znodes]
+
+
+@pytest.mark.parametrize(
+    ("clean", "other", "found", "unjudged", "differences"),
+    [
+        (["/n=6"], ["/n=6"], ["/n=7"], [], ["/n is '7', not '6'"]),
+        (["/n=2"], ["/n=2"], ["/n=1"], [], ["/n is '1', not '2'"]),
+        (["/a", "/b"], ["/a", "/b"], ["/a", "/c"], [], ["/b ('') is missing", "/c ('') is surplus"]),
+        (["/q-0000000000=x"], ["/q-0000000001=x"], ["/q-0000000002=y"], [], ["/q-* is 'y', not 'x'"]),
+        (["/r=by 1 at 1790000000.5"], ["/r=by 2 at 1790000001.25"], ["/r=by 2 at 1790000009.0"], [], []),
+        ([f"/r/{UUID}=x"], [f"/r/{UUID[::-1]}=x"], [f"/r/{UUID}=y"], [], ["/r/* is 'y', not 'x'"]),
+        (["/n=17"], ["/n=18"], ["/n=19"], ["/n"], []),
+        (["/n=17"], ["/n=18"], [], ["/n"], ["/n ('*') is missing"]),
+        (["/w/ann"], ["/w/bob"], ["/w/cem"], ["/w/ann", "/w/bob"], []),
+        (["~/w/ann"], ["~/w/bob"], ["~/w/cem", "~/w/ann"], [], []),
+        (["~/w/ann"], ["~/w/bob"], [], [], ["the number of ephemeral znodes in /w/ is 0, not 1"]),
+    ],
+)  # fmt: skip
+def test_trees_are_compared_where_the_clean_runs_agree(clean, other, found, unjudged, differences):
+    reference = TreeReference([tree(*clean), tree(*other)], instances=2)
+    assert reference.unjudged == unjudged
+    assert [text for texts in reference.differences(tree(*found)) for text in texts] == differences
+
+
+def end_of(run, progress_s):
+    """Return when a run ends, in seconds, if it makes progress of each kind at the given times."""
+    for now_s in range(1, 100):
+        for kind in (kind for kind, times_s in progress_s.items() if now_s in times_s):
+            run.progressed(kind, now_s * S)
+        if run.may_have_settled(now_s * S) and run.is_over(now_s * S, is_complete=True):
+            run.stopped_ns = now_s * S
+            return now_s
+    return None
+
+
+def test_a_service_must_resume_its_routine_and_regain_its_ephemeral_znodes():
+    clean = ZooKeeperRun(within_ns=15 * S)
+    assert end_of(clean, {"create /": [1], "set /beat/": range(100)}) == 11
+    habits = clean.learned(ZooKeeperHabits())
+    assert (habits.routine, habits.is_finite) == ({"set /beat/"}, False)
+    reference = TreeReference([tree("~/master")], instances=1)
+    cases = [(range(100), "~/master", 3, False), (range(9, 100), "~/master", 9, False), ([1], "~/master", 17, True)]
+    for beats_s, znode, end_s, is_stuck in [*cases, (range(100), "/other", 17, True)]:
+        run = ZooKeeperRun(1, 15 * S, habits, reference, tree=tree(znode))
+        assert (end_of(run, {"set /beat/": beats_s}), run.is_stuck) == (end_s, is_stuck)
+
+
+def test_a_finite_program_that_keeps_writing_is_stuck():
+    run = ZooKeeperRun(1, 15 * S, ZooKeeperHabits(is_known=True, is_finite=True))
+    assert (end_of(run, {"create /lock/": range(100)}), run.is_stuck) == (31, True)
+
+
+@pytest.mark.parametrize(
+    ("point", "exits", "restarts", "crashed"),
+    [
+        ("exists:before:drop", [(FIRST, 1)], [False], FIRST),
+        ("exists:before:drop", [(FIRST, 0)], [False], FIRST),  # it is a service
+        ("exists:before:expire", [(FIRST, 0)], [True], None),
+        ("exists:after:pause_client", [(FIRST, 1), (FIRST, 1)], [True, False], FIRST),
+        ("exists:before:expire", [("instance 2", 1)], [False], "instance 2"),
+    ],
+)
+def test_only_the_instance_that_lost_its_session_may_exit(point, exits, restarts, crashed):
+    run = run_of("exists /a", instances=2, point=parse_point(point), is_clean=False)
+    run.triggered(run.history.calls[FIRST][0])
+    assert [run.ended(name, code, 0) for name, code in exits] == restarts
+    assert (run.crash and run.crash.instance) == crashed
+
+
+@pytest.mark.parametrize(
+    ("point", "requests", "evidence", "cause"),
+    [
+        ("create:after:drop@/m", ["create /m", "create /m -> NodeExists"], STUCK, "the znode is the program's own"),
+        ("create:after:drop@/q-", ["create /q- sequence"] * 2, CHANGED, "a second sequential znode"),
+        ("setData:after:drop@/n", ["set /n", "get /n", "set /n"], CHANGED, "applied twice"),
+        ("delete:after:drop@/q/*", ["delete /q/1", "delete /q/1 -> NoNode"], CHANGED, "the program's own delete"),
+        ("getData:before:drop", ["get /n"], replace(STUCK, has_crashed=True), "exits at a connection loss"),
+        ("exists:before:expire", ["exists /a", "exists /a"], STUCK, "deleted /w/*, and instance 1 did not create"),
+        ("exists:after:pause_client", ["exists /a"], CHANGED, "fencing token"),
+        ("exists:before:expire", ["exists /a", "create /w/2 ephemeral"], STUCK, ""),
+        ("exists:before:drop", ["exists /a", "exists /a"], STUCK, ""),
+    ],
+)
+def test_a_cause_is_named_only_if_the_requests_show_it(point, requests, evidence, cause):
+    run = run_of(*requests, point=parse_point(point), ephemerals=["/w/1"])
+    run.struck = run.history.calls[FIRST][0]
+    assert cause in classic_cause(run, evidence) if cause else not classic_cause(run, evidence)
+
+
+@pytest.mark.parametrize(
+    ("fault", "found", "is_harmless"),
+    [("kill_client", ["/n=7"], True), ("kill_client", [], False), ("drop", ["/n=7"], False)],
+)
+def test_another_value_after_a_crash_is_only_a_warning(fault, found, is_harmless):
+    run = ZooKeeperRun(reference=TreeReference([tree("/n=6")], instances=1), tree=tree(*found))
+    assert may_be_harmless(parse_point(f"setData:after:{fault}"), run, CHANGED) == is_harmless
+
+
+def test_a_failure_with_a_confirmed_cause_is_not_run_again():
+    results, points = Results(), [parse_point(f"exists:before:expire@/{name}") for name in "ab"]
+    first, second = (replace(results.outcome(point, STUCK, None, ""), cause="it sleeps") for point in points)
+    assert results.to_repeat([first]) == points[0]
+    results.outcomes.append(results.confirmed([first, first]))
+    assert (results.to_repeat([second]), results.confirmed([second]).repeats) == (None, points[0])
+
+
+# --- the command
+
+MASTER = (Path(__file__).parents[3] / "examples/explore/master.py").read_text()
+FIX = 'stat = zk.exists("/master")\n        return stat is not None and stat.ephemeralOwner == zk.client_id[0]'
+LOST_REPLY = "create#1:after:drop@/master"
+
+
+@pytest.fixture
+def explore(tmp_path):
+    def explore(source, *options, **variables):
+        (tmp_path / "program.py").write_text(source)
+        command = [
+            sys.executable,
+            "-m",
+            "brokerdemo",
+            "explore",
+            f"{sys.executable} program.py {{zookeeper}}",
+            "--json",
+        ]
+        environment = {**os.environ, "BROKERDEMO_HOME": str(tmp_path / "home"), **variables}
+        done = subprocess.run([*command, *options], cwd=tmp_path, env=environment, capture_output=True, text=True)
+        return done.returncode, json.loads(done.stdout), done.stderr
+
+    return explore
+
+
+@pytest.mark.timeout(300)
+def test_the_bug_of_the_manual_is_found_and_a_users_own_address_is_kept(explore):
+    source = f"import os\nassert os.environ['ZOOKEEPER_CONNECT'] == 'mine'\n{MASTER}"
+    options = ["--instances", "2", "--at", LOST_REPLY, "--within", "3s", "--jobs", "1"]
+    code, result, text = explore(source, *options, ZOOKEEPER_CONNECT="mine")
+    assert (code, result["points"][0]["stuck"]) == (10, True), text
+    assert "was repeated after its reply was lost" in result["points"][0]["cause"]
+    assert "instance 1  instance 2    server" in text
+    assert "$ZOOKEEPER_CONNECT is set" in text
+
+
+SERVICE = """
+import contextlib, os, sys, time
+from kazoo.client import KazooClient
+from kazoo.exceptions import NodeExistsError
+zk = KazooClient(os.environ["ZOOKEEPER_CONNECT"])
+zk.start()
+while True:
+    with contextlib.suppress(NodeExistsError):
+        zk.retry(zk.create, "/worker-" + os.environ["BROKERDEMO_INSTANCE"], ephemeral=True)
+    zk.retry(zk.exists, "/work")
+    time.sleep(PERIOD)
+"""
+SCHEDULER = """
+import os, threading
+from confluent_kafka import Producer
+from kazoo.client import KazooClient
+zk = KazooClient(os.environ["ZOOKEEPER_CONNECT"])
+zk.start()
+zk.add_listener(lambda state: state == "LOST" and os._exit(1))
+producer = Producer({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "enable.idempotence": True})
+with zk.Lock("/leader"):
+    for job in "abc":
+        if not zk.retry(zk.exists, f"/sent/{job}"):
+            producer.produce("jobs", job, job)
+            producer.flush()
+            zk.retry(zk.ensure_path, f"/sent/{job}")
+    threading.Event().wait()
+"""
+PAUSE = ["--topic", "jobs:1", "--at", "exists:after:pause_client@/sent/a"]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("source", "options", "code"),
+    [
+        pytest.param(MASTER.replace("return False", FIX), [], 0, id="fixed master"),
+        pytest.param(SERVICE.replace("PERIOD", "0.2"), [], 0, id="service that registers again"),
+        pytest.param(SERVICE.replace("PERIOD", "3600"), ["--first"], 10, id="service that registers once"),
+        pytest.param(SCHEDULER, PAUSE, 0, id="scheduler that may repeat"),
+        pytest.param(SCHEDULER, [*PAUSE, "--once"], 10, id="scheduler that must not repeat"),
+    ],
+)
+def test_a_program_gets_its_verdict(explore, source, options, code):
+    returned, _, text = explore(source, "--instances", "2", *options)
+    assert returned == code, text
