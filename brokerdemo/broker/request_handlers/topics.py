@@ -204,6 +204,7 @@ async def create_topic(
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"topic {name} has no leaders after {timeout_s:g} s")
     except coordination.MultiError as rejected:
         if isinstance(rejected.error, coordination.BadVersionError):
+            apis.metadata.draining = await read_draining(zk)
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the drain of a broker has just begun: try again") from None
         if not isinstance(rejected.error, coordination.NodeExistsError):
             raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(rejected)) from rejected

@@ -103,7 +103,7 @@ async def _mark(context: ClusterContext, state: ClusterState, ids: frozenset[int
         try:
             await zk.multi([coordination.Set(znodes.DRAINING, b"", version), *marks])
         except coordination.MultiError as rejected:
-            if not isinstance(rejected.error, coordination.BadVersionError):
+            if not isinstance(rejected.error, coordination.BadVersionError | coordination.NodeExistsError):
                 raise
 
 
