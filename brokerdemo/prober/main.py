@@ -23,7 +23,6 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypedDict, cast
@@ -52,6 +51,7 @@ from brokerdemo.prober.producer import Schedule, ScheduledProducer
 
 CLIENT_ID = "prober"
 EVENTS_MAX = 10_000  # a supervisor that leaves this many events unread is hung
+GROW_RETRY_S = 0.2
 READ_WITHIN_S = 10.0
 READ_OFFLINE_WITHIN_S = 0.5
 """The read timeout while some partition accepts no writes. A later pass reads that partition again."""
@@ -185,9 +185,18 @@ class Prober:
         self._send(cast("ProberEvent", event))
 
     async def _grow(self, partitions: int) -> None:
-        with suppress(KafkaError):  # if this fails, faults of the new brokers are not measured
-            await AdminClient(self._connections).create_partitions(self._producer.topic, partitions)
-            self._producer.grow(partitions)
+        """Add partitions to the prober's topic and write to them. Retry for as long as a fault prevents that."""
+        while True:
+            try:
+                await AdminClient(self._connections).create_partitions(self._producer.topic, partitions)
+                break
+            except KafkaError as error:
+                if error.code is ErrorCode.INVALID_PARTITIONS:
+                    break  # an earlier attempt succeeded, and its response was lost
+                if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                    return
+            await trio.sleep(GROW_RETRY_S)
+        self._producer.grow(partitions)
 
     async def _check(self, since_ns: int | None, within_s: float, check_fields: _About) -> None:
         """Read back repeatedly until all writes are acknowledged and readable, then emit `records_checked`.
