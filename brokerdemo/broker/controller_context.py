@@ -90,7 +90,7 @@ class ControllerContext:
         """
         self._topics.clear()
         reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_next_leader_epoch]
-        reads += [self.read_joined, self.read_draining, self._read_balanced]
+        reads += [self.read_joined, self.read_draining, self.read_balanced]
         await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
         await self.read_topics(self.view.deletions & self._topics.keys())
 
@@ -171,7 +171,7 @@ class ControllerContext:
         draining = await read_draining(self._zk)
         self.view = replace(self.view, draining=draining)
 
-    async def _read_balanced(self) -> None:
+    async def read_balanced(self) -> None:
         balanced, stat = await self._read(znodes.BALANCED_BROKERS, BalancedBrokers.decode)
         if balanced is None and stat is not None:
             balanced = BalancedBrokers()  # so that the controller overwrites an unreadable value

@@ -101,6 +101,7 @@ class ClusterState:
     unreadable: set[str] = field(default_factory=set)
     """The paths of the znodes that could not be parsed."""
     draining: Draining = field(default_factory=Draining)
+    balanced: znodes.BalancedBrokers = field(default_factory=znodes.BalancedBrokers)
     unplaced: dict[str, znodes.TopicRequest] = field(default_factory=dict)
     """The topics to which the controller has not given partitions yet."""
     assigned_ms: dict[str, int] = field(default_factory=dict)
@@ -199,8 +200,9 @@ async def read(zk: coordination.Client, after_read: Callable[[], None] = lambda:
     reader = ControllerContext(zk, reject, known=lambda _topic: ())
     reader.after_read = after_read
     await reader.read_draining()  # first, so that the topics include every assignment that preceded a drain
-    await side_by_side([master, reader.read_workers, reader.read_all_topics])
+    await side_by_side([master, reader.read_workers, reader.read_all_topics, reader.read_balanced])
     state.draining = reader.view.draining
+    state.balanced = reader.view.balanced or state.balanced
     state.workers = {
         broker_id: Registration(broker.worker, broker.epoch) for broker_id, broker in reader.view.brokers.items()
     }

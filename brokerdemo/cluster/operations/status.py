@@ -14,7 +14,7 @@ from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer
 from brokerdemo.cluster.processes.host import rss_bytes
 from brokerdemo.cluster.processes.prober import TOPIC
-from brokerdemo.cluster.replies import BrokerState, BrokerStatus, MemberStatus, PingReply, Status
+from brokerdemo.cluster.replies import BrokerState, BrokerStatus, MemberStatus, PingReply, ScheduledMove, Status
 
 STATUS_SCHEMA = "brokerdemo.status/1"
 
@@ -51,7 +51,7 @@ async def status(context: ClusterContext, request: Request) -> Status:
         else {"id": None, "epoch": None},
         "brokers": brokers,
         "topics": state.topics_json(),
-        "replica_moves_due": context.from_events.replica_moves_due(state.workers),
+        "replica_moves_due": _replica_moves_due(context, state),
         "internal_topics": state.topics_json(internal=True),
         "prober": None
         if prober is None
@@ -79,6 +79,16 @@ async def status(context: ClusterContext, request: Request) -> Status:
         for broker in reply["brokers"]:
             broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
     return reply
+
+
+def _replica_moves_due(context: ClusterContext, state: ClusterState) -> list[ScheduledMove]:
+    """Return the replica moves that the controller has announced, and that the znodes still call for.
+
+    No event withdraws the share of a broker that has since left, is being drained, or was given replicas on request.
+    """
+    unbalanced = {b for b in state.racks if state.balanced.broker_epochs.get(b) != state.workers[b].epoch}
+    scheduled = context.from_events.replica_moves_due(state.workers)
+    return [due for due in scheduled if due["reason"] != "broker_joined" or due["broker"] in unbalanced]
 
 
 def _stalls(context: ClusterContext, state: ClusterState, brokers: list[BrokerStatus]) -> list[str]:

@@ -3,13 +3,34 @@
 import os
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from brokerdemo.cluster import stalls
-from brokerdemo.cluster.cluster_state import ClusterState, Partition, StateFromEvents
+from brokerdemo.cluster.cluster_state import ClusterState, Partition, Registration, StateFromEvents
+from brokerdemo.cluster.operations.status import _replica_moves_due
+from brokerdemo.controller.model import Draining
+from brokerdemo.znodes import BalancedBrokers, Worker
 
 LONG_AGO_S = 60
+
+
+@pytest.mark.parametrize(
+    ("change", "is_announced"),
+    [
+        ({}, True),
+        ({"balanced": BalancedBrokers({2: 6})}, True),
+        ({"balanced": BalancedBrokers({2: 7})}, False),
+        ({"draining": Draining(frozenset([2]))}, False),
+        ({"workers": {}}, False),
+    ],
+)
+def test_a_share_is_announced_only_while_it_is_due(change: dict[str, object], is_announced: bool) -> None:
+    events = StateFromEvents()
+    events.listen({"event": "replica_moves_scheduled", "broker": 2, "t_ns": 0, "in_ms": 0, "reason": "broker_joined"})
+    state = ClusterState(**{"workers": {2: Registration(Worker("h", 1, "", "", ""), epoch=7)}, **change})
+    assert bool(_replica_moves_due(SimpleNamespace(from_events=events), state)) == is_announced
 
 
 @pytest.mark.parametrize(
