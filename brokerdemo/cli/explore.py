@@ -109,8 +109,8 @@ def explore(
     plan = Plan(
         inputs=templates.records(topics[0].name, topics[0].partitions, records) if records else (),
         partitions=topics[0].partitions if records else 0,
-        within_ns=within_ms * NS_PER_MS, once=once, ordered=ordered, has_check=bool(check), strict=strict,
-        instances=_instances(instances),
+        topics=[spec.name for spec in topics[bool(records) :]], within_ns=within_ms * NS_PER_MS,
+        once=once, ordered=ordered, has_check=bool(check), strict=strict, instances=_instances(instances),
     )  # fmt: skip
     points = list(dict.fromkeys(map(_point, at or ())))
     if not records and (odd_input or any(point.request == INPUT for point in points)):

@@ -389,16 +389,18 @@ class AdminClient:
         """Remove all members from a group, or `only` those with these ids, as session timeouts would."""
         await self._ask_coordinator(name, lambda coordinator: _remove_members(coordinator, name, only))
 
-    async def fence_producer(self, transactional_id: str) -> None:
-        """Abort the open transaction of a transactional id, and fence its producer."""
+    async def fence_producer(self, transactional_id: str) -> tuple[int, int]:
+        """Abort the open transaction of a transactional id, and fence its producer. Return the new id and epoch."""
 
-        async def ask(coordinator: Any) -> None:
+        async def ask(coordinator: Any) -> tuple[int, int]:
             request = InitProducerIdRequest(
                 transactional_id=transactional_id, transaction_timeout_ms=CHANGED_TIMEOUT_MS
             )
-            _check((await coordinator.request(INIT_PRODUCER_ID, request)).error_code)
+            response = await coordinator.request(INIT_PRODUCER_ID, request)
+            _check(response.error_code)
+            return response.producer_id, response.producer_epoch
 
-        await self._ask_coordinator(transactional_id, ask, TRANSACTION)
+        return await self._ask_coordinator(transactional_id, ask, TRANSACTION)
 
     async def create_internal_topics(self) -> None:
         """Make the brokers create both coordinators' topics now, instead of on first use."""

@@ -4,15 +4,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore.plan import Habits, Plan
+from brokerdemo.explore.plan import INTERNAL, Habits, Plan
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.judge.matching import TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import Reference
 from brokerdemo.observe.events import some
-
-INTERNAL_SUFFIXES = ("-changelog", "-repartition")
-"""The internal topics of Kafka Streams and similar frameworks. They are compared if possible, but need not be."""
 
 
 @dataclass(slots=True)
@@ -78,7 +75,7 @@ class CleanRuns:
         samples = [run.findings.outputs for run in self._runs]
         topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
         references, errors = [], []
-        for topic in sorted(topics, key=lambda name: (name.endswith(INTERNAL_SUFFIXES), name)):
+        for topic in sorted(topics, key=lambda name: (bool(INTERNAL.search(name)), name)):
             records = [sample.get(topic, []) for sample in samples]
             try:
                 references.append(Reference(topic, inputs, records, self.id_field, has_check=self.plan.has_check))
@@ -102,14 +99,18 @@ class CleanRuns:
     @property
     def doubt(self) -> str:
         """Why a missing record might not be noticed, or an empty string."""
-        outputs = {topic: method for topic, method in self.methods.items() if not topic.endswith(INTERNAL_SUFFIXES)}
+        outputs = {topic: method for topic, method in self.methods.items() if not INTERNAL.search(topic)}
         if unjudged := [topic for topic, method in outputs.items() if not method]:
             return f"the clean runs disagree on the records of {', '.join(unjudged)}"
         if self.plan.ordered and not any(one.shows_order for one in self.references if one.topic in outputs):
             return "the order cannot be checked: no key has two outputs that can be told apart in one partition"
-        read = {topic for run in self._runs for topic in run.history.reads.topics}
-        if self.plan.has_check or outputs.keys() - (read if self.plan.inputs else set()):
+        # A topic that the program reads as well, such as one between two stages, is no substitute for an output.
+        read = {topic for run in self._runs for topic in run.history.reads.topics if self.plan.inputs}
+        declared = self.plan.outputs - {topic for run in self._runs for topic, _ in run.history.positions} - read
+        if self.plan.has_check or (declared or outputs.keys() - read) & outputs.keys():
             return ""
+        if declared:
+            return f"no clean run wrote to {', '.join(sorted(declared))}"
         if (tree := self.zookeeper.tree) and tree.unjudged:
             return f"the clean runs disagree on the znodes {some(tree.unjudged, 3)}; judge them with --check"
         if tree:

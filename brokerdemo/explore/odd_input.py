@@ -10,10 +10,8 @@ from brokerdemo.kafka.api.group_membership import TRANSACTION
 from brokerdemo.kafka.api.produce import ACKS_ALL, PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from brokerdemo.kafka.api.transactions import (
     ADD_PARTITIONS_TO_TXN,
-    INIT_PRODUCER_ID,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
-    InitProducerIdRequest,
 )
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.request_faults import Action
@@ -30,9 +28,8 @@ async def write_odd_input(admin: AdminClient, action: Action, before: TopicRecor
         await _produce(admin, before, record_batch.build([Record(_VALUES[action], key, now_ms)]), None)
         return
     coordinator = await admin.find_coordinator(TRANSACTIONAL_ID, TRANSACTION)
-    start = InitProducerIdRequest(transactional_id=TRANSACTIONAL_ID, transaction_timeout_ms=TIMEOUT_MS)
-    started = await admin.ask(INIT_PRODUCER_ID, start, broker=coordinator)
-    producer: dict[str, Any] = {"producer_id": started.producer_id, "producer_epoch": started.producer_epoch}
+    producer_id, epoch = await admin.fence_producer(TRANSACTIONAL_ID)
+    producer: dict[str, Any] = {"producer_id": producer_id, "producer_epoch": epoch}
     topics = [AddPartitionsToTxnTopic(name=before.topic, partitions=[before.partition])]
     add = AddPartitionsToTxnRequest(transactional_id=TRANSACTIONAL_ID, topics=topics, **producer)
     await admin.ask(ADD_PARTITIONS_TO_TXN, add, lambda _: (), broker=coordinator)

@@ -1,10 +1,15 @@
 """What is known before a run: the user's input and promises, and the program's habits from its clean runs."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.request_faults import INPUT, Action, Point
+
+INTERNAL = re.compile("changelog|repartition")
+"""The internal topics of Kafka Streams and similar frameworks. They are compared if possible, but need not be."""
+_DEAD_LETTERS = re.compile("dl[qt]|dead|error|fail|invalid|park|poison|quarantin|reject|retry", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -14,12 +19,19 @@ class Plan:
     inputs: Sequence[TopicRecord] = ()
     partitions: int = 0
     """The number of partitions of the input topic."""
+    topics: Sequence[str] = ()
+    """The topics that the user has declared, other than the input."""
     within_ns: int
     once: bool = False
     ordered: bool = False
     has_check: bool = False
     strict: bool = False
     instances: int = 1
+
+    @property
+    def outputs(self) -> set[str]:
+        """The declared topics of which a clean run should write to at least one, as far as their names tell."""
+        return {topic for topic in self.topics if not INTERNAL.search(topic) and not _DEAD_LETTERS.search(topic)}
 
     @property
     def half(self) -> int:

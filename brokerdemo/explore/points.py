@@ -128,7 +128,8 @@ class _Points:
         if self._time_to_commit_ms() < LONG_HOLD_MS:
             yield from self._at("Produce", Action.KILL_CLIENT, ms=LONG_HOLD_MS)
         # This crash comes between two instalments of the input, when all work on the first is done.
-        yield from self._after_input(Action.KILL_CLIENT, 1000 * math.ceil(0.5 + 1.2 * self._pause_ns / NS_PER_S))
+        idle_s = math.ceil(0.5 + 1.2 * self._pause_ns / NS_PER_S)
+        yield from self._after_input(Action.KILL_CLIENT, 1000 * idle_s, all_of_it=True)
         for request in WRITES:
             yield from self._at(request, Action.DELAY, after=True, ms=DELAY_MS)
         for request in WRITES[:2]:
@@ -158,11 +159,12 @@ class _Points:
                 if error in COMMON_ERRORS:
                     yield from self._at(request, Action.ERROR, error=error)
 
-    def _after_input(self, action: Action, ms: int = 0) -> Iterator[Point]:
-        """Yield a point at the first Fetch request that followed the delivery of the first instalment."""
+    def _after_input(self, action: Action, ms: int = 0, *, all_of_it: bool = False) -> Iterator[Point]:
+        """Yield a point at the Fetch request that followed the first records, or all of the first instalment."""
         fetches = self._sent("Fetch")
         with_records = [one.t_ns for one in fetches if any(result.next_offset for result in one.fetched)]
-        if delivered_ns := max((t_ns for t_ns in with_records if t_ns < (self._until_ns or math.inf)), default=0):
+        if early := [t_ns for t_ns in with_records if t_ns < (self._until_ns or math.inf)]:
+            delivered_ns = max(early) if all_of_it else min(early)
             yield Point("Fetch", action, nth=sum(one.arrived_ns < delivered_ns for one in fetches) + 1, ms=ms)
 
     def _early(self, requests: list[LogEntry]) -> list[LogEntry]:

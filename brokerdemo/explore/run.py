@@ -90,6 +90,7 @@ class Run:
     _is_in_steps: bool = False
     _second_has_crashed: bool = False
     _observed: Habits = field(default_factory=Habits)
+    _habits_shown: Habits = field(default_factory=Habits)
     _fed: int = 0
     _active_ns: int = 0
     _has_outputs: bool = False
@@ -125,6 +126,14 @@ class Run:
         if may_restart and self.plan.inputs and self.habits.commits_everything and not self._is_all_committed:
             return Step.RESTART  # a batch job has left some of its input to its next run
         self.has_exited = True
+        return self._finish()
+
+    def _finish(self) -> Step:
+        """End a run in which the program has finished. What it does later, at SIGTERM, is not one of its habits."""
+        self._habits_shown = replace(
+            self._observed, commits=bool(self.history.reads.committed_topics),
+            commits_everything=self._is_all_committed, late_write_ns=self._late_write_ns,
+        )  # fmt: skip
         return Step.END
 
     def second_ended(self, code: int, output: str, *, lacks_port: bool) -> None:
@@ -165,7 +174,7 @@ class Run:
         if self.next_instalment and self._wants_input(idle_ns):
             return Step.FEED
         if self.plan.inputs and not self.next_instalment and self._has_finished(idle_ns, now_ns):
-            return Step.END
+            return self._finish()
         is_endless = now_ns - self.starts_ns[0] > 2 * STARTUP_NS + PAUSES_MAX * self.pause_ns_max
         has_started = bool(self.history.requests) and self.history.requests[-1].t_ns > self.starts_ns[-1]
         self.is_stuck = is_endless or idle_ns > max(self.pause_ns_max, 0 if point and has_started else STARTUP_NS)
@@ -304,7 +313,7 @@ class Run:
             if self.point is not None:  # wait for missing records for as long as the program keeps trying
                 quiet_ns = min(idle_ns, now_ns - history.writes.last_sent_ns)
                 is_over = self._has_outputs or quiet_ns > RETRY_NS + 2 * habits.late_write_ns
-            elif history.writes.batches or self.plan.has_check:
+            elif self._has_written or self.plan.has_check:
                 is_over = idle_ns > max(QUIET_NS, 2 * self._late_write_ns)
             else:
                 is_over = idle_ns > COMMIT_NS
@@ -324,6 +333,13 @@ class Run:
         return self._has_outputs and has_resumed and idle_ns > RETRY_NS + self._patience_ns(expects_commit=True)
 
     @property
+    def _has_written(self) -> bool:
+        """True if the program has written to one of its declared outputs, or to any topic if there are none."""
+        written = {topic for topic, _ in self.history.writes.partitions}
+        declared = self.plan.outputs - {topic for topic, _ in self.history.positions}
+        return bool(written & (declared or written))
+
+    @property
     def _strikes_no_commit(self) -> bool:
         return self.history.strike is not None and not self.history.strike.group
 
@@ -333,17 +349,17 @@ class Run:
 
     def learned(self, known: Habits) -> Habits:
         """Return the known habits, updated with what this clean run has shown."""
-        observed = self._observed
+        observed = self._habits_shown
         return Habits(
             runs_alone=known.runs_alone,
             starts_at_end=known.starts_at_end or self._skips_input,
             is_finite=known.is_finite or self.has_exited,
-            commits=bool(self.history.reads.committed_topics),
+            commits=observed.commits,
             commits_each_instalment=known.commits_each_instalment and observed.commits_each_instalment,
-            commits_everything=known.commits_everything and self._is_all_committed,
+            commits_everything=known.commits_everything and observed.commits_everything,
             startup_ns=max(known.startup_ns, observed.startup_ns),
             pause_ns=max(known.pause_ns, observed.pause_ns),
-            late_write_ns=max(known.late_write_ns, self._late_write_ns),
+            late_write_ns=max(known.late_write_ns, observed.late_write_ns),
         )
 
     # --- the verdict

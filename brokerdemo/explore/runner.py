@@ -159,7 +159,7 @@ class _Execution:
                 # Only a graceful stop can still add records. They matter if some are missing, or if extra ones count.
                 is_missing = any(one.missing for one in run.findings.differences)
                 matters = not run.point or plan.once or plan.has_check or is_missing
-                await instances.stop(STOP_WITHIN_S if matters and not run.is_stuck and not zookeeper.crash else 0)
+                await instances.stop(STOP_WITHIN_S if matters and not zookeeper.crash else 0)
                 run.exit_codes.append(program.exit_code or 0)
         finally:
             self._release_core()
