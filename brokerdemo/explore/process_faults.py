@@ -8,6 +8,7 @@ from enum import Enum, auto
 from typing import Final, Protocol
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore.plan import Habits
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.request_faults import REBALANCE_ERRORS, Action, Point
 
@@ -16,6 +17,8 @@ HAND_OVER_NS: Final = 100 * NS_PER_MS
 FETCHED_WITHIN_NS: Final = NS_PER_S
 """How long to wait for a fetch of new input, which may not come while another request is held."""
 STARTS_WITHIN_NS: Final = 60 * NS_PER_S
+RARE_COMMIT_NS: Final = 10 * NS_PER_S
+"""A program that commits less often than this is stopped after a rejected write, to see what it commits on closing."""
 
 
 class Step(Enum):
@@ -39,6 +42,7 @@ class Step(Enum):
 class Progress(Protocol):
     """The part of a `Run` that these faults observe."""
 
+    habits: Habits
     history: ProgramHistory
     now_ns: int
     second_exit_code: int | None
@@ -68,21 +72,29 @@ def is_held(point: Point, *, ordered: bool) -> bool:
 
 def steps_of(point: Point, run: Progress, *, ordered: bool) -> Steps:
     """Return the steps that follow the request at which a fault was triggered."""
+    is_rejected = point.request == "Produce" and point.is_lasting
     if point.action is Action.KILL_CLIENT:
         yield from _wait(run, point.duration_ms * NS_PER_MS, since_ns=_struck_ns(run))
         yield Step.KILL
     elif point.action is Action.STOP_CLIENT:
-        yield Step.TERMINATE
-        yield from _wait(run, point.duration_ms * NS_PER_MS)
-        yield Step.RELEASE
-        yield from _wait(run, run.pause_ns_max)
-        yield Step.KILL
+        yield from _stop(point, run)
+    elif is_rejected and not point.ms and run.habits.pause_ns > RARE_COMMIT_NS:
+        yield from _wait(run, FETCHED_WITHIN_NS)
+        yield from _stop(point, run)
     elif point.action is Action.PAUSE_CLIENT and not run.skipped:
         yield from _pause(point, run)
     elif point.action is Action.SECOND_INSTANCE and not run.skipped:
         yield from _scale_out_and_in(run)
     elif is_held(point, ordered=ordered) or point.action in (Action.HOLD, Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
         yield from _release_with_input_in_flight(run)
+
+
+def _stop(point: Point, run: Progress) -> Steps:
+    yield Step.TERMINATE
+    yield from _wait(run, point.duration_ms * NS_PER_MS)
+    yield Step.RELEASE
+    yield from _wait(run, run.pause_ns_max)
+    yield Step.KILL
 
 
 def _release_with_input_in_flight(run: Progress) -> Steps:

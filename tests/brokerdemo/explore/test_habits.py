@@ -1,8 +1,9 @@
-"""What the clean runs of a simulated service must not be taken to show."""
+"""How the habits that a simulated service shows in its clean runs affect the runs with a fault."""
 
 import pytest
 
-from tests.brokerdemo.explore.test_run import DROPPED, clean_runs, faulty
+from brokerdemo.explore.process_faults import Step
+from tests.brokerdemo.explore.test_run import DROPPED, REJECTED, Service, clean_runs, faulty, slow
 
 
 def test_a_commit_at_sigterm_does_not_make_later_runs_wait_for_one():
@@ -13,6 +14,13 @@ def test_a_commit_at_sigterm_does_not_make_later_runs_wait_for_one():
     service = faulty(DROPPED, clean_runs(commits_when_stopped))
     commits_when_stopped(service)
     assert service.failures() == "passed"
+
+
+@pytest.mark.parametrize(("work", "step"), [(slow, Step.TERMINATE), (Service.work, Step.FEED)])
+def test_only_a_service_that_commits_rarely_is_stopped_after_a_rejected_write(work, step):
+    service = faulty(REJECTED, clean_runs(work))
+    service.read(0, service.fed)
+    assert service.wait() is step
 
 
 @pytest.mark.parametrize(
