@@ -89,6 +89,7 @@ def details(outcome: Outcome[Run]) -> list[str]:
     lines += [
         ("wrong", f"{record} is {_value(record)}, not {_value(clean)}") for record, clean in changed[:RECORDS_NAMED]
     ]
+    lines += [("surplus", _named(run.surplus))] if "changed" in failures else []
     lines += [("order", f"{late} came before {early}") for late, early in run.reordered[:RECORDS_NAMED]]
     if crash := run.zookeeper.crash:
         when = "after its restart" if crash.is_after_restart else "although the fault did not end its session"

@@ -423,6 +423,12 @@ class Run:
         return sorted(repeated, key=lambda record: record[:3]) if self._must_not_repeat else []
 
     @property
+    def surplus(self) -> list[TopicRecord]:
+        """The records that no clean run has, if they count."""
+        unexpected = [record for one in self.findings.differences for record in one.unexpected]
+        return unexpected if self._must_not_repeat else []
+
+    @property
     def _must_not_repeat(self) -> bool:
         if self.point and self.point.action is Action.ABORTED_TRANSACTION:
             return True  # any additional output stems from the aborted record
@@ -435,15 +441,14 @@ class Run:
         findings, may_exit = self.findings, self.point.is_lasting or self.point.action in SIGNALS_CLIENT
         is_incomplete = not findings.is_complete and any(one.missing for one in findings.differences)
         is_finished = not (self.is_stuck or self._gave_up or is_incomplete)
-        changed = sum(len(one.changed) + len(one.unexpected) * self._must_not_repeat for one in findings.differences)
+        changed = sum(len(one.changed) for one in findings.differences) + len(self.surplus) + len(self.wrong_znodes)
         return Evidence(
             is_triggered=self._is_triggered and not self.skipped,
             is_finished=is_finished,
             is_compared=is_compared and not self.doubts,
             lost=len(findings.gone),
             twice=len(self.twice),
-            changed=(changed + len(self.wrong_znodes))
-            * is_finished,  # the last values of an unfinished run are out of date
+            changed=changed * is_finished,  # the last values of an unfinished run are out of date
             reordered=len(self.reordered),
             check_failed=bool(self.check_failure) and not self.is_stuck and not self.zookeeper.crash,
             has_crashed=self._gave_up or self._second_has_crashed or (bool(self.crashes) and not may_exit),
