@@ -1,9 +1,12 @@
 """Measures how many planted bugs `brokerdemo explore` finds, whether it passes healthy programs, and its duration.
 
     python -m bench.explore [--only WORD] [--repeat N] [--json]
+    python -m bench.explore --against COMMIT
 
 A program with a bug is explored until its first failure. The reported fault point is then rerun `--repeat` times, and
 must fail each time. A healthy program is explored completely.
+
+With `--against`, a healthy program and one with a bug are explored by that commit and by this checkout in turn.
 """
 
 import argparse
@@ -26,7 +29,7 @@ OPTIONS = {
     "programs.payments": ("--topic", "payments:1"),
     "programs.ledger": (*ORDERS, "--check", shlex.join([sys.executable, "-m", "bench.programs.ledger", "check"])),
 }
-"""The `explore` options that provide input, by module. The programs in `bench.services` expect JSON."""
+"""The `explore` options that provide input, by module. The other programs expect JSON with keys."""
 
 
 class Program(NamedTuple):
@@ -48,6 +51,7 @@ CORPUS = (
     Program("programs.billing", "transactions", has_bug=False, once=True),
     Program("programs.payments", "healthy", has_bug=False, once=True),
     Program("programs.ledger", "healthy", has_bug=False),
+    Program("programs.totals", "healthy", has_bug=False),
     Program("services.with_aiokafka", "healthy", has_bug=False),
     Program("services.with_kafka_python", "healthy", has_bug=False),
     Program("programs.billing", "commit_first"),
@@ -63,6 +67,10 @@ CORPUS = (
     Program("programs.payments", "resends_after_timeout", once=True),
     Program("programs.ledger", "commit_first"),
     Program("programs.ledger", "books_twice"),
+    Program("programs.totals", "state_in_memory"),
+    Program("programs.totals", "commits_on_revoke"),
+    Program("programs.totals", "commits_on_shutdown"),
+    Program("programs.totals", "few_retries"),
     Program("services.with_aiokafka", "acks_1"),
     Program("services.with_aiokafka", "fire_and_forget"),
     Program("services.with_aiokafka", "task_dies"),
@@ -71,17 +79,20 @@ CORPUS = (
 )
 
 
-def explore(program: Program, *more: str) -> dict[str, Any]:
+def explore(program: Program, *more: str, checkout: Path = ROOT) -> dict[str, Any]:
     """Explore a program, and return the JSON result with the exit code and the duration of the whole command."""
     command = shlex.join([sys.executable, "-m", f"bench.{program.module}", program.variant])
     with tempfile.TemporaryDirectory() as directory:
         feed = Path(directory, "orders.jsonl")
-        feed.write_text('{"id": {n}, "items": 2}\n')
-        options = [*OPTIONS.get(program.module, (*ORDERS, "--feed-from", str(feed))), *["--once"] * program.once]
+        feed.write_text("".join(f'{key}:{{"id": {{n}}, "items": 2}}\n' for key in ("anna", "bert", "carl", "dora")))
+        options = [
+            *OPTIONS.get(program.module, (*ORDERS, "--feed-from", str(feed), "-K", ":")),
+            *["--once"] * program.once,
+        ]
         start_s = time.monotonic()
         done = subprocess.run(
             [sys.executable, "-m", "brokerdemo", "explore", command, *options, *more, "--json"],
-            cwd=ROOT, env={**os.environ, "BROKERDEMO_HOME": directory}, capture_output=True, text=True, check=False,
+            cwd=checkout, env={**os.environ, "BROKERDEMO_HOME": directory}, capture_output=True, text=True, check=False,
         )  # fmt: skip
     seconds = round(time.monotonic() - start_s, 1)
     return {
@@ -109,6 +120,21 @@ def measure(program: Program, repeat: int) -> dict[str, Any]:
     }
 
 
+def compare_with(commit: str) -> None:
+    """Print how long this checkout takes, relative to an earlier commit, for a whole exploration and a first bug."""
+    with tempfile.TemporaryDirectory() as earlier:
+        archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
+        subprocess.run(["tar", "-x", "-C", earlier], input=archive, check=True)
+        subprocess.run(
+            [sys.executable, "-m", "compileall", "-q", "brokerdemo", "coordination"], cwd=earlier, check=True
+        )
+        for variant, options in (("healthy", ()), ("commit_first", ("--first",))):
+            program = Program("programs.billing", variant)
+            before, now = (explore(program, *options, checkout=checkout) for checkout in (Path(earlier), ROOT))
+            results = [f"{len(one['points'])} points in {one['seconds']:.0f} s" for one in (now, before)]
+            print(f"{program}: {results[0]}; {commit}: {results[1]}; ratio {now['seconds'] / before['seconds']:.2f}")
+
+
 def summary(rows: Sequence[dict[str, Any]]) -> str:
     bugs, healthy = ([row for row in rows if row["has_bug"] is has_bug] for has_bug in (True, False))
     lines = []
@@ -129,7 +155,11 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--only", action="append", metavar="WORD", help="only programs with this in their name")
     parser.add_argument("--repeat", type=int, default=3, help="how often each printed point is run again (3)")
     parser.add_argument("--json", action="store_true", help="one JSON object")
+    parser.add_argument("--against", metavar="COMMIT", help="compare the duration with this commit's")
     options = parser.parse_args(argv)
+    if options.against:
+        compare_with(options.against)
+        return 0
     rows = []
     for program in CORPUS:
         if any(word in str(program) for word in options.only or [""]):
