@@ -232,7 +232,7 @@ class _Explorer:
         """Run a fault point once, and judge the run."""
         run, clean = await self._run(runner, point), self._clean
         for _ in range(ATTEMPTS_TO_REACH - 1):
-            if run.zookeeper.point and not run.zookeeper.struck:
+            if run.zookeeper.has_missed_point and not run.evidence(is_compared=True).failures:
                 shutil.rmtree(run.directory, ignore_errors=True)
                 run = await self._run(runner, point)
         # The clean runs may have agreed by accident, as on a coarse timestamp, so take another sample.

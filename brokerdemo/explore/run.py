@@ -159,6 +159,9 @@ class Run:
             self._active_ns = now_ns
         if self.history.advanced_ns > zookeeper.progress_ns.get("record", 0):
             zookeeper.progressed("record", self.history.advanced_ns)
+        if self._is_endless(now_ns):
+            self.is_stuck = True
+            return Step.END
         step = self._next_step(now_ns)
         zookeeper.disturbed(now_ns if step is not Step.END or self.idle_ns(now_ns) < 0 else self.history.struck_ns)
         return step
@@ -175,12 +178,15 @@ class Run:
             return Step.FEED
         if self.plan.inputs and not self.next_instalment and self._has_finished(idle_ns, now_ns):
             return self._finish()
-        is_endless = now_ns - self.starts_ns[0] > 2 * STARTUP_NS + PAUSES_MAX * self.pause_ns_max
+        is_endless = self._is_endless(now_ns)
         has_started = bool(self.history.requests) and self.history.requests[-1].t_ns > self.starts_ns[-1]
         self.is_stuck = is_endless or idle_ns > max(self.pause_ns_max, 0 if point and has_started else STARTUP_NS)
         if point and point.request == "OffsetFetch" and idle_ns > KNOWN_HANG_NS and not self.plan.strict:
             self.is_stuck |= bool(known_bug(self.history, ["stuck"], ""))
         return Step.END if self.is_stuck else Step.WAIT
+
+    def _is_endless(self, now_ns: int) -> bool:
+        return now_ns - self.starts_ns[0] > 2 * STARTUP_NS + PAUSES_MAX * self.pause_ns_max
 
     def _next_step_of_fault(self) -> Step | None:
         if self._steps is None and self.point and self.history.strike:

@@ -222,16 +222,11 @@ class _Execution:
             return False
         zookeeper.tree = await self.server.tree()
         await self._compare()
-        self._is_checked = not zookeeper.habits.is_checked_late and (
-            zookeeper.is_serving or not zookeeper.habits.is_known
-        )
-        run.check_failure = await self._check() if self._is_checked else ""
-        is_over = zookeeper.is_over(now_ns, is_complete=run.is_complete and not run.check_failure)
-        run.is_stuck, self._is_checked, self._inspected_s = (
-            zookeeper.is_stuck,
-            self._is_checked and is_over,
-            trio.current_time(),
-        )
+        is_complete, is_checked = run.is_complete, zookeeper.is_ready_for_check
+        run.check_failure = await self._check() if is_checked else ""
+        is_over = zookeeper.is_over(now_ns, is_complete=is_complete and not run.check_failure)
+        run.is_stuck, self._is_checked = zookeeper.is_stuck, is_checked and is_over
+        self._inspected_s = trio.current_time()
         return is_over
 
     async def _evict(self) -> None:
@@ -332,7 +327,9 @@ class _Execution:
         """Run the `--check` command in the program's working directory. Return its output if it fails, else ""."""
         if not self.subject.check:
             return ""
-        return await run_check(self._command(self.subject.check, "check.txt", *self._instances.access("check")))
+        failure = await run_check(self._command(self.subject.check, "check.txt", *self._instances.access("check")))
+        await self._instances.close_sessions("check")
+        return failure
 
 
 async def _fence_producers(admin: AdminClient, history: ProgramHistory, since_ns: int = 0) -> None:

@@ -1,6 +1,6 @@
 """What the clean runs have shown about a program's use of ZooKeeper: its habits, its requests and its final tree."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.zookeeper.points import lead_for
@@ -24,7 +24,8 @@ class ZooKeeperCleanRuns:
 
     def new_run(self, plan: Plan, point: Point | None, sample: int | None) -> ZooKeeperRun:
         """Prepare a run with a fault, or the clean run number `sample`. The instances take turns as the lead."""
-        run = ZooKeeperRun(plan.instances, plan.within_ns, self.habits, self.tree, is_clean=point is None)
+        run = ZooKeeperRun(plan.instances, plan.within_ns, self.habits, self.tree)
+        run.is_clean, run.has_check = point is None, plan.has_check
         if isinstance(point, ZooKeeperPoint):
             run.point, run.lead = point, lead_for(point, self.runs)
         elif point is not None:
@@ -36,6 +37,8 @@ class ZooKeeperCleanRuns:
     def learn(self, run: ZooKeeperRun, *, check_failed: bool) -> bool:
         """Learn the program's habits from a clean run. Return False if the run must be repeated with them."""
         has_failed = bool(run.crash) or run.is_stuck or check_failed
+        if not run.is_used:
+            self.habits = replace(self.habits, exiting=self.habits.exiting | run.exited)
         if not run.is_used or (has_failed and self.runs):
             return True
         if has_failed and run.lead != FIRST:
@@ -52,8 +55,7 @@ class ZooKeeperCleanRuns:
     def add(self, *runs: ZooKeeperRun) -> None:
         self.runs += runs
         if self.habits.is_known:
-            changing = {kind.partition(" ")[2] for kind in self.habits.routine}
-            self.tree = TreeReference([run.tree for run in self.runs], runs[0].instances, changing)
+            self.tree = TreeReference([run.tree for run in self.runs], runs[0].instances, self.habits.changing)
 
     @property
     def notes(self) -> list[str]:

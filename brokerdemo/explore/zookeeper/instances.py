@@ -52,7 +52,7 @@ class Instances:
 
     async def start(self, *names: str) -> None:
         for name in names:
-            await self._close_sessions(name)
+            await self.close_sessions(name)
             self._run.started(name, time.monotonic_ns())
             await self.programs[name].start()
 
@@ -62,7 +62,7 @@ class Instances:
         ignored = run.exited | ({FIRST} if ignores_first or run.is_injecting or not run.is_active else set())
         for name, program in self.programs.items():
             if name not in ignored and not run.crash and (code := program.exit_code) is not None:
-                await self._close_sessions(name)
+                await self.close_sessions(name)
                 if run.ended(name, code, now_ns):
                     await self._evict()
                     await self.start(name)
@@ -70,7 +70,7 @@ class Instances:
         for session_id in list(run.history.sessions):
             if now_ns > self._connected_ns.setdefault(session_id, now_ns) + ABANDONED_NS:
                 await self._proxy.close_session(session_id)
-                run.disturbed(now_ns)
+                run.progressed("expiry", now_ns)
         if run.is_used and self._files != (files := _file_versions(directory)):
             self._files = files
             run.progressed("file", now_ns)
@@ -93,9 +93,9 @@ class Instances:
             for program in self.programs.values():
                 nursery.start_soon(program.stop, within_s)
         for name in self.programs:
-            await self._close_sessions(name)
+            await self.close_sessions(name)
 
-    async def _close_sessions(self, name: str) -> None:
+    async def close_sessions(self, name: str) -> None:
         for session_id in self._run.history.sessions_of(name):
             await self._proxy.close_session(session_id)
 

@@ -9,7 +9,8 @@ import signal
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 
 import trio
 
@@ -70,7 +71,7 @@ class Interference:
         if name not in run.names:
             return
         run.replied(call, time.monotonic_ns())
-        if self._is_new_claim(call):
+        if self._is_new_claim(call) and call.error != "NoNode":  # the claim is repeated once its parent exists
             self._claims[name].add(_kind(call))
             if name == run.lead and not run.is_first_slow:
                 await self._let_run(run.names, lambda other: run.struck or _kind(call) in self._claims[other])
@@ -103,7 +104,7 @@ class Interference:
         if self._trigger is None or not self._trigger.fires(call, after=after):
             return
         point = self._trigger.point
-        run.triggered(call)
+        run.triggered(call, time.monotonic_ns())
         if point.action is Action.PAUSE_CLIENT:
             if not point.ms:
                 self._first.send_signal(signal.SIGSTOP)  # the reply then waits in its socket
@@ -124,9 +125,22 @@ class Interference:
         if point.action is not Action.DELAY:
             raise Lose
 
+    async def _let_work(self, work_ns: int) -> None:
+        """Let instance 1 run for `work_ns`. On a busy machine, wait until it has had the CPU to act on its reply."""
+        due_ns, (_, before_ns) = time.monotonic_ns() + work_ns, _scheduling(self._first.pid)
+        await trio.sleep(max(0, due_ns - time.monotonic_ns()) / NS_PER_S)
+
+        def is_starved(_now_ns: int) -> bool:
+            is_runnable, cpu_ns = _scheduling(self._first.pid)
+            return is_runnable and cpu_ns < before_ns + work_ns // 2
+
+        await _wait_while(is_starved, TURN_NS)
+        self._run.is_mistimed = time.monotonic_ns() > due_ns + work_ns // 2
+
     async def _pause(self, point: ZooKeeperPoint) -> None:
         run = self._run
-        await trio.sleep(point.ms / 1000)
+        if point.ms:
+            await self._let_work(point.ms * NS_PER_MS)
         self._first.send_signal(signal.SIGSTOP)
         run.history.note(FIRST, f"FAULT: {point.effect}")
         async with AsyncExitStack() as isolation:
@@ -152,6 +166,18 @@ class Interference:
 def _kind(call: Call) -> tuple[str, str]:
     name, path = name_and_path(call)
     return name, parent_pattern(path) if parent_pattern(path) != "/" else path
+
+
+def _scheduling(pid: int) -> tuple[bool, int]:
+    """Return whether a process or a descendant is runnable, and their CPU time in ns. This needs Linux's /proc."""
+    is_runnable, cpu_ns, pids = False, 0, [str(pid)]
+    for process in pids:
+        with suppress(OSError):
+            for thread in Path("/proc", process, "task").iterdir():
+                is_runnable |= (thread / "stat").read_bytes().rpartition(b")")[2].split()[0] in b"RD"
+                cpu_ns += int((thread / "schedstat").read_text().split()[0])
+                pids += (thread / "children").read_text().split()
+    return is_runnable, cpu_ns
 
 
 async def _wait_while(is_busy: Callable[[int], bool], within_ns: int) -> None:

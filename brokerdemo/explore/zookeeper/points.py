@@ -1,5 +1,6 @@
 """Derives the ZooKeeper fault points from the requests of instance 1 in the clean runs."""
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import zip_longest
@@ -7,7 +8,7 @@ from typing import Final
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
-from brokerdemo.explore.zookeeper.tree import pattern
+from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern
 from brokerdemo.harness.zookeeper_history import Call
 from brokerdemo.harness.zookeeper_points import ZooKeeperPoint, name_and_path
 from brokerdemo.kafka.request_faults import Action
@@ -25,6 +26,7 @@ FAULTS: Final = (
 PAUSE_AFTER_MS_MIN, PAUSE_AFTER_MS_MAX = 5, 50
 """A second pause begins halfway to the next request, within these limits. It lands between a read and a write of a
 resource that ZooKeeper does not see."""
+SIBLINGS_MAX: Final = 3
 NTH_MAX: Final = 3
 """Later occurrences of a request depend on polling and conflicts, and would often not be reached."""
 
@@ -41,11 +43,11 @@ def zookeeper_points(runs: Sequence[ZooKeeperRun]) -> list[ZooKeeperPoint]:
 
 def _points(run: ZooKeeperRun) -> Iterator[tuple[object, ZooKeeperPoint]]:
     calls, kinds = run.history.calls[FIRST], set()
-    has_writes = any(call.is_write for call in calls)
+    has_writes, skipped = any(call.is_write for call in calls), _further_siblings(calls)
     for index, (call, following) in enumerate(zip_longest(calls, calls[1:])):
         name, path = name_and_path(call)
         kind = name, pattern(path), call.requested[0].ephemeral, bool(call.watched), call.is_write and not call.error
-        if kind in kinds or call.error is None:
+        if kind in kinds or call.error is None or pattern(path) in skipped or path.startswith("/zookeeper/"):
             continue
         kinds.add(kind)
         for action, after, is_for_reads in FAULTS:
@@ -57,6 +59,16 @@ def _points(run: ZooKeeperRun) -> Iterator[tuple[object, ZooKeeperPoint]]:
             gap_ms = (run.times_ns[following] - run.times_ns[call]) // NS_PER_MS if following else 1000
             if action is Action.PAUSE_CLIENT and gap_ms >= 4 * PAUSE_AFTER_MS_MIN:
                 yield (kind, "later"), replace(point, nth=nth, ms=min(PAUSE_AFTER_MS_MAX, gap_ms // 10 * 5))
+
+
+def _further_siblings(calls: Sequence[Call]) -> set[str]:
+    """Return the paths to skip because the program treats enough of their siblings alike, as with named tasks."""
+    requests, siblings = defaultdict[str, set[str]](set), defaultdict[object, list[str]](list)
+    for name, path in map(name_and_path, calls):
+        requests[pattern(path)].add(name)
+    for path, names in requests.items():
+        siblings[parent_pattern(path), frozenset(names)].append(path)
+    return {path for paths in siblings.values() for path in paths[SIBLINGS_MAX:]}
 
 
 def _count(point: ZooKeeperPoint, calls: Sequence[Call]) -> int:

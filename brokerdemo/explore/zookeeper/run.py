@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.explore.zookeeper.tree import Differences, TreeReference, Znode, parent_pattern
+from brokerdemo.explore.zookeeper.tree import Differences, TreeReference, Znode, parent_pattern, pattern
 from brokerdemo.harness.zookeeper_history import Call, History
 from brokerdemo.harness.zookeeper_points import ZooKeeperPoint
 
@@ -29,6 +29,8 @@ class ZooKeeperHabits:
     """The instances that exit when they have done their work."""
     has_ephemerals: bool = True
     routine: frozenset[str] = frozenset()
+    changing: frozenset[str] = frozenset()
+    """The patterns of the paths that the routine writes."""
     is_checked_late: bool = False
     """True if `--check` passes only after a service has had three times as long, and has been stopped."""
     startup_ns: int = 0
@@ -54,6 +56,7 @@ class ZooKeeperRun:
     reference: TreeReference | None = None
     point: ZooKeeperPoint | None = None
     is_clean: bool = True
+    has_check: bool = False
     lead: str = FIRST
     is_first_slow: bool = False
     """True in a clean run that gives the other instances a long head start."""
@@ -64,6 +67,8 @@ class ZooKeeperRun:
     ephemerals: list[str] = field(default_factory=list)
     """The ephemeral znodes of instance 1 at the fault."""
     is_injecting: bool = False
+    is_mistimed: bool = False
+    """True if a pause began much later than planned, because the machine was busy."""
     may_exit: set[str] = field(default_factory=set)
     """The instances whose next exit is a legitimate consequence of the fault."""
     starting_ns: dict[str, int] = field(default_factory=dict)
@@ -75,6 +80,7 @@ class ZooKeeperRun:
     tree: list[Znode] = field(default_factory=list)
     progress_ns: dict[str, int] = field(default_factory=dict)
     """The time of the latest progress of each kind."""
+    _written_ns: dict[str, int] = field(default_factory=dict)
     _restarted: set[str] = field(default_factory=set)
     _since_ns: int = 0
     _startup_ns: int = 0
@@ -93,6 +99,10 @@ class ZooKeeperRun:
         """True if this record, and not the Kafka side, decides what the exit of an instance means."""
         return self.is_used or self.instances > 1
 
+    @property
+    def has_missed_point(self) -> bool:
+        return self.point is not None and (self.struck is None or self.is_mistimed)
+
     # --- events
 
     def disturbed(self, now_ns: int) -> None:
@@ -110,13 +120,14 @@ class ZooKeeperRun:
     def replied(self, call: Call, now_ns: int) -> None:
         for operation in call.operations if call.is_write and not call.error else ():
             self.progressed(f"{operation.verb} {parent_pattern(operation.path)}", now_ns)
+            self._written_ns[pattern(operation.path)] = now_ns
 
     def progressed(self, kind: str, now_ns: int) -> None:
         self._pause_ns = max(self._pause_ns, now_ns - max(self._since_ns, *self.progress_ns.values(), 0))
         self.progress_ns[kind] = now_ns
 
-    def triggered(self, call: Call) -> None:
-        self.struck, self.is_injecting = call, True
+    def triggered(self, call: Call, now_ns: int) -> None:
+        self.struck, self.is_injecting, self._since_ns = call, True, now_ns
         self.ephemerals = sorted(create.path for create in self.history.ephemerals_of(FIRST))
         self.history.begin_excerpt(FIRST)
         call.step.is_fault = True
@@ -181,20 +192,25 @@ class ZooKeeperRun:
             return False
         if not self.habits.is_known:
             is_endless = max(self.progress_ns.values(), default=0) > self._since_ns + 2 * self._patience_ns
-            return is_endless or self._idle_ns(now_ns) > self._patience_ns
+            # A check would notice that a slow program was taken for an idle service.
+            return is_endless or self._idle_ns(now_ns) > (self._patience_ns if self.has_check else self.within_ns)
         is_quiet = self._idle_ns(now_ns) > self.quiet_ns and now_ns > self._since_ns + self.habits.work_ns
         return (is_quiet and self._has_resumed) or self._is_overdue(now_ns, self.within_ns)
 
     @property
-    def is_serving(self) -> bool:
+    def _is_serving(self) -> bool:
         """True if the program is a service that is back in operation, judging by its current `tree`."""
         return self._has_resumed and not self.differences.vacant
+
+    @property
+    def is_ready_for_check(self) -> bool:
+        return not self.habits.is_checked_late and (self._is_serving or not self.habits.is_known)
 
     def is_over(self, now_ns: int, *, is_complete: bool) -> bool:
         """Decide whether the run ends, given its current `tree`. `is_complete` is false if results are missing."""
         if not self.habits.is_known:
             return True
-        if not self.is_serving:
+        if not self._is_serving:
             self.is_stuck = self._is_overdue(now_ns, self.within_ns)
             return self.is_stuck
         return is_complete or self._is_overdue(now_ns, self._patience_ns)
@@ -202,16 +218,18 @@ class ZooKeeperRun:
     def learned(self, known: ZooKeeperHabits) -> ZooKeeperHabits:
         """Return the known habits, updated with what this clean run has shown."""
         is_finite = known.is_finite or len(self.exited) == self.instances
-        routine = known.routine
+        routine, changing = known.routine, known.changing
         if not known.is_known and not is_finite:
             since_ns = self.stopped_ns - self._patience_ns
             routine = frozenset(kind for kind, t_ns in self.progress_ns.items() if t_ns > since_ns)
+            changing = frozenset(path for path, t_ns in self._written_ns.items() if t_ns > since_ns)
         last_ns = max((t_ns for kind, t_ns in self.progress_ns.items() if kind not in routine), default=0)
         operations = (one for calls in self.history.calls.values() for call in calls for one in call.operations)
         return replace(
             known, is_known=True, is_finite=is_finite, exiting=known.exiting | self.exited, routine=routine,
-            has_ephemerals=any(one.ephemeral for one in operations), startup_ns=max(known.startup_ns, self._startup_ns),
-            work_ns=max(known.work_ns, last_ns - self._since_ns), pause_ns=max(known.pause_ns, self._pause_ns),
+            changing=changing, has_ephemerals=any(one.ephemeral for one in operations),
+            startup_ns=max(known.startup_ns, self._startup_ns), pause_ns=max(known.pause_ns, self._pause_ns),
+            work_ns=max(known.work_ns, last_ns - self._since_ns),
         )  # fmt: skip
 
     # --- the verdict

@@ -45,7 +45,7 @@ class TreeReference:
 
     Persistent znodes with the same pattern are compared together, in the strictest way in which the clean runs agree:
     exactly, without UUIDs and instance numbers, or by name only. Sequence numbers and timestamps never count. Ephemeral
-    znodes are counted by parent. `changing` are the patterns of the parents below which a service keeps writing.
+    znodes are counted by parent. `changing` are the patterns of the paths that a service keeps writing.
     """
 
     def __init__(self, trees: Sequence[Sequence[Znode]], instances: int, changing: Collection[str] = ()) -> None:
@@ -58,7 +58,7 @@ class TreeReference:
         """The patterns of the znodes on whose names or values the clean runs disagree."""
         samples = [_by_pattern(tree) for tree in trees]
         for name in sorted({name for sample in samples for name in sample}):
-            for level in range(len(self._masks)) if parent_pattern(name) not in changing else ():
+            for level in range(len(self._masks)) if name not in changing else ():
                 first, *others = (self._masked(sample[name], level) for sample in samples)
                 if all(other == first for other in others):
                     self._expected[name] = level, first
@@ -74,8 +74,8 @@ class TreeReference:
         return Counter(Znode(re.sub(in_path, "*", one.path), re.sub(in_value, "*", one.value)) for one in znodes)
 
     def _ephemerals(self, tree: Iterable[Znode]) -> Counter[str]:
-        parents = (parent_pattern(one.path) for one in tree if one.is_ephemeral)
-        return Counter(parent for parent in parents if parent not in self._changing)
+        paths = (one.path for one in tree if one.is_ephemeral)
+        return Counter(parent_pattern(path) for path in paths if pattern(path) not in self._changing)
 
     def differences(self, tree: Sequence[Znode]) -> Differences:
         missing, unexpected, vacant, groups = [], [], [], _by_pattern(tree)

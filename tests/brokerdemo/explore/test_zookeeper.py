@@ -63,6 +63,11 @@ def test_each_kind_of_request_gets_its_faults_and_a_waiters_request_needs_anothe
     assert leads == {"create": FIRST, "getData": FIRST, "exists": "instance 2"}
 
 
+def test_only_a_few_of_many_siblings_get_points():
+    run = run_of(*(f"create /tasks/{name}" for name in "vwxyz"), "set /tasks/count")
+    assert {point.path for point in zookeeper_points([run])} == {"/tasks/v", "/tasks/w", "/tasks/x", "/tasks/count"}
+
+
 def tree(*znodes):
     return [Znode(text.lstrip("~").partition("=")[0], text.partition("=")[2], text[0] == "~") for text in znodes]
 
@@ -129,7 +134,7 @@ def test_a_finite_program_that_keeps_writing_is_stuck():
 )
 def test_only_the_instance_that_lost_its_session_may_exit(point, exits, restarts, crashed):
     run = run_of("exists /a", instances=2, point=parse_point(point), is_clean=False)
-    run.triggered(run.history.calls[FIRST][0])
+    run.triggered(run.history.calls[FIRST][0], 0)
     assert [run.ended(name, code, 0) for name, code in exits] == restarts
     assert (run.crash and run.crash.instance) == crashed
 
@@ -236,7 +241,16 @@ with zk.Lock("/leader"):
             zk.retry(zk.ensure_path, f"/sent/{job}")
     threading.Event().wait()
 """
+PRODUCER = """
+import os
+from confluent_kafka import Producer
+producer = Producer({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "enable.idempotence": True})
+producer.produce("jobs", os.environ["BROKERDEMO_INSTANCE"])
+producer.flush()
+"""
 PAUSE = ["--topic", "jobs:1", "--at", "exists:after:pause_client@/sent/a"]
+UNREACHED = ["--at", "delete:after:drop", "--within", "6s"]
+ABANDONS = f"{sys.executable} -c 'from kazoo.client import KazooClient; KazooClient(\"{{zookeeper}}\").start()'"
 
 
 @pytest.mark.long
@@ -247,6 +261,8 @@ PAUSE = ["--topic", "jobs:1", "--at", "exists:after:pause_client@/sent/a"]
         pytest.param(MASTER.replace("return False", FIX), [], 0, id="fixed master"),
         pytest.param(SERVICE.replace("PERIOD", "0.2"), [], 0, id="service that registers again"),
         pytest.param(SERVICE.replace("PERIOD", "3600"), ["--first"], 10, id="service that registers once"),
+        pytest.param(PRODUCER, ["--topic", "jobs:1", "--at", "Produce:after:kill_client"], 0, id="only Kafka"),
+        pytest.param(SERVICE.replace("PERIOD", "0.2"), [*UNREACHED, "--check", ABANDONS], 11, id="check without close"),
         pytest.param(SCHEDULER, PAUSE, 0, id="scheduler that may repeat"),
         pytest.param(SCHEDULER, [*PAUSE, "--once"], 10, id="scheduler that must not repeat"),
     ],
