@@ -18,7 +18,7 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 ROOT = Path(__file__).parents[2]
 PAGES = {path.name: path.read_text() for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))}
 
-TEST_PAGES = ("testing.md", "faults.md", "security.md", "explore.md")
+TEST_PAGES = ("testing.md", "faults.md", "security.md", "explore.md", "explore-zookeeper.md")
 PROGRAM_PAGES = ("client.md", "concepts.md", "tutorial.md")
 RUN_ELSEWHERE = {
     "README.md": "tests/brokerdemo/pytest_plugin/test_plugin.py",
