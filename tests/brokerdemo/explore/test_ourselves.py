@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 import time
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -17,6 +17,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import ClusterError
+from brokerdemo.explore.zookeeper.interference import UNAWARE_S
 from brokerdemo.explore.zookeeper.points import zookeeper_points
 from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
 from brokerdemo.external.commands import parse_bootstrap
@@ -33,6 +34,7 @@ from brokerdemo.kafka.request_faults import Action
 from coordination.testing.server import serve
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+PAUSE_S = 0.7
 RECIPES = ["Lock", "SimpleLock", "WriteLock", "Semaphore", "Election", "Counter", "Queue", "LockingQueue", "Party"]
 
 
@@ -87,8 +89,9 @@ class Brokers:
         async with self.proxy.isolated(session_id):
             await self.cluster.refresh()  # the reply is on its way meanwhile
             await self.proxy.close_session(session_id)
-            await self.cluster.until(lambda view: broker not in view.live, "the expiry", within="60s")
-            await self.cluster.resume(broker)
+            await trio.sleep(PAUSE_S)
+            self.nursery.start_soon(self.cluster.resume, broker)  # it returns when the broker has registered again
+            await trio.sleep(UNAWARE_S)
 
 
 async def election(cluster, _number):
@@ -144,8 +147,11 @@ async def try_every_point(brokers, cluster, operation):
         """Carry out the operation, and check its effect if it was acknowledged. Return whether the fault struck."""
         brokers.run, brokers.trigger, has_effect = ZooKeeperRun(), point and Trigger(point), None
         async with trio.open_nursery() as brokers.nursery:
-            with suppress(ClusterError, KafkaError, AssertionError) if point else nullcontext():
+            try:
                 has_effect = await operation(cluster, next(numbers))
+            except* (ClusterError, KafkaError, AssertionError):  # a fault may leave the operation in doubt
+                if point is None:
+                    raise
             with suppress(NotInTime):
                 await cluster.until(has_effect or bool, within="1s")
             await observe(cluster)  # the requests that follow the acknowledgement
