@@ -37,7 +37,7 @@ class Waterfall {
   }
 
   row(fault, isChosen, longestMs) {
-    const took = fault.lost ? `${fault.lost} lost, ${fault.outcome}` : fault.outcome;
+    const lost = fault.lost ? `${fault.lost} lost` : "";
     const name = `${fault.run ? `run ${fault.run}: ` : ""}${fault.name}`;
     const bar = fault.stages.map((stage) => {
       const part = element("i", { class: `stage ${stage.name}` });
@@ -46,12 +46,12 @@ class Waterfall {
     });
     const attributes = {
       "aria-current": isChosen && "true",
-      "aria-label": `${name}, ${took}: slow motion`,
+      "aria-label": `${name}, ${fault.outcome}${lost && `, ${lost}`}: slow motion`,
       disabled: !fault.complete,
       onclick: () => this.choose(fault.id),
     };
-    const title = element("span", { class: "name" }, name);
-    const time = element("span", { class: fault.lost ? "took harmed" : "took" }, took);
-    return element("li", {}, button(attributes, title, time, element("span", { class: "bar" }, bar)));
+    const cells = { name, took: fault.outcome, bar, lost };
+    const parts = Object.entries(cells).map(([kind, content]) => element("span", { class: `row-${kind}` }, content));
+    return element("li", {}, button(attributes, ...parts));
   }
 }

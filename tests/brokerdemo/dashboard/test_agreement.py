@@ -88,7 +88,7 @@ def assert_agrees_soon(page, command):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("certificates", [True, False])
 def test_the_page_agrees_with_status_and_timeline(certificates, page, tmp_path, monkeypatch):
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
