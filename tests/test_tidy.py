@@ -78,6 +78,13 @@ SANS_IO = (
     "brokerdemo.explore.points",
     "brokerdemo.explore.process_faults",
     "brokerdemo.explore.run",
+    "brokerdemo.explore.zookeeper.causes",
+    "brokerdemo.explore.zookeeper.clean_runs",
+    "brokerdemo.explore.zookeeper.points",
+    "brokerdemo.explore.zookeeper.run",
+    "brokerdemo.explore.zookeeper.tree",
+    "brokerdemo.harness.zookeeper_history",
+    "brokerdemo.harness.zookeeper_points",
     "brokerdemo.prober.history",
     "brokerdemo.prober.producer",
 )

@@ -29,7 +29,8 @@ INTERNAL = {
     "SelectedRequest": "blocking client group nth owner request times topic",
     "StateChanges": "end publish",
     "WatchStream": "look_again recheck",
-    "ZooKeeper": "for_test",
+    "ZooKeeper": "behind_proxy for_test",
+    "ZooKeeperFault": "in_progress pid trigger",
 }
 """Members without a leading underscore that only brokerdemo itself uses, by class."""
 
