@@ -112,8 +112,8 @@ def _lost(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
     if reused := [batch for batch in lost if batch.acks == ACKS_ALL and history.writes.reuses_sequence(batch)]:
         yield Advice(
             "",
-            f"{_were(reused)} sent with the sequence number {reused[0].fields.sequence} of an earlier batch, so the "
-            "broker took them for a retry, as Apache Kafka does. This is a bug of the client library",
+            f"{_were(reused)} sent in a batch with the sequence number {reused[0].fields.sequence} of an earlier "
+            "one, so the broker took it for a retry, as Apache Kafka does. This is a bug of the client library",
         )
 
 
