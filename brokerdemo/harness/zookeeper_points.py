@@ -80,10 +80,10 @@ class ZooKeeperPoint(Point):
         """Return whether the point counts a request. A fault after a write counts only the writes that succeed."""
         if self.after and call.is_write and call.error:
             return False
-        pattern = re.escape(chroot) + ".*".join(map(re.escape, self.path.split("*")))
+        pattern = ".*".join(map(re.escape, self.path.split("*")))
         return any(
             (self.request == REQUESTS.get(one.verb) or (self.request == "multi" and call.is_multi))
-            and (re.fullmatch(pattern, one.path) or re.fullmatch(pattern, one.path + "/"))  # the chroot itself is "/"
+            and re.fullmatch(pattern, one.path.removeprefix(chroot) or "/")
             for one in call.requested
         )
 

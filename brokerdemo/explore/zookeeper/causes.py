@@ -28,7 +28,7 @@ def classic_cause(run: ZooKeeperRun, evidence: Evidence) -> str:
     point, struck = run.point, run.struck
     if point is None or struck is None:
         return ""
-    later = [call for call in run.times_ns if run.times_ns[call] > run.times_ns[struck] and call.error is not None]
+    later = [call for call in run.times_ns if run.times_ns[call] > run.fault_ns and call.error is not None]
     if point.action is Action.DROP:
         repeat = next((call for call in later if _kind(call) == _kind(struck)), None)
         if point.after and struck.is_write and repeat is not None:

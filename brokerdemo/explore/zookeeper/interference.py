@@ -142,6 +142,7 @@ class Interference:
         if point.ms:
             await self._let_work(point.ms * NS_PER_MS)
         self._first.send_signal(signal.SIGSTOP)
+        run.note_ephemerals(time.monotonic_ns())
         run.history.note(FIRST, f"FAULT: {point.effect}")
         async with AsyncExitStack() as isolation:
             for session_id in run.history.sessions_of(FIRST):

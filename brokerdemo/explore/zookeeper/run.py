@@ -64,6 +64,7 @@ class ZooKeeperRun:
     times_ns: dict[Call, int] = field(default_factory=dict)
     """When each request of instance 1 arrived or, if it has a reply, was answered."""
     struck: Call | None = None
+    fault_ns: int = 0
     ephemerals: list[str] = field(default_factory=list)
     """The ephemeral znodes of instance 1 at the fault."""
     is_injecting: bool = False
@@ -128,11 +129,16 @@ class ZooKeeperRun:
 
     def triggered(self, call: Call, now_ns: int) -> None:
         self.struck, self.is_injecting, self._since_ns = call, True, now_ns
-        self.ephemerals = sorted(create.path for create in self.history.ephemerals_of(FIRST))
+        self.note_ephemerals(now_ns)
         self.history.begin_excerpt(FIRST)
         call.step.is_fault = True
         if self.point and self.point.is_lasting:
             self.may_exit.add(FIRST)
+
+    def note_ephemerals(self, now_ns: int) -> None:
+        """Record what instance 1 owns when the fault takes effect, which for a pause may be after its request."""
+        self.ephemerals = sorted(create.path for create in self.history.ephemerals_of(FIRST))
+        self.fault_ns = now_ns
 
     def fault_ended(self, now_ns: int) -> None:
         self.is_injecting, self._since_ns = False, now_ns

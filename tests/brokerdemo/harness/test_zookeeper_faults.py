@@ -50,15 +50,15 @@ def states_until_connected(client):
 )
 def test_a_fault_strikes_the_nth_matching_request(zookeeper, connect, fault, arguments, takes_effect, states):
     client = connect()
-    client.create("/locks")
     with getattr(zookeeper.on("create", path="/locks/*", nth=2), fault)(**arguments) as armed:
+        client.create("/locks")
         client.create("/alive", ephemeral=True)
         client.create("/locks/first")
         with pytest.raises(ConnectionLoss):
             client.create("/locks/second")
         assert states_until_connected(client) == states
         client.create("/locks/third")
-    assert (armed.struck, armed.seen) == (1, {"create": 4})
+    assert (armed.struck, armed.seen) == (1, {"create": 5})
     assert bool(client.exists("/locks/second")) == takes_effect
     assert bool(client.exists("/alive")) == ("LOST" not in states)
 
