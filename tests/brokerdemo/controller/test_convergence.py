@@ -93,8 +93,6 @@ def test_the_cluster_converges(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first_seed", range(0, 1000, 50))
-def test_the_cluster_converges_in_a_thousand_histories(first_seed: int) -> None:
-    for seed in range(first_seed, first_seed + 50):
-        print(f"seed {seed}")
-        test_the_cluster_converges(seed)
+@pytest.mark.parametrize("seed", range(1000))
+def test_the_cluster_converges_in_a_thousand_histories(seed: int) -> None:
+    test_the_cluster_converges(seed)
