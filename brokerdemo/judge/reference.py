@@ -18,7 +18,7 @@ Units = Mapping[Hashable, list[TopicRecord]]
 BY_CONTENT, BY_COUNTING, BY_CHECK = "by key and value", "only by counting", "only by --check"
 BY_LAST_VALUE = "by the last value of each key"
 _VOLATILE = re.compile(rb"\d{4}-\d\d-\d\d[T ][\d:.]+|\d{10,}(\.\d+)?|(?i:[\da-f]{8}(-[\da-f]{4}){3}-)?[\da-fA-F]{12,}")
-"""Timestamps and random ids, which are ignored in the last value of a key."""
+"""Timestamps and random ids, which are ignored where the clean runs differ in them."""
 
 
 @dataclass(slots=True)
@@ -63,6 +63,8 @@ class Reference:
         self._is_reduced = len(self._clean) < len(inputs)
         """True for a filter or an aggregate."""
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
+        self._is_stable = _agree(_by_content(sample, _masked) for sample in samples)
+        """True if the clean runs agree except for timestamps and random ids."""
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(_last_values, samples))
         for method in self._methods(id_field, only_by_input=has_check and bool(inputs)):
             self._method: _Method | None = method
@@ -94,7 +96,7 @@ class Reference:
         """Return whether the comparison fails a clean run from which one record and its copies were removed."""
         assert self._method is not None
         if self._method.name == BY_LAST_VALUE:
-            victims = [_by_content(sample)[last.key, last.value] for (last,) in _last_values(sample).values()]
+            victims = [_by_content(sample)[_content(last)] for (last,) in _last_values(sample).values()]
         else:
             units = [(unit, records) for unit, records in self._method.units(sample).items() if records]
             # The number of copies of an input's output may vary, as long as there is one.
@@ -132,12 +134,13 @@ class Reference:
     def _add_changed(self, difference: Difference, records: Records) -> None:
         """Add the records whose content is wrong, although they are not missing."""
         assert self._method is not None
-        if self._is_exact and self._method.is_by_input:
-            clean = self._method.units(self._clean)
+        if self._is_stable and self._method.is_by_input:
+            clean, content = self._method.units(self._clean), _content if self._is_exact else _masked
             for inputs, outputs in (one for one in difference.matches if len(one.outputs) >= len(one.inputs)):
-                written = _by_content(outputs)
-                absent = (one for one in clean[inputs[0]] if (one.key, one.value) not in written)
-                difference.changed += [(outputs[-1], one) for one in absent]
+                written, needed = set(map(content, outputs)), clean.get(inputs[0], [])
+                # If the content varies, only a copy of one output in place of another is certain to be wrong.
+                if self._is_exact or written <= set(map(content, needed)):
+                    difference.changed += [(outputs[-1], one) for one in needed if content(one) not in written]
         expected = {last.key: last for (last,) in _last_values(self._clean).values()}
         is_aggregate = self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE
         if difference.changed or not (self._has_last_values and is_aggregate):
@@ -214,10 +217,14 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
     return _Method(matching.method, units, all(len(one.inputs) == 1 for one in matching.matches if one.outputs))
 
 
-def _by_content(records: Records) -> Units:
+def _content(record: TopicRecord) -> Hashable:
+    return record.key, record.value
+
+
+def _by_content(records: Records, content: Callable[[TopicRecord], Hashable] = _content) -> Units:
     units: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
     for record in records:
-        units[record.key, record.value].append(record)
+        units[content(record)].append(record)
     return dict(units)
 
 

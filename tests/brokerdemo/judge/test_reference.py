@@ -27,8 +27,16 @@ def counts(*values, stamped=False):
     return topic(updates, lambda update: update["of"].encode())
 
 
-def reference(*samples, inputs=INPUTS, has_check=False):
-    return Reference("out", inputs, samples, None, has_check=has_check)
+def noise():
+    return uuid.uuid4().hex.translate(str.maketrans("0123456789", "ghijklmnop"))
+
+
+def opaque(count):
+    return topic(noise() for _ in range(count))
+
+
+def reference(*samples, inputs=INPUTS, has_check=False, id_field=None):
+    return Reference("out", inputs, samples, id_field, has_check=has_check)
 
 
 def offsets(records):
@@ -77,11 +85,6 @@ def test_sums_of_regrouped_input_are_neither_lost_nor_judged():
 
 
 def test_counting_proves_nothing_once_there_are_duplicates():
-    def opaque(count):
-        return topic(
-            uuid.uuid4().bytes.hex().translate(str.maketrans("0123456789", "ghijklmnop")) for _ in range(count)
-        )
-
     clean = reference(opaque(12), opaque(12))
     assert (clean.method, len(clean.compare(opaque(11)).missing)) == (BY_COUNTING, 1)
     assert (bool(clean.compare(opaque(12)).doubt), bool(clean.compare(opaque(13)).doubt)) == (False, True)
@@ -120,4 +123,120 @@ def test_a_running_total_that_starts_again_is_wrong_although_each_input_has_an_o
 
     clean = reference(totals(99), totals(99))
     assert (clean.compare(totals(99)).changed, clean.compare(totals(6)).missing) == ([], [])
-    assert clean.compare(totals(6)).changed
+    assert len(clean.compare(totals(6)).changed) == (1 if stamped else 6)
+
+
+@pytest.mark.parametrize("inputs", [INPUTS, []])
+def test_the_field_that_the_user_names_is_the_identifier(inputs):
+    rows = topic({"order": number, "copy": number} for number in NUMBERS)
+    for name in ("order", "copy"):
+        assert f"'{name}'" in reference(rows, list(rows), inputs=inputs, id_field=name).method
+
+
+def test_a_check_replaces_counting_but_not_a_comparison_by_key():
+    inputs = [one._replace(key=b"customer-%d" % (one.offset % 2)) for one in INPUTS]
+
+    def by_key():
+        return [one._replace(key=source.key) for one, source in zip(opaque(12), inputs, strict=True)]
+
+    assert reference(opaque(12), opaque(12), has_check=True).method == BY_CHECK
+    assert reference(by_key(), by_key(), inputs=inputs, has_check=True).method.startswith("by the key, which several")
+
+
+def test_every_output_of_an_input_is_required_if_the_clean_runs_agree_on_their_number():
+    clean = reference(invoices([*NUMBERS] * 2, random=True), invoices([*NUMBERS] * 2, random=True))
+    found = clean.compare(invoices([*NUMBERS, *NUMBERS[1:], NUMBERS[5]], random=True))
+    assert (found.topic, offsets(found.missing), offsets(found.twice)) == ("out", [0], [5])
+
+
+@pytest.mark.parametrize(("second", "changed"), [("billed", []), ("reserved", [1]), ("billed after a retry", [])])
+def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(second, changed):
+    def events(second="billed"):
+        names = ["reserved", second, *["reserved", "billed"] * 11]
+        return topic(
+            {"order": NUMBERS[at // 2], "event": name, "id": uuid.uuid4().hex} for at, name in enumerate(names)
+        )
+
+    assert [old.offset for _, old in reference(events(), events()).compare(events(second)).changed] == changed
+
+
+def test_each_output_with_other_content_is_changed():
+    clean = reference(invoices(NUMBERS), invoices(NUMBERS))
+    wrong = topic({"order": number, "id": "x" * (number in NUMBERS[2:4])} for number in NUMBERS)
+    found = clean.compare(wrong)
+    assert [(new.offset, old.offset) for new, old in found.changed] == [(2, 2), (3, 3)]
+    assert (found.missing, found.may_depend_on_timing) == ([], True)
+
+
+@pytest.mark.parametrize(
+    ("clean", "written", "depends"),
+    [
+        (NUMBERS, NUMBERS[1:], False),
+        (NUMBERS, [*NUMBERS, 7], False),
+        (NUMBERS, [*NUMBERS[1:], 7], True),
+        (NUMBERS[::2], NUMBERS[::2], False),
+        (NUMBERS[::2], NUMBERS[2::2], True),
+    ],
+)
+def test_only_a_replaced_or_filtered_record_calls_for_another_clean_run(clean, written, depends):
+    assert reference(invoices(clean), invoices(clean)).compare(invoices(written)).may_depend_on_timing is depends
+
+
+def test_the_longest_clean_run_decides_whether_the_program_is_a_filter():
+    clean = reference(invoices(NUMBERS[:0:-1]), invoices([*NUMBERS[1:], NUMBERS[1]]))
+    assert offsets(clean.compare(invoices([*NUMBERS[2:], 7])).missing) == [1]
+
+
+def test_an_identifier_that_only_the_clean_runs_share_must_be_in_both():
+    assert reference(opaque(3), opaque(3), inputs=[]).method == BY_COUNTING
+
+
+def test_outputs_that_share_a_key_with_several_inputs_are_counted_for_each_key():
+    def by_key(keys):
+        return [one._replace(key=b"customer-%c" % key) for one, key in zip(opaque(len(keys)), keys, strict=True)]
+
+    inputs = [one._replace(key=b"customer-%c" % key) for one, key in zip(INPUTS, b"abab", strict=False)]
+    clean = reference(by_key(b"abab"), by_key(b"abab"), inputs=inputs)
+    assert (clean.method.startswith("by the key,"), len(clean.compare(by_key(b"aaab")).missing)) == (True, 1)
+
+
+def test_a_topic_without_a_method_shows_no_difference():
+    clean = reference(opaque(3), opaque(4))
+    found = clean.compare([])
+    assert (clean.method, found.missing, found.may_depend_on_timing, clean.reordered(opaque(3))) == ("", [], False, [])
+
+
+def test_all_records_that_no_clean_run_wrote_are_unexpected_and_each_copy_counts_once():
+    clean = reference(topic("aab"), topic("aab"), inputs=[])
+    found = clean.compare(topic("aaabxy"))
+    assert (offsets(found.twice), offsets(found.unexpected)) == ([0], [4, 5])
+
+
+@pytest.mark.parametrize(
+    ("samples", "inputs", "shows_order"),
+    [
+        ([invoices(NUMBERS), invoices(NUMBERS[::-1])], INPUTS, True),
+        ([topic("ab"), topic("ab")], [], True),
+        ([topic("ab"), topic("ba")], [], False),
+        ([topic("ab", str.encode), topic("ab", str.encode)], [], False),
+        ([counts("a3", "a6"), counts("a6")], INPUTS, True),
+        ([opaque(12), opaque(12)], INPUTS, False),
+        ([opaque(3), opaque(4)], INPUTS, False),
+    ],
+)
+def test_the_order_is_checked_only_if_a_key_has_records_with_a_known_order(samples, inputs, shows_order):
+    assert reference(*samples, inputs=inputs).shows_order is shows_order
+
+
+@pytest.mark.parametrize("inputs", [INPUTS, []])
+def test_the_order_is_that_of_the_input_or_else_of_the_clean_runs(inputs):
+    clean = reference(invoices(NUMBERS[::-1]), invoices(NUMBERS[::-1]), inputs=inputs)
+    pairs = clean.reordered(invoices([NUMBERS[0], 7, NUMBERS[2], NUMBERS[1]]))
+    assert [offsets(pair) for pair in pairs] == ([[2, 1]] if inputs else [[11, 9]])
+
+
+@pytest.mark.parametrize("inputs", [INPUTS, []])
+def test_a_dead_letter_replaces_only_the_record_that_it_names(inputs):
+    clean = reference(invoices(NUMBERS), invoices(NUMBERS), inputs=inputs)
+    found, letters = clean.compare(invoices(NUMBERS[2:])), invoices([NUMBERS[1], NUMBERS[5]])
+    assert (clean.divert(found, letters), offsets(found.missing)) == (letters[:1], [0])
