@@ -27,7 +27,8 @@ SETTLED_OUTPUTS = 200
 """Once a `Matcher` has seen this many outputs, it keeps its choice of identifier instead of choosing again."""
 _SAMPLE = 200
 _WORD = re.compile(r"\w(?:[\w.-]*\w)?")
-_NUMBER = re.compile(r"0*(\d+)")
+_NUMBER = re.compile(r"([\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|\b(?=\d*[a-f])[\da-f]{16,}\b)|0*(\d+)")
+"""A random id counts as one number, because the digits within it would match small identifiers by chance."""
 
 
 class TopicRecord(NamedTuple):
@@ -188,7 +189,7 @@ def _contents(record: TopicRecord, only: _Place | None = None) -> Mapping[_Place
         contents[_Place(part, name)].append(text)
         if only is not None and not only.unit:
             continue
-        words, numbers = _WORD.findall(text), _NUMBER.findall(text)
+        words, numbers = _WORD.findall(text), ["".join(groups) for groups in _NUMBER.findall(text)]
         for unit, pieces in (("word", words), ("number", numbers)):
             for position, piece in enumerate(pieces[:WORDS_MAX] if pieces != [text] else ()):
                 contents[_Place(part, name, unit, position)].append(piece)

@@ -24,7 +24,11 @@ def topic(name, rows):
 
 
 def noise():
-    return {"at": 1.8e9 + random.random(), "id": str(uuid.uuid4()), "price": random.randrange(60)}
+    return {
+        "at": 1.8e9 + random.random(),
+        "id": str(uuid.UUID(int=random.getrandbits(128), version=4)),
+        "price": random.randrange(60),
+    }
 
 
 @pytest.mark.parametrize(
@@ -82,6 +86,14 @@ def test_unrelated_outputs_are_counted_and_the_method_says_so():
     matching = match(topic("orders", map(str, range(60))), topic("invoices", (noise() for _ in range(58))))
     assert (matching.only_counted, len(matching.missing)) == (True, 2)
     assert "counting" in matching.method
+
+
+@pytest.mark.parametrize("form", ["{:016x}ffffffffffffffff", "{:08x}-ffff-4fff-8fff-ffffffffffff"])
+def test_the_digits_within_a_random_id_identify_nothing_but_the_whole_id_does(form):
+    ids = [form.format(int(f"a{number}", 16)) for number in range(60)]
+    assert match(topic("orders", map(str, range(60))), topic("invoices", ids)).only_counted
+    matching = match(topic("orders", ids), topic("invoices", (f"INV-{ids[number]}" for number in PROCESSED)))
+    assert [record.offset for record in matching.missing] == LOST
 
 
 def test_without_outputs_every_input_is_missing():
