@@ -26,6 +26,8 @@ def outcome(results, point, run):
     ("runs", "tried", "status"),
     [
         ("ok", [], "survived"),
+        ("missed", [], "not reached"),
+        ("blind", [], "not judged"),
         ("bug", [], "known client bug"),
         ("lost lost lost", [1, 1], "failed"),
         ("lost ok lost", [1, 2], "failed"),
@@ -45,9 +47,10 @@ def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tr
     assert confirmed.smallest.nth == (tried[-1] if tried and status != "not repeated" else 2)
 
 
-def test_a_point_that_the_user_chose_is_repeated_as_it_is():
-    results = Results(are_chosen=True)
-    assert results.to_repeat([outcome(results, CRASH, "lost")]) == CRASH
+@pytest.mark.parametrize(("request_name", "are_chosen"), [("Produce", True), ("Fetch", False), ("Heartbeat", False)])
+def test_a_point_that_the_user_chose_or_that_selects_a_moment_is_repeated_as_it_is(request_name, are_chosen):
+    results, point = Results(are_chosen=are_chosen), Point.parse(f"{request_name}#5:before:kill_client")
+    assert results.to_repeat([outcome(results, point, "lost")]) == point
 
 
 @pytest.mark.parametrize(
@@ -69,6 +72,7 @@ def test_an_accepted_point_matches_at_any_request_number(pattern, status):
         ("ok missed", {"needs_crash": True}, "passed"),
         ("missed ok", {"needs_crash": True}, "not judged"),
         ("missed ok", {}, "passed"),
+        ("ok ok", {"are_chosen": True}, "passed"),
         ("ok missed", {"are_chosen": True}, "not judged"),
         ("missed missed", {}, "not judged"),
         ("ok blind", {}, "not judged"),
@@ -76,9 +80,18 @@ def test_an_accepted_point_matches_at_any_request_number(pattern, status):
         ("blind lost", {}, "failed"),
         ("ok bug", {}, "passed"),
         ("ok bug", {"strict": True}, "failed"),
+        ("ok ok", {"strict": True}, "passed"),
     ],
 )
 def test_the_verdict_on_an_exploration(runs, options, verdict):
     results = Results(points=[CRASH, DROP], **options)
     results.outcomes = [outcome(results, point, run) for point, run in zip(results.points, runs.split(), strict=False)]
     assert results.verdict == verdict
+
+
+def test_the_rows_are_aligned_and_a_failure_stands_out():
+    results = Results(points=[CRASH, DROP], strict=True, accept=["*:drop"])
+    failed, accepted = outcome(results, CRASH, "bug"), outcome(results, DROP, "bug")
+    assert results.row(failed) == ("Produce#2:before:kill_client=6s", "FAILED")
+    assert results.row(accepted) == ("Produce#1:after:drop           ", "accepted")
+    assert (failed.run, failed.known_bug, accepted.known_bug) == ("bug", "a bug of the library", "")

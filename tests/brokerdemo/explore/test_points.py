@@ -2,6 +2,7 @@
 
 import pytest
 
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.points import points_of
 from tests.brokerdemo.judge.clients import Clients
 
@@ -23,11 +24,16 @@ def test_a_producer_with_acks_1_first_meets_the_fault_that_loses_its_records(cli
     assert not [point for point in weak if "REQUEST_TIMED_OUT" in point or not point.startswith("Produce")]
 
 
-def test_a_write_is_held_until_a_periodic_commit_has_overtaken_it(clients):
+@pytest.mark.parametrize(
+    ("interval_ms", "holds_ms"),
+    [(100, [6000]), (200, [1000, 6000]), (4500, [6000]), (5000, [6500]), (30_000, [10_000])],
+)
+def test_a_write_is_held_until_a_periodic_commit_or_a_timeout_has_overtaken_it(clients, interval_ms, holds_ms):
     clients.write("invoices", "a")
-    clients.now_ms += 4998
+    clients.now_ms += interval_ms - 2
     clients.commit(1)
-    assert "Produce#1:before:kill_client=6500ms" in points(clients)
+    kills = [point for point in points_of(clients.history) if str(point).startswith("Produce#1:before:kill_client")]
+    assert [point.ms for point in kills if point.ms] == holds_ms
 
 
 def test_each_output_topic_gets_its_own_points(clients):
@@ -55,3 +61,78 @@ def test_the_lost_join_response_is_not_the_one_that_only_assigns_a_member_id(cli
 def test_a_sink_that_neither_writes_nor_commits_is_crashed_too(clients):
     clients.read(0, 1)
     assert [point for point in points(clients) if "kill_client" in point]
+
+
+def service(clients, join="JoinGroup", acks=-1, commits=("OffsetCommit",), transactional_id=""):
+    """Play three rounds of a service, and return the time at which the last input was fed."""
+    clients.ask(join, step="join", group="billing", member="m1")
+    for api in ("InitProducerId", "OffsetFetch"):
+        clients.ask(api, transactional_id=transactional_id)
+    for offset in range(3):
+        clients.ask("Heartbeat" if join == "JoinGroup" else join)
+        clients.now_ms += 1
+        until_ns = clients.now_ns
+        clients.read(offset, offset + 1)
+        clients.write("invoices", offset, acks=acks, transactional_id=transactional_id)
+        for api in commits:
+            clients.ask(api, transactional_id=transactional_id)
+    return until_ns
+
+
+TRANSACTIONAL = {"commits": ("TxnOffsetCommit", "EndTxn"), "transactional_id": "billing"}
+AT_EVERY_WRITE = "before:kill_client after:kill_client before:drop after:drop after:kill_broker after:delay=2500ms"
+
+
+@pytest.mark.parametrize(
+    ("program", "request_name", "tried", "left_out"),
+    [
+        ({}, "Produce#2", f"{AT_EVERY_WRITE} before:delay=2500ms after:disconnect after:kill_leader_ahead", ""),
+        ({}, "Produce#2", "before:stop_client before:pause_client before:kill_client=6s after:REQUEST_TIMED_OUT", ""),
+        ({}, "Produce#2", "before:TOPIC_AUTHORIZATION_FAILED before:UNKNOWN_TOPIC_OR_PARTITION", ""),
+        ({}, "Produce#2", "before:MESSAGE_TOO_LARGE=4s before:NOT_ENOUGH_REPLICAS=4s", ""),
+        ({"acks": 1}, "Produce#2", "before:NOT_LEADER_OR_FOLLOWER=4s", "before:NOT_ENOUGH_REPLICAS=4s"),
+        ({}, "Produce#1", "before:kill_client", "after:kill_client"),
+        ({}, "OffsetCommit#2", f"{AT_EVERY_WRITE} before:delay=2500ms after:disconnect before:expel", ""),
+        ({}, "OffsetCommit#2", "before:COORDINATOR_LOAD_IN_PROGRESS=4s", "before:UNKNOWN_TOPIC_OR_PARTITION"),
+        ({}, "OffsetCommit#2", "before:REBALANCE_IN_PROGRESS", ""),
+        ({"join": "ConsumerGroupHeartbeat"}, "OffsetCommit#2", "before:NOT_COORDINATOR", "before:ILLEGAL_GENERATION"),
+        ({}, "OffsetCommit#1", "after:kill_client", "before:kill_client"),
+        (TRANSACTIONAL, "TxnOffsetCommit#2", f"{AT_EVERY_WRITE} before:expel", "before:delay=2500ms after:disconnect"),
+        (TRANSACTIONAL, "EndTxn#2", f"{AT_EVERY_WRITE} before:expire", ""),
+        (TRANSACTIONAL, "InitProducerId#1", "before:NOT_COORDINATOR", "before:CONCURRENT_TRANSACTIONS"),
+        ({}, "InitProducerId#1", "after:drop before:COORDINATOR_LOAD_IN_PROGRESS", "before:NOT_COORDINATOR"),
+        ({}, "JoinGroup#1", "after:drop", ""),
+        ({}, "Fetch#1", "after:drop after:pause_client before:NOT_LEADER_OR_FOLLOWER before:FENCED_LEADER_EPOCH", ""),
+        ({}, "Fetch#2", "before:stop_client before:kill_client=50ms", ""),
+        ({}, "Fetch#3", "before:kill_client=7s", ""),
+        ({}, "Heartbeat#4", "before:second_instance before:REBALANCE_IN_PROGRESS", ""),
+        ({"join": "ConsumerGroupHeartbeat"}, "ConsumerGroupHeartbeat#5", "before:second_instance", ""),
+    ],
+)
+def test_the_faults_that_a_service_meets_at_each_request(clients, program, request_name, tried, left_out):
+    until_ns = service(clients, **program)
+    found = points(clients, until_ns=until_ns, is_service=True, may_run_twice=True, pause_ns=5 * NS_PER_S)
+    faults = {point.removeprefix(f"{request_name}:") for point in found}
+    assert (set(tried.split()) - faults, set(left_out.split()) & faults) == (set(), set())
+
+
+@pytest.mark.parametrize(
+    ("options", "has_group", "kinds"),
+    [
+        ({"may_run_twice": True}, True, ""),
+        ({"is_service": True}, True, "stop_client disconnect Heartbeat"),
+        ({"is_service": True, "may_run_twice": True}, False, "stop_client disconnect"),
+    ],
+)
+def test_signals_need_a_service_and_a_second_instance_needs_a_group(clients, options, has_group, kinds):
+    service(clients) if has_group else clients.write("invoices", "a")
+    found = " ".join(points(clients, **options))
+    special = ("stop_client", "disconnect", "Heartbeat", "pause_client", "second_instance")
+    assert [kind for kind in special if kind in found] == kinds.split()
+
+
+def test_each_topic_counts_its_own_requests_and_commits_have_no_topic(clients):
+    service(clients)
+    clients.write("audit", "a")
+    drops = [point for point in points(clients) if "before:drop" in point]
+    assert drops == ["Produce#1:before:drop@audit", "Produce#2:before:drop@invoices", "OffsetCommit#2:before:drop"]

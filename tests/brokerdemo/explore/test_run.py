@@ -1,17 +1,22 @@
 """The decisions of a run and its evidence, for a simulated service that reads 12 orders and writes their invoices."""
 
+from dataclasses import replace
+from functools import cache
+
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.plan import Habits, Plan, instalments
 from brokerdemo.explore.process_faults import Step
 from brokerdemo.explore.run import Run
 from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT
 from brokerdemo.kafka.request_faults import Point
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, Clients
 
-ORDERS = [TopicRecord("orders", 0, offset, b"k", b"%d" % (100_001 + offset)) for offset in range(12)]
+ORDERS = tuple(TopicRecord("orders", 0, offset, b"k", b"%d" % (100_001 + offset)) for offset in range(12))
 REJECTED, DROPPED, KILLED = "Produce:before:MESSAGE_TOO_LARGE", "Produce:after:drop", "Produce:before:kill_client"
 
 
@@ -20,11 +25,13 @@ class Service(Clients):
 
     def __init__(self, clean, point=None, sample=None):
         super().__init__()
+        self.now_ms = 1_000_000  # the monotonic clock does not begin with the run
         self.clean = clean
         sizes = instalments(clean.plan, clean.habits, sample)
         self.run = Run(clean.plan, clean.habits, point and Point.parse(point), sizes, history=self.history)
         self.fed = 0
-        self.feed_next()
+        if not clean.habits.starts_at_end:
+            self.feed_next()
         self.start()
 
     def feed_next(self):
@@ -40,12 +47,13 @@ class Service(Clients):
         self.now_ms += 1
 
     def wait(self):
-        began_ms = self.now_ms
+        began_ms, is_compared = self.now_ms, False
         while True:
-            if self.run.needs_comparison(self.now_ns):
+            if not is_compared and (is_compared := self.run.needs_comparison(self.now_ns)):
                 self.compare()
             if (step := self.run.next_step(self.now_ns)) is not Step.WAIT:
-                self.waited_s = round((self.now_ms - began_ms) / 1000)
+                self.waited_ms = self.now_ms - began_ms
+                self.waited_s = round(self.waited_ms / 1000)
                 return step
             self.now_ms += 100
 
@@ -93,11 +101,26 @@ def clean_runs(work=Service.work, *, inputs=ORDERS, **plan):
     return clean
 
 
+@cache
+def healthy(**plan):
+    """Return the clean runs of the usual service, which the tests share."""
+    return clean_runs(**plan)
+
+
 def faulty(point, clean=None, **plan):
     """Return a service that has joined its group and triggered the fault."""
-    service = Service(clean or clean_runs(**plan), point)
+    service = Service(clean or healthy(**plan), point)
     service.join()
     service.strike(point)
+    return service
+
+
+def with_habits(point, *, strikes=True, **habits):
+    """Return a service with these habits that has joined its group, in a clean run if there is no point."""
+    service = Service(replace(healthy(), habits=replace(Habits(), **habits)), point, None if point else 0)
+    service.join()
+    if point and strikes:
+        service.strike(point)
     return service
 
 
@@ -116,11 +139,12 @@ def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
     assert [sizes(ORDERS, sample) for sample in (0, 1, 2, 3, None)] == [[6, 12], [11, 12], [12], [1, 12], [6, 11, 12]]
     assert (sizes(ORDERS, is_finite=True), sizes(ORDERS[:1], 0), sizes([])) == ([12], [1], [])
     sorted_by_key = [order._replace(key=b"%d" % (order.offset // 3)) for order in ORDERS]
+    assert sizes([order._replace(key=b"%d" % max(1, order.offset)) for order in ORDERS[:6]])[0] == 1
     assert sizes(sorted_by_key)[0] == 5, "a key must occur in both instalments"
 
 
 def test_the_last_record_is_held_back_until_the_fault_was_triggered():
-    service = Service(clean_runs(), DROPPED)
+    service = Service(healthy(), DROPPED)
     service.join()
     service.bill(0)
     assert (service.wait(), service.run.next_instalment) == (Step.FEED, range(6, 11))
@@ -133,7 +157,11 @@ def test_a_program_that_starts_at_the_end_is_run_again_and_fed_once_it_fetches()
     service = Service(clean, sample=0)
     service.read(6, 6)
     assert (service.wait(), service.waited_s, clean.learn(service.run)) == (Step.END, 0, False)
-    assert clean.habits.starts_at_end
+    assert "starts at the end" in clean.notes[-1]
+    service = Service(clean, sample=0)
+    assert service.run.next_step(service.now_ns) is Step.WAIT
+    service.read(6, 6)
+    assert (service.wait(), service.run.next_instalment) == (Step.FEED, range(6))
 
 
 def test_a_batch_job_is_run_again_with_all_input_at_once():
@@ -142,6 +170,18 @@ def test_a_batch_job_is_run_again_with_all_input_at_once():
     assert (service.exit(0), clean.learn(service.run)) == (Step.END, False)
     service = Service(clean, sample=0)
     assert (service.fed, service.exit(0), clean.learn(service.run)) == (12, Step.END, True)
+    clean.add(service.run)
+    assert "exits" in clean.habits.runs_alone
+
+
+@pytest.mark.parametrize(("committed", "step"), [(12, Step.END), (6, Step.RESTART)])
+def test_a_batch_job_that_leaves_input_after_a_fault_gets_a_second_run(committed, step):
+    service = with_habits(DROPPED, is_finite=True)
+    service.bill(0, committed)
+    assert (service.exit(0), service.run.crashes) == (step, [])
+    if step is Step.RESTART:
+        service.start()
+        assert (service.exit(0), service.failures()) == (Step.END, ["stuck"])
 
 
 # --- losses
@@ -154,7 +194,7 @@ def test_a_healthy_service_passes_as_soon_as_it_has_committed():
 
 
 def test_a_fault_that_was_not_triggered_proves_nothing():
-    service = Service(clean_runs(), DROPPED)
+    service = Service(healthy(), DROPPED)
     service.join()
     service.work()
     assert service.failures() == "not judged"
@@ -166,7 +206,7 @@ def test_a_dropped_batch_is_lost_once_a_later_commit_covers_it():
     assert service.wait() is Step.FEED
     service.feed_next()
     service.work(6)
-    assert (service.failures(), service.run.findings.gone) == (["lost"], ORDERS[:6])
+    assert (service.failures(), service.run.findings.gone) == (["lost"], [*ORDERS[:6]])
 
 
 def test_uncommitted_input_is_not_lost():
@@ -197,6 +237,8 @@ def test_a_dead_letter_that_names_no_record_is_not_judged():
     service.write("errors", "something failed")
     service.work(skip=[1])
     assert service.failures() == "not judged"
+    service.run.plan = replace(service.run.plan, has_check=True)
+    assert service.failures() == "passed"
 
 
 def test_an_acknowledged_write_that_is_gone_is_lost_even_under_a_check():
@@ -229,6 +271,7 @@ def test_a_service_that_stops_working_after_its_last_commit_is_stuck():
     service.bill(0)
     service.feed_next()
     service.read(6, 12)  # its library still fetches
+    service.run.check_failure = "a booking is missing"
     assert (service.wait(), service.failures()) == (Step.END, ["stuck"])
 
 
@@ -277,7 +320,7 @@ def test_a_service_that_keeps_writing_without_finishing_is_stuck():
     while service.run.next_step(service.now_ns) is Step.WAIT:
         service.now_ms += 5000
         service.write("heartbeats", "alive")
-    assert service.failures() == ["stuck"]
+    assert (service.failures(), (service.now_ns - service.run.starts_ns[0]) // NS_PER_S) == (["stuck"], 240)
 
 
 def slow(service, begin=0):
@@ -295,7 +338,7 @@ def slow(service, begin=0):
         service.feed_next()
 
 
-def test_the_time_limits_come_from_the_clean_runs():
+def test_the_time_limits_come_from_the_healthy():
     clean = clean_runs(slow)
     assert [round(t_ns / NS_PER_S) for t_ns in (clean.habits.startup_ns, clean.habits.pause_ns)] == [40, 30]
     service = faulty("OffsetCommit:after:drop", clean)
@@ -334,7 +377,7 @@ def test_a_service_may_exit_only_at_a_fault_that_retries_do_not_overcome(point, 
 
 @pytest.mark.parametrize("inputs", [ORDERS, []])
 def test_a_crash_after_a_restart_is_a_failure(inputs):
-    clean = clean_runs() if inputs else clean_runs(produce, inputs=[])
+    clean = healthy() if inputs else clean_runs(produce, inputs=())
     service = faulty(KILLED, clean)
     assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.RESTART)
     service.start()
@@ -348,7 +391,7 @@ def produce(service, numbers=range(12)):
 
 @pytest.mark.parametrize(("numbers", "verdict"), [(range(12), "passed"), (range(11), ["lost"])])
 def test_a_program_without_input_starts_from_scratch_and_must_write_everything(numbers, verdict):
-    service = faulty(REJECTED, clean_runs(produce, inputs=[], once=True))
+    service = faulty(REJECTED, clean_runs(produce, inputs=(), once=True))
     service.write("payments", "payment-0", key=None)
     assert service.exit(1) is Step.RESTART
     service.start()
@@ -364,10 +407,90 @@ def test_clean_runs_that_disagree_on_which_inputs_have_an_output_allow_no_pass()
     assert "disagree" in clean_runs(lambda service: service.work(skip=next(skips))).doubt
 
 
-@pytest.mark.parametrize(("has_check", "is_judged"), [(False, False), (True, True)])
-def test_an_internal_topic_is_no_substitute_for_an_output(has_check, is_judged):
-    clean = clean_runs(lambda service: service.work(topic="count-repartition"), has_check=has_check)
-    assert (not clean.doubt) is is_judged
+def test_a_further_clean_run_is_compared_with_the_earlier_ones():
+    clean = clean_runs(has_check=True)
+    service = Service(clean, sample=2)
+    service.work(skip=[3])
+    service.compare()
+    clean.add(service.run)
+    assert clean.methods == {"invoices": BY_CHECK}
+
+
+@pytest.mark.parametrize(
+    ("topic", "has_check", "doubt"),
+    [
+        ("count-repartition", False, "it wrote only to topics of its own: count-repartition"),
+        ("count-changelog", False, "it wrote only to topics of its own: count-changelog"),
+        ("stage", False, "it wrote only to topics of its own: stage"),
+        ("count-repartition", True, ""),
+    ],
+)
+def test_an_internal_topic_is_no_substitute_for_an_output(topic, has_check, doubt):
+    def work(service):
+        service.ask("Fetch", fetched=[{"topic": "stage", "partition": 0, "offset": 0, "next_offset": 1}])
+        service.work(topic=topic)
+
+    assert clean_runs(work, has_check=has_check).doubt == doubt
+
+
+def test_a_program_that_writes_nothing_is_not_judged():
+    assert clean_runs(lambda service: service.work(skip=range(12))).doubt == "it wrote no record"
+
+
+def test_a_program_without_input_may_read_its_own_output():
+    def work(service):
+        service.ask("Fetch", fetched=[{"topic": "payments", "partition": 0, "offset": 0, "next_offset": 1}])
+        produce(service)
+
+    assert not clean_runs(work, inputs=()).doubt
+
+
+def test_an_id_field_must_fit_one_of_the_output_topics():
+    def work(service):
+        service.write("a-changelog", *(f'{{"order": {100_001 + offset}}}' for offset in range(12)))
+        service.work()
+
+    clean = replace(clean_runs(work), id_field="order")
+    other, fitting = clean.references_for(ORDERS)
+    assert (other.topic, other.method, "'order'" in fitting.method) == ("invoices", BY_CONTENT, True)
+    with pytest.raises(ClusterError, match="--id-field: no JSON field 'odrer'") as error:
+        replace(clean, id_field="odrer").references_for(ORDERS)
+    assert (error.value.code, error.value.why, error.value.do) == (Code.USAGE, "", "leave it out")
+
+
+@pytest.mark.parametrize(
+    ("inputs", "events", "what", "advice"),
+    [
+        (ORDERS, "join exit", "the program ended with exit code 3", "empty directory"),
+        (ORDERS, "wait", "the program sent no request", "{bootstrap}"),
+        (ORDERS, "join wait", "the program did not read all of orders", "--topic"),
+        ((), "join wait", "the program did not end", "--feed"),
+        (ORDERS, "join work check", "the check failed", "exit with 0"),
+    ],
+)
+def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events, what, advice):
+    clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=NS_PER_S))
+    service = Service(clean, sample=0)
+    for event in events.split():
+        if event == "check":
+            assert clean.problem(service.run) is None
+            service.run.check_failure = "one is missing"
+        else:
+            getattr(service, event)(*[3] * (event == "exit"))
+    assert clean.learn(service.run)
+    assert (clean.habits == Habits()) is ("work" not in events), "nothing is learned from a crash or a hang"
+    error = clean.problem(service.run)
+    assert (error.code, error.what.startswith(what), advice in error.do) == (Code.SCENARIO_BROKEN, True, True)
+    assert error.why.startswith(service.run.check_failure or "it printed nothing")
+
+
+def test_the_user_is_told_what_weakens_the_comparison():
+    def work(service):
+        service.run.outside_files = ["/var/state.db"]
+        service.work(commits=False)
+
+    idle, leak = clean_runs(work).notes
+    assert ("does not commit" in idle, "writes /var/state.db" in leak, healthy().notes) == (True, True, [])
 
 
 def test_a_clean_run_waits_for_the_records_that_the_program_wrote_to_itself():
@@ -378,3 +501,96 @@ def test_a_clean_run_waits_for_the_records_that_the_program_wrote_to_itself():
     assert service.run.next_step(service.now_ns + 2000 * NS_PER_MS) is Step.WAIT
     service.ask("OffsetCommit", group="billing", committed=[{"topic": "stage", "partition": 0, "offset": 12}])
     assert (service.wait(), service.waited_s) == (Step.END, 0)
+
+
+# --- order and odd input
+
+
+def bill_in_order(service, offsets):
+    service.feed_next()
+    service.read(0, 12)
+    service.write("invoices", *(f"invoice {100_001 + offset}" for offset in offsets), key=None)
+    service.commit(12)
+
+
+@pytest.mark.parametrize(
+    ("ordered", "offsets", "verdict"),
+    [
+        (True, [1, 0, *range(2, 12)], ["reordered"]),
+        (False, [1, 0, *range(2, 12)], "passed"),
+        (True, [0, 1, 2, *range(1, 12)], "passed"),
+    ],
+)
+def test_only_the_first_copies_must_be_in_order_and_only_if_the_program_promises_it(ordered, offsets, verdict):
+    service = faulty(DROPPED, ordered=ordered)
+    bill_in_order(service, offsets)
+    assert service.failures() == verdict
+
+
+def test_the_order_is_not_judged_if_no_key_has_two_records():
+    inputs = tuple(order._replace(key=order.value) for order in ORDERS)
+    assert [bool(clean_runs(inputs=inputs, ordered=ordered).doubt) for ordered in (False, True)] == [False, True]
+
+
+@pytest.mark.parametrize(("commits", "verdict"), [(True, ["changed"]), (False, ["stuck"])])
+def test_a_wrong_value_counts_only_in_a_finished_run(commits, verdict):
+    service = faulty(DROPPED)
+    service.write("invoices", "void 100001", key=None)
+    service.work(skip=[0], commits=commits)
+    assert (service.failures(), service.run.may_depend_on_timing) == (verdict, commits)
+
+
+def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
+    service = faulty(KILLED, once=True)
+    service.bill(0, commits=False)
+    assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.RESTART)
+    restart(service, 0)
+    service.work()
+    assert (service.failures(), service.run.twice) == (["twice"], [*ORDERS[:6]])
+
+
+def test_a_dead_letter_is_no_additional_record():
+    def work(service):
+        service.write("errors", "could not bill 100012", key=None)
+        service.work(skip=[11])
+
+    service = faulty(REJECTED, clean_runs(work, once=True))
+    service.write("invoices", "invoice 100002", error=MESSAGE_TOO_LARGE)
+    service.write("errors", "could not bill 100002", "could not bill 100012", key=None)
+    service.work(skip=[1, 11])
+    assert service.failures() == "passed"
+
+
+@pytest.mark.parametrize(
+    ("point", "offsets"),
+    [
+        (None, [0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5]),
+        (DROPPED, [0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5]),
+        ("Input:before:null_value", [0, 0, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6]),
+        ("Input:before:aborted_transaction", [0, 0, 1, 3, 2, 4, 3, 5, 4, 6, 5, 7]),
+    ],
+)
+def test_odd_input_moves_the_later_records_of_its_partition(point, offsets):
+    inputs = [order._replace(partition=order.offset % 2, offset=order.offset // 2) for order in ORDERS]
+    plan = Plan(inputs=inputs, within_ns=0).with_odd_input(point and Point.parse(point))
+    assert [record.offset for record in plan.inputs] == offsets
+
+
+@pytest.mark.parametrize(
+    ("action", "once", "extra", "skip", "verdict"),
+    [
+        ("null_value", True, ["invoice None", "invoice 100001"], (), "passed"),
+        ("null_value", False, [], [4], ["lost"]),
+        ("aborted_transaction", False, [], (), "passed"),
+        ("aborted_transaction", False, ["invoice 100013"], (), ["changed"]),
+        ("offset_gap", True, ["invoice 100001"], (), ["twice"]),
+        ("offset_gap", False, ["invoice 100005 at offset 5"], [4], "passed"),
+    ],
+)
+def test_odd_input_may_have_any_output_unless_it_was_aborted(action, once, extra, skip, verdict):
+    service = Service(healthy(once=once), f"Input:before:{action}")
+    service.join()
+    for value in extra:
+        service.write("invoices", value, key=None)
+    service.work(skip=skip)
+    assert (service.failures(), service.run.may_depend_on_timing) == (verdict, verdict == ["changed"])

@@ -1,5 +1,6 @@
 """Tests the verdicts and advice of the judge on simulated request logs, without a broker."""
 
+import re
 from unittest.mock import Mock
 
 import pytest
@@ -328,7 +329,7 @@ def test_another_group_neither_fails_nor_excuses_the_service(billing, billed, go
     billing.step("heartbeat", "audit")
     findings = billing.findings()
     assert (offsets(findings.gone), findings.at_risk, findings.activity.read_twice) == (gone, [], 0)
-    assert "the group billing, and not audit" in str(findings.comparisons[0])
+    assert re.match("invoices was matched .* the group billing, and not audit", str(findings.comparisons[0]))
 
 
 @pytest.mark.parametrize("before", [1, 4])
@@ -358,8 +359,8 @@ def test_a_reader_that_comes_after_the_outputs_is_not_the_service(billing):
     ("expectation", "error"),
     [
         ({"inputs": "order"}, "there is no topic 'order'"),
-        ({"outputs": "orders", "inputs": "invoices"}, "nobody read a record of invoices"),
-        ({"group": "biling"}, "no group 'biling' read orders"),
+        ({"outputs": "orders", "inputs": "invoices"}, r"nobody read a record of invoices \(read: orders\)"),
+        ({"group": "biling"}, r"no group 'biling' read orders \(groups: billing\)"),
         ({"id_field": "id"}, "no JSON field 'id'"),
     ],
 )
@@ -374,7 +375,7 @@ def test_a_swapped_expectation_is_rejected_although_both_topics_are_read(billing
     billing.write("invoices", *invoices([0, 1]))
     billing.history.reads.topics.add("invoices")
     billing.expect("orders", "invoices")
-    with pytest.raises(WrongExpectationError, match="the wrong way round"):
+    with pytest.raises(WrongExpectationError, match="the wrong way round: the records of orders were written before"):
         billing.findings()
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from brokerdemo.judge.known_bugs import known_bug
+from brokerdemo.judge.libraries import Library
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
 
 
@@ -78,3 +79,133 @@ def test_advice_names_a_setting_that_the_library_has(clients, software, setting,
     clients.write("invoices", "b", acks=1, error=NOT_ENOUGH_REPLICAS)
     clients.findings()
     assert (clients.settings, spelling in clients.advice) == (["acks=all", setting], True)
+
+
+def moved_coordinator(clients, point="OffsetFetch:before:COORDINATOR_NOT_AVAILABLE"):
+    clients.ask("OffsetFetch")
+    clients.ask("Fetch")
+    clients.strike(point)
+
+
+def reused_sequence(clients, commits=False, sequence=0):
+    clients.end_transaction(commits=False)
+    clients.write("invoices", "a", header=TRANSACTION)
+    clients.strike("Produce:after:drop")
+    clients.now_ms += 1
+    clients.end_transaction(commits=commits)
+    clients.write("invoices", "b", header=TRANSACTION | {"base_sequence": sequence}, stored=False)
+
+
+def committed_rejection(clients, point="Produce:before:MESSAGE_TOO_LARGE"):
+    clients.end_transaction(commits=False, transactional_id="billing")
+    clients.strike(point, transactional_id="billing")
+    clients.now_ms += 1
+    clients.end_transaction(commits=True, transactional_id="billing")
+
+
+def dead_coordinator(clients, point="EndTxn:after:kill_broker", transactional_id="billing", then="Metadata"):
+    clients.ask("InitProducerId")
+    clients.strike(point, transactional_id=transactional_id)
+    clients.now_ms += 1
+    clients.ask(then)
+
+
+BUGS = {
+    "hang": (moved_coordinator, "librdkafka 2.16", "stuck", "reads nothing more"),
+    "sequence": (reused_sequence, "librdkafka 2.16", "lost", "reuses a sequence number"),
+    "rejection": (committed_rejection, "aiokafka 0.14", "lost", "commits a transaction"),
+    "lookup": (dead_coordinator, "aiokafka 0.14", "crashed", "fails for good"),
+    "coordinator": (dead_coordinator, "kafka-python 3.0", "stuck", "hangs in a transaction"),
+}
+TRACEBACK = "KafkaError: Unexpected error during batch delivery"
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_known_bug_explains_its_symptom_and_a_failed_check_and_names_its_versions(clients, name):
+    requests, clients.software, symptom, text = BUGS[name]
+    assert not known_bug(clients.history, [symptom], TRACEBACK), "no fault was triggered"
+    requests(clients)
+    found = known_bug(clients.history, [symptom, "check"], TRACEBACK)
+    assert text in found
+    assert found.endswith(f"(seen in {clients.software.split()[1]}{' to 0.15' * (name == 'rejection')})")
+    assert not known_bug(clients.history, [symptom, "twice"], TRACEBACK)
+    assert bool(known_bug(clients.history, [symptom], "KeyError")) is (name != "lookup")
+
+
+@pytest.mark.parametrize(
+    ("name", "difference"),
+    [
+        ("hang", {"point": "OffsetFetch:before:COORDINATOR_LOAD_IN_PROGRESS"}),
+        ("hang", {"point": "JoinGroup:before:NOT_COORDINATOR"}),
+        ("sequence", {"commits": True}),
+        ("sequence", {"sequence": 1}),
+        ("rejection", {"point": "Produce:before:NOT_ENOUGH_REPLICAS"}),
+        ("rejection", {"point": "TxnOffsetCommit:before:GROUP_AUTHORIZATION_FAILED"}),
+        ("lookup", {"point": "EndTxn:after:drop"}),
+        ("lookup", {"transactional_id": ""}),
+        ("coordinator", {"point": "EndTxn:after:drop"}),
+        ("coordinator", {"point": "Produce:after:kill_broker"}),
+        *(
+            ("coordinator", {"then": api})
+            for api in ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
+        ),
+    ],
+)
+def test_a_failure_with_other_requests_is_the_programs_own(clients, name, difference):
+    requests, clients.software, symptom, _ = BUGS[name]
+    requests(clients, **difference)
+    assert not known_bug(clients.history, [symptom], TRACEBACK)
+
+
+@pytest.mark.parametrize(("consumer", "is_known"), [("aiokafka-0.15.1", True), ("aiokafka-0.16.0", False)])
+def test_the_version_of_an_aiokafka_producer_is_that_of_its_consumer(clients, consumer, is_known):
+    as_aiokafka(clients)
+    clients.ask("Metadata", version=5, client_id=consumer)
+    clients.ask("Fetch", version=11, client_id=consumer)
+    committed_rejection(clients)
+    assert bool(known_bug(clients.history, ["lost"], "")) is is_known
+
+
+@pytest.mark.parametrize(
+    ("software", "client_id", "requests", "library"),
+    [
+        ("kgo 1.18.0", "app", {}, ("franz-go", (1, 18))),
+        ("apache-kafka-java 4.3.0 rc1", "app", {}, ("Java", (4, 3))),
+        ("some-binding 2.3.0", "rdkafka", {}, ("librdkafka", (2, 3))),
+        ("sarama dev", "app", {}, ("sarama", ())),
+        ("", "aiokafka-0.14.0", {"Metadata": 5, "Produce": 8}, ("aiokafka", (0, 14))),
+        ("", "billing-2.1", {"Metadata": 1, "Fetch": 11}, ("aiokafka", ())),
+        ("", "app", {"InitProducerId": 0, "Produce": 7}, ("aiokafka", ())),
+        ("", "app", {"Metadata": 6, "FindCoordinator": 2}, ("KafkaJS", ())),
+        ("", "aiokafka-0.14.0", {"Metadata": 12, "Produce": 7}, ("", ())),
+    ],
+)
+def test_a_library_is_recognised_by_its_name_or_its_request_versions(clients, software, client_id, requests, library):
+    clients.software = software
+    for api, version in (requests or {"ApiVersions": 3}).items():
+        clients.ask(api, version=version, client_id=client_id)
+    assert clients.history.library(client_id) == library
+
+
+@pytest.mark.parametrize(
+    ("name", "setting", "own", "spelling"),
+    [
+        ("Java", "retries", "retries", ""),
+        ("librdkafka", "request.timeout.ms", "socket.timeout.ms", ""),
+        ("aiokafka", "delivery.timeout.ms", "request_timeout_ms", ""),
+        ("aiokafka", "session.timeout.ms", "session.timeout.ms", "session_timeout_ms"),
+        ("kafka-python", "enable.auto.commit=false", "enable.auto.commit=false", "enable_auto_commit=False"),
+        ("kafka-python", "enable.idempotence=true", "enable.idempotence=true", "enable_idempotence=True"),
+        ("franz-go", "metadata.max.age.ms", "MetadataMaxAge", ""),
+        *((name, "reconnect.backoff.max.ms", "", "") for name in ("aiokafka", "sarama", "KafkaJS")),
+    ],
+)
+def test_a_library_may_replace_a_setting_lack_it_or_spell_it_differently(name, setting, own, spelling):
+    assert (Library(name).setting(setting), Library(name).spelling(own)) == (own, spelling)
+
+
+@pytest.mark.parametrize("name", ["sarama", "franz-go", "KafkaJS"])
+def test_a_library_with_names_of_its_own_has_one_for_each_common_setting(name):
+    settings = ["enable.idempotence=true", "enable.auto.commit=false", "auto.offset.reset=earliest"]
+    settings += ["auto.commit.interval.ms", "session.timeout.ms", "transaction.timeout.ms"]
+    assert all(map(Library(name).spelling, settings))

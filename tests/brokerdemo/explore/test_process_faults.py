@@ -1,0 +1,184 @@
+"""The faults that take several steps: SIGTERM, a second instance, a pause, and errors that are held back."""
+
+from dataclasses import replace
+
+import pytest
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.process_faults import Step
+from tests.brokerdemo.explore.test_run import clean_runs, faulty, restart
+
+STOPPED, PAUSED, JOINED = (
+    "Produce:before:stop_client",
+    "Produce:before:pause_client",
+    "Heartbeat:before:second_instance",
+)
+
+
+def steps(service, count):
+    """Carry out the next steps, and return each with the seconds that the run waited before it."""
+    taken = []
+    for _ in range(count):
+        began_ms, step = service.now_ms, service.wait()
+        taken.append(f"{step.name} {(service.now_ms - began_ms) / 1000:g}".removesuffix(" 0"))
+        if step is Step.FEED:
+            service.feed_next()
+    return ", ".join(taken)
+
+
+def with_second_instance(point):
+    """Return a service whose second instance has just joined the group."""
+    service = faulty(point)
+    while service.wait() is not Step.START_SECOND:
+        pass
+    service.now_ms += 1
+    service.step("join", member="m2")
+    return service
+
+
+@pytest.mark.parametrize(
+    ("point", "ordered", "expected"),
+    [
+        ("Produce:before:kill_client", False, "KILL 0.3"),
+        (STOPPED, False, "TERMINATE, RELEASE 1.5, KILL 15.1"),
+        ("Produce:before:hold", False, "FEED, RELEASE 1.1"),
+        ("Heartbeat:before:REBALANCE_IN_PROGRESS", False, "FEED, RELEASE 1.1"),
+        ("Produce:before:NOT_ENOUGH_REPLICAS", True, "FEED, RELEASE 1.1"),
+        ("Produce:before:NOT_ENOUGH_REPLICAS", False, "FEED 7.6"),
+        ("Produce:after:REQUEST_TIMED_OUT", True, "FEED 7.6"),
+        ("Produce:before:MESSAGE_TOO_LARGE", True, "FEED 7.6"),
+        ("Produce:before:drop", True, "FEED 7.6"),
+        ("Heartbeat:before:NOT_COORDINATOR", True, "FEED 7.6"),
+        (JOINED, False, "START_SECOND, FEED 60, RELEASE 1.1, STOP_SECOND"),
+    ],
+)
+def test_no_step_waits_for_ever_for_a_silent_program(point, ordered, expected):
+    assert steps(faulty(point, ordered=ordered), expected.count(",") + 1) == expected
+
+
+def test_the_delay_of_a_kill_counts_from_its_request():
+    service = faulty("Produce:before:kill_client=2s")
+    service.now_ms += 1500
+    assert steps(service, 1) == "KILL 0.5"
+
+
+def test_a_held_request_is_released_once_new_input_was_fetched_and_more_input_follows():
+    service = faulty("Produce:before:hold")
+    assert (service.wait(), service.run.next_instalment, service.run.second_members) == (Step.FEED, range(6, 9), {})
+    service.feed_next()
+    service.read(0, 9)
+    assert (steps(service, 2), service.fed) == ("RELEASE 0.1, FEED 0.5", 12)
+
+
+@pytest.mark.parametrize("code", [0, 1, -9, -15])
+@pytest.mark.parametrize(("skip", "verdict"), [((), "passed"), ([5], ["lost"])])
+def test_any_exit_after_sigterm_is_allowed_but_a_dropped_buffer_is_not(skip, verdict, code):
+    service = faulty(STOPPED)
+    assert service.wait() is Step.TERMINATE
+    service.bill(0, skip=skip)
+    assert service.run.next_step(service.now_ns) is Step.WAIT
+    assert service.exit(code) is Step.RESTART
+    restart(service, 6)
+    assert service.run.next_instalment == range(6, 12)
+    service.feed_next()
+    service.work(6)
+    assert (service.failures(), service.run.crashes) == (verdict, [])
+    ending = "killed with SIGKILL" if code == -9 else f"ends with exit code {code}"
+    assert [note for _, note in service.run.notes] == ["gets SIGTERM", ending, "started again"]
+
+
+@pytest.mark.parametrize(("commits", "expected"), [(True, "STOP_SECOND"), (False, "STOP_SECOND 3.5")])
+def test_a_second_instance_is_stopped_once_the_group_has_rebalanced_and_worked(commits, expected):
+    service = with_second_instance(JOINED)
+    service.run.habits = replace(service.run.habits, pause_ns=2 * NS_PER_S)
+    assert steps(service, 2) == "FEED, RELEASE 1.1"
+    service.bill(0, commits=commits)
+    service.now_ms += 1000
+    assert service.run.next_step(service.now_ns) is Step.WAIT, "no partitions were assigned yet"
+    service.now_ms += 1
+    service.step("assigned", member="m2")
+    assert (steps(service, 1), list(service.run.second_members)) == (expected, ["m2"])
+    service.work()
+    assert service.failures() == "passed"
+
+
+def test_a_second_instance_that_gets_no_partitions_is_stopped_in_the_end():
+    service = with_second_instance(JOINED)
+    service.bill(0, 9, commits=False)
+    assert steps(service, 3) == "FEED, RELEASE 0.1, STOP_SECOND 30.2"
+
+
+def test_a_join_that_waits_for_the_held_member_shows_that_the_second_instance_has_started():
+    service = faulty(JOINED)
+    service.ask("JoinGroup")
+    service.ask("JoinGroup")
+    service.now_ms += 1000
+    assert service.wait() is Step.START_SECOND
+    service.ask("JoinGroup", asked_ns=0, session_timeout_ms=6000)
+    assert (steps(service, 1), service.run.skipped) == ("FEED 0.1", "")
+
+
+@pytest.mark.parametrize(
+    ("point", "is_assigned", "lacks_port", "verdict"),
+    [
+        (JOINED, True, False, ["crashed"]),
+        (JOINED, True, True, "not judged"),
+        (JOINED, False, False, "not judged"),
+        (PAUSED, True, False, "passed"),
+    ],
+)
+def test_a_second_instance_that_exits_has_crashed_only_if_it_could_work(point, is_assigned, lacks_port, verdict):
+    service = with_second_instance(point)
+    if is_assigned:
+        service.step("assigned", member="m2")
+    service.run.second_ended(1, "starting\nno\nKeyError", lacks_port=lacks_port)
+    service.feed_next()
+    service.bill(0)
+    assert service.failures() != "passed", "input is left"
+    while service.wait() is not Step.STOP_SECOND:
+        pass
+    service.feed_next()
+    service.work()
+    assert service.failures() == verdict
+    assert service.run.skipped.endswith("exit code 1: KeyError") is (verdict == "not judged")
+    assert ("KeyError" in service.run.last_output) is (verdict == ["crashed"])
+
+
+@pytest.mark.parametrize(
+    ("duration", "act", "waited"),
+    [
+        ("", lambda service: service.bill(0), ""),
+        ("", lambda service: service.ask("OffsetFetch", locked_groups=["billing"]), ""),
+        ("", lambda service: service.run.second_ended(1, "", lacks_port=True), ""),
+        ("", lambda service: service.ask("OffsetFetch"), " 15.1"),
+        ("=5s", lambda service: service.bill(0), " 3"),
+    ],
+)
+def test_a_paused_program_resumes_when_the_second_instance_has_done_what_it_can(duration, act, waited):
+    service = faulty(PAUSED + duration)
+    service.ask("OffsetFetch", locked_groups=["billing"])
+    assert steps(service, 2) == "PAUSE, START_SECOND"
+    service.now_ms += 2000
+    service.step("join", member="m2")
+    assert steps(service, 1) == "FEED"
+    act(service)
+    assert steps(service, 3) == f"RESUME{waited}, RELEASE, STOP_SECOND 1"
+
+
+@pytest.mark.parametrize("point", [PAUSED, JOINED])
+def test_a_program_with_a_fixed_transactional_id_gets_no_second_instance_and_no_pass(point):
+    def work(service):
+        service.ask("InitProducerId", transactional_id="billing")
+        service.work()
+
+    service = faulty(point, clean_runs(work))
+    assert steps(service, 2) == "FEED, RELEASE 1.1"
+    service.work()
+    assert (service.failures(), service.run.skipped) == ("not judged", "every instance uses transactional.id=billing")
+
+
+def test_a_second_instance_that_never_joins_proves_nothing():
+    service = faulty(JOINED)
+    steps(service, 4)
+    service.work()
+    assert service.failures() == "not judged"

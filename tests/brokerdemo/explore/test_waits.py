@@ -1,0 +1,184 @@
+"""How long a run waits before it feeds more input or ends. The program has 15 s to recover, plus what it needs."""
+
+from dataclasses import replace
+
+import pytest
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.explore.plan import Habits
+from brokerdemo.explore.process_faults import Step
+from tests.brokerdemo.explore.test_run import DROPPED, KILLED, REJECTED, faulty, with_habits
+
+EXPELLED = "OffsetCommit:before:expel"
+PAUSES, SLOW = {"pause_ns": 2 * NS_PER_S}, {"pause_ns": 20 * NS_PER_S}
+NO_COMMITS = {"commits": False, "commits_each_instalment": False, "commits_everything": False}
+EVENTS = {
+    "feed": lambda service: service.feed_next(),
+    "read": lambda service: service.read(0, service.fed),
+    "write": lambda service: service.bill(0, commits=False),
+    "omit": lambda service: service.bill(0, skip=[1], commits=False),
+    "alter": lambda service: service.write("invoices", *(f"void {100_001 + n}" for n in range(12)), key=None),
+    "commit": lambda service: service.commit(service.fed),
+    "commit-some": lambda service: service.commit(3),
+    "strike": lambda service: service.strike(str(service.run.point), group=service.group),
+    "1s": lambda service: setattr(service, "now_ms", service.now_ms + 1000),
+    "compare": lambda service: service.compare(),
+    "poll": lambda service: service.run.next_step(service.now_ns),
+    "retry": lambda service: service.write("invoices", "invoice 100002", error=None),
+}
+
+
+def after(events, point=None, **habits):
+    service = with_habits(point, strikes=False, **habits)
+    service.group = "billing" if point == EXPELLED else ""
+    for event in events.split():
+        EVENTS[event](service)
+    return service
+
+
+@pytest.mark.parametrize(
+    ("point", "habits", "events", "seconds"),
+    [
+        (None, {}, "write commit", 0),
+        (None, {}, "write", 35),
+        (None, NO_COMMITS, "write", 6),
+        (DROPPED, NO_COMMITS | PAUSES, "write", 3.4),
+        ("Heartbeat:before:drop", {}, "write commit", 7.5),
+        ("Heartbeat:before:drop", {}, "write strike commit", 0),
+        (DROPPED, {}, "strike write", 0.4),
+        ("Produce:before:kill_broker", {}, "strike 1s write", 0.4),
+        (DROPPED, {}, "strike", 7.5),
+        ("Produce:after:delay=3s", {}, "strike write", 3.4),
+        ("Produce:after:disconnect=1s", {}, "write commit", 0),
+        ("Produce:after:disconnect=1s", {}, "strike write commit", 1.4),
+        ("Produce:before:NOT_ENOUGH_REPLICAS=4s", {}, "strike 1s write", 3.4),
+    ],
+)
+def test_the_wait_before_more_input(point, habits, events, seconds):
+    service = after(events, point, **habits)
+    assert (service.wait(), service.waited_ms) == (Step.FEED, pytest.approx(seconds * 1000 + 50, abs=50))
+
+
+@pytest.mark.parametrize(
+    ("point", "habits", "events", "seconds", "is_stuck"),
+    [
+        (None, {}, "feed write commit", 0.4, False),
+        (None, {}, "feed read commit 1s write", 2, False),
+        (None, {}, "feed read commit", 35, False),
+        (None, {}, "feed write", 35, False),
+        (None, NO_COMMITS, "feed write", 6, False),
+        (None, {}, "", 60, True),
+        (DROPPED, {}, "write", 15, True),
+        (DROPPED, {}, "feed", 15, True),
+        (DROPPED, {"startup_ns": 4 * NS_PER_S}, "strike feed", 21, True),
+        (DROPPED, {}, "strike feed omit commit", 2, False),
+        (DROPPED, {}, "strike feed omit retry commit poll 1s retry", 2, False),
+        (DROPPED, {}, "strike feed read alter commit", 2, False),
+        (DROPPED, {"late_write_ns": NS_PER_S}, "strike feed omit commit", 4, False),
+        (DROPPED, NO_COMMITS | PAUSES, "strike feed write", 5.4, False),
+        (DROPPED, NO_COMMITS, "strike feed omit", 14.6, False),
+        (DROPPED, {"commits_everything": False}, "strike feed omit", 15, True),
+        (DROPPED, SLOW, "strike feed write", 2, False),
+        (DROPPED, SLOW, "strike feed omit", 45, True),
+        (EXPELLED, SLOW, "strike feed write", 45, True),
+        (EXPELLED, PAUSES, "strike feed write commit-some", 5.4, False),
+        (EXPELLED, {}, "strike feed omit commit-some", 15, True),
+        (EXPELLED, {}, "feed write commit-some feed write", 15, True),
+    ],
+)
+def test_the_wait_before_the_end(point, habits, events, seconds, is_stuck):
+    service = after(events, point, **habits)
+    assert (service.wait(), service.run.is_stuck) == (Step.END, is_stuck)
+    assert service.waited_ms == pytest.approx(seconds * 1000 + 50, abs=60)
+
+
+def test_a_program_that_keeps_writing_after_its_last_commit_is_judged_in_the_end():
+    service = after("strike feed omit commit", DROPPED)
+    began_ms = service.now_ms
+    while service.run.next_step(service.now_ns) is Step.WAIT:
+        service.now_ms += 1000
+        service.write("heartbeats", "alive")
+    assert ((service.now_ms - began_ms) // 1000, service.failures()) == (35, ["lost"])
+
+
+@pytest.mark.parametrize(("joins", "seconds"), [(False, 60), (True, 15)])
+def test_a_restarted_program_gets_a_minute_for_its_first_request(joins, seconds):
+    service = after("strike feed", REJECTED)
+    service.exit(1)
+    service.start()
+    if joins:
+        service.step("join")
+    assert (service.wait(), service.waited_s) == (Step.END, seconds)
+
+
+@pytest.mark.parametrize(
+    ("software", "strict", "seconds"), [("librdkafka 2.16", False, 3), ("librdkafka 2.16", True, 15), ("", False, 15)]
+)
+def test_a_known_hang_is_not_waited_for_unless_it_counts_as_a_failure(software, strict, seconds):
+    service = faulty("OffsetFetch:before:NOT_COORDINATOR", strict=strict)
+    service.software = software
+    service.ask("Metadata")
+    service.feed_next()
+    assert (service.wait(), service.waited_s, service.failures()) == (Step.END, seconds, ["stuck"])
+
+
+@pytest.mark.parametrize(
+    ("events", "seconds", "is_starting"),
+    [("", 7, True), ("", 8, False), *((one, 0, False) for one in ("read", "retry", "strike"))],
+)
+def test_a_program_is_starting_until_it_works_or_has_had_twice_its_usual_time(events, seconds, is_starting):
+    service = after(events, KILLED, startup_ns=4 * NS_PER_S)
+    assert service.run.is_starting(service.now_ns + seconds * NS_PER_S) is is_starting
+
+
+@pytest.mark.parametrize(
+    ("events", "habits"),
+    [
+        ("1s write poll 1s 1s commit poll feed write commit", {"startup_ns": 1000, "pause_ns": 2000}),
+        ("read commit poll feed read commit poll 1s write", {"pause_ns": 1000, "late_write_ns": 1000}),
+        ("write commit poll feed write", {"commits_everything": False}),
+        ("feed write", {"commits": False, "commits_everything": False}),
+    ],
+)
+def test_a_clean_run_shows_the_habits_of_the_program(events, habits):
+    service = after(events)
+    assert service.wait() is Step.END
+    learned = service.run.learned(Habits())
+    for name in Habits.__slots__:
+        found = getattr(learned, name)
+        expected = habits.get(name, getattr(Habits(), name))
+        assert found / NS_PER_MS == pytest.approx(expected, abs=20) if name.endswith("_ns") else found == expected
+
+
+def test_a_clean_run_waits_only_once_for_a_commit_that_does_not_come():
+    service = after("write")
+    service.wait()
+    service.feed_next()
+    service.bill(6, commits=False)
+    assert (service.wait(), service.waited_s) == (Step.END, 6)
+    assert not service.run.learned(Habits()).commits_each_instalment
+
+
+def test_what_one_clean_run_has_shown_is_not_forgotten():
+    known = Habits(runs_alone="a port", commits_each_instalment=False, commits_everything=False)
+    service = after("feed write commit")
+    service.wait()
+    assert replace(service.run.learned(known), startup_ns=0) == known
+
+
+@pytest.mark.parametrize(
+    ("point", "events", "is_needed"),
+    [
+        (DROPPED, "strike feed write commit", True),
+        (DROPPED, "strike feed write poll 1s", True),
+        (DROPPED, "strike feed write poll", False),
+        (DROPPED, "strike write commit", False),
+        (DROPPED, "strike feed write commit compare", False),
+        (DROPPED, "strike feed write compare 1s commit poll", True),
+        (DROPPED, "strike feed omit commit compare", True),
+        (None, "feed write commit", False),
+    ],
+)
+def test_the_logs_are_read_only_while_a_run_that_may_be_over_lacks_outputs(point, events, is_needed):
+    service = after(events, point)
+    assert service.run.needs_comparison(service.now_ns) is is_needed

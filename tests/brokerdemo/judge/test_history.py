@@ -1,0 +1,263 @@
+"""What a program did before a fault, whether it has resumed that, and how long its records waited."""
+
+import pytest
+
+from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.judge.history import ProgramHistory
+from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
+
+WRITE, READ, COMMIT = "to write a record", "to read orders/0", "to commit what it reads"
+ORDERS, INVOICES = ("orders", 0), ("invoices", 0)
+
+
+class Program(Clients):
+    """Plays a script. A number is a pause in ms, and any other word names a request or an event."""
+
+    def __init__(self, script):
+        super().__init__()
+        self.now_ms, self.fed, self.fetched = 100_000, 0, 0
+        self.play(script)
+
+    def play(self, script):
+        for word in script.split():
+            if word.isdigit():
+                self.now_ms += int(word)
+            else:
+                EVENTS[word](self)
+
+    def give(self):
+        self.feed(self.fed)
+        self.fed += 1
+
+    def fetch(self):
+        self.read(self.fetched, self.fed)
+        self.fetched = self.fed
+
+
+EVENTS = {
+    "write": lambda program: program.write("invoices", program.now_ms),
+    "fail": lambda program: program.write("invoices", "a", error=NOT_ENOUGH_REPLICAS),
+    "feed": Program.give,
+    "fetch": Program.fetch,
+    "join": lambda program: program.join(),
+    "leave": lambda program: program.step("leave"),
+    "commit": lambda program: program.commit(program.fetched),
+    "audit": lambda program: program.commit(program.fetched, "audit"),
+    "start": lambda program: program.history.started(program.now_ns),
+    "fault": lambda program: program.history.begin(program.now_ns),
+}
+WRITES, FETCHES, COMMITS = "write 100 write 100 write", "fetch 100 fetch 100 fetch", "feed join fetch commit"
+
+
+@pytest.mark.parametrize(
+    ("script", "must_write", "is_warm"),
+    [
+        (WRITES, True, True),
+        ("write write", False, False),
+        (FETCHES, False, True),
+        (FETCHES, True, False),
+        ("fetch fetch", False, False),
+        (f"join {FETCHES}", False, False),
+        (COMMITS, False, True),
+        (f"{WRITES} start", True, False),
+    ],
+)
+def test_a_baseline_needs_three_writes_or_fetches_or_a_commit(script, must_write, is_warm):
+    assert Program(script).history.is_warm(must_write=must_write) is is_warm
+
+
+@pytest.mark.parametrize(
+    ("before", "unfinished"),
+    [
+        (f"{WRITES} 2900", [WRITE]),
+        (f"{WRITES} 3100", []),
+        ("write 4000 write 7900", [WRITE]),
+        ("write 4000 write 8100", []),
+        ("write", []),
+        (FETCHES, [READ]),
+        ("fetch 4000 fetch 7900", [READ]),
+        (f"{FETCHES} 3100", []),
+        (COMMITS, [COMMIT]),
+        (f"{COMMITS} {WRITES}", [WRITE, COMMIT]),
+        (f"{COMMITS} {WRITES} start", []),
+    ],
+)
+def test_a_program_must_resume_only_what_it_did_regularly_before_the_fault(before, unfinished):
+    program = Program(f"{before} fault")
+    since_ms = program.now_ms
+    program.play("feed")
+    assert (program.unfinished(since_ms), program.history.has_routine) == (unfinished, bool(unfinished))
+
+
+@pytest.mark.parametrize("script", ["", f"{COMMITS} {WRITES} fault start"])
+def test_a_program_that_has_just_started_has_no_routine(script):
+    program = Program(script)
+    assert (program.history.has_routine, program.unfinished(program.now_ms)) == (False, [])
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "commits", "unfinished"),
+    [
+        (WRITES, "write 400 write", True, [WRITE]),
+        (WRITES, "write 498 write", True, []),
+        (FETCHES, "fetch 500 fetch", True, []),
+        (f"{WRITES} {FETCHES}", "write 500 write", True, [READ]),
+        (f"{WRITES} {FETCHES}", "write 500 write", False, []),
+        (COMMITS, "feed", False, [READ]),
+        (COMMITS, "feed fetch commit", True, []),
+        (COMMITS, "feed feed commit", True, [COMMIT]),
+        (COMMITS, "fetch 500 fetch", True, []),
+        (f"{COMMITS} audit leave 1", "feed fetch audit", True, []),
+        (f"{COMMITS} audit 1", "feed fetch audit", True, [COMMIT]),
+        (f"{COMMITS} audit", "leave feed fetch audit", True, [COMMIT]),
+        (f"{COMMITS} leave 1", "feed", True, [COMMIT]),
+        ("feed fetch audit join fetch commit 1", "feed fetch commit", True, [COMMIT]),
+        ("fail", "", True, ["to write to invoices/0"]),
+        ("", "fail", True, []),
+    ],
+)
+def test_what_a_program_has_yet_to_resume(before, after, commits, unfinished):
+    program = Program(f"{before} fault")
+    since_ns = program.now_ns
+    program.play(f"1 {after}")
+    assert program.history.unfinished(since_ns, program.now_ns, commits=commits) == unfinished
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "pause_ms", "unfinished"),
+    [
+        (9, 0, 3000, [COMMIT]),
+        (9, 2, 3000, []),
+        (3, 0, 3000, []),
+        (3, 2, 2000, [COMMIT]),
+    ],
+)
+def test_a_slow_consumer_has_resumed_unless_it_ignores_a_partition(first, second, pause_ms, unfinished):
+    def commit(partition, offset):
+        result = {"topic": "orders", "partition": partition, "offset": offset}
+        clients.ask("OffsetCommit", group="billing", committed=[result])
+
+    clients = Program("")
+    commit(0, 1)
+    commit(1, 1)
+    clients.play("fault")
+    since_ms = clients.now_ms
+    results = [{"topic": "orders", "partition": partition, "offset": 5} for partition in (0, 1)]
+    clients.ask("Produce", client_id="prober", produced=results)
+    commit(0, 2)
+    clients.now_ms += pause_ms
+    commit(0, first)
+    commit(1, second)
+    assert clients.unfinished(since_ms) == unfinished
+
+
+@pytest.mark.parametrize(
+    ("script", "runs", "wait"),
+    [
+        (f"{WRITES} fault 2000", True, ("write", INVOICES, 1898, None)),
+        (f"{WRITES} fault 2000", False, None),
+        (f"{WRITES} fault 550", True, None),
+        ("write 2000 write fault 3900", True, None),
+        (f"{FETCHES} fault feed 2000", True, ("read", ORDERS, 2000, None)),
+        (f"{FETCHES} fault 2000", True, None),
+        ("fault fail 2000", True, ("write", INVOICES, 2002, "app")),
+        ("fault fail 2000", False, None),
+    ],
+)
+def test_a_record_that_still_waits_counts_while_the_program_runs(script, runs, wait):
+    program = Program(script)
+    program.history.note_open_waits([], program.now_ns, runs=runs)
+    found = program.history.activity.longest_wait
+    assert (found and (found.verb, found.partition, found.ms, found.client_id)) == wait
+    assert not (found and found.is_over)
+
+
+@pytest.mark.parametrize(("error", "waited_ms"), [(NOT_ENOUGH_REPLICAS, 1004), (None, 1002)])
+def test_an_abandoned_record_has_waited_until_its_last_attempt_failed(error, waited_ms):
+    program = Program("fault")
+    for _ in range(2):
+        program.write("invoices", "a", made_ms=100_000, error=error)
+        program.now_ms += 1000
+    program.history.note_open_waits(program.history.writes.batches, program.now_ns, runs=False)
+    assert program.history.activity.longest_wait.ms == waited_ms
+
+
+def test_a_fetch_ends_the_wait_of_its_records():
+    program = Program("fetch fault feed 700 fetch")
+    wait = program.history.activity.longest_wait
+    assert (wait.verb, wait.partition, wait.ms, wait.client_id, wait.is_over) == ("read", ORDERS, 701, "app", True)
+
+
+@pytest.mark.parametrize(
+    ("before", "made_ms", "waited_ms"),
+    [
+        ("", 100_500, 2500),
+        ("", 900_000, 1000),
+        ("write 1500", 100_000, 1000),
+        ("write 500", 100_001, 3000),
+        (WRITES, 900_000, 2900),
+    ],
+)
+def test_a_write_waits_from_its_timestamp_unless_the_program_sets_that_itself(before, made_ms, waited_ms):
+    program = Program(f"{before} fault 2000")
+    program.write("invoices", "a", made_ms=made_ms, error=NOT_ENOUGH_REPLICAS)
+    program.now_ms += 1000
+    program.write("invoices", "a", "b", made_ms=made_ms)
+    assert program.history.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
+
+
+def test_timestamps_are_on_the_wall_clock():
+    program = Program("")
+    program.history = ProgramHistory(wall_clock_ns=1000 * NS_PER_S)
+    program.write("invoices", "a", made_ms=1_000_000 + program.now_ms - 300)
+    assert program.history.activity.longest_wait.ms == 302
+
+
+@pytest.mark.parametrize(
+    ("api", "fields", "reused"),
+    [
+        ("InitProducerId", {"transactional_id": "billing"}, "transactional.id=billing"),
+        ("JoinGroup", {"step": "join", "group": "billing", "instance": "pod-1"}, "group.instance.id=pod-1"),
+        ("InitProducerId", {}, None),
+        ("AddOffsetsToTxn", {"transactional_id": "billing"}, None),
+    ],
+)
+def test_an_id_is_reused_if_clients_claim_it_before_and_after_a_start(api, fields, reused):
+    program = Program("")
+    times_ns = []
+    for name in ("first", "second"):
+        times_ns.append(program.now_ns + 1)
+        program.ask(api, connection=name, member=name, **fields)
+    assert list(map(program.history.reused_id, [*times_ns, program.now_ns + 1])) == [None, reused, None]
+
+
+@pytest.mark.parametrize(
+    ("act", "advances"),
+    [
+        (lambda program: program.read(0, 1), False),
+        (lambda program: program.step("heartbeat"), False),
+        (lambda program: program.step("assigned", error=27), False),
+        (lambda program: program.step("assigned"), True),
+        (lambda program: program.step("join", correlation_id=99), True),
+    ],
+)
+def test_only_new_records_and_the_steps_of_a_rebalance_are_progress(act, advances):
+    program = Program("feed fetch fetch")
+    program.ask("JoinGroup", asked_ns=0, session_timeout_ms=6000, correlation_id=99)
+    act(program)
+    assert (program.history.advanced_ns == program.now_ns) is advances
+
+
+def test_the_groups_of_a_program_are_those_since_its_last_start():
+    program = Program(f"{COMMITS} start 1 audit")
+    program.ask("FindCoordinator", group="mail")
+    assert [group.name for group in program.history.groups] == ["audit"]
+    assert program.history.group_ids == {"billing", "audit", "mail"}
+    assert (program.history.has_worked_since(program.now_ns), program.history.takeover_ns) == (False, 6000 * NS_PER_MS)
+
+
+def test_the_input_is_committed_only_in_all_partitions_and_an_aborted_write_needs_no_commit():
+    program = Program(COMMITS)
+    program.write("orders", "aborted", header=TRANSACTION)
+    assert program.history.has_committed({ORDERS: 1})
+    assert not program.history.has_committed({ORDERS: 1, ("orders", 1): 1})

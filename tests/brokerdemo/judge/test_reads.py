@@ -1,0 +1,137 @@
+"""Which consumer a fetch belongs to, where a group starts, and which records it has passed."""
+
+import pytest
+
+from brokerdemo.judge.reads import OffsetRanges
+from tests.brokerdemo.judge.clients import Clients
+from tests.brokerdemo.judge.test_judge import offsets
+
+ORDERS = ("orders", 0)
+
+
+@pytest.fixture
+def clients():
+    clients = Clients()
+    clients.feed(*range(100, 110))
+    return clients
+
+
+def cursor(clients, group="billing"):
+    return clients.history.reads.groups[group].cursors[ORDERS]
+
+
+@pytest.mark.parametrize(
+    ("added", "ranges", "missing"),
+    [
+        ([(2, 4), (0, 2)], [(0, 4)], [(4, 6)]),
+        ([(2, 6), (1, 3)], [(1, 6)], []),
+        ([(7, 9), (0, 1), (11, 12)], [(0, 1), (7, 9), (11, 12)], [(1, 6)]),
+        ([(3, 6), (8, 9)], [(3, 6), (8, 9)], [(1, 3)]),
+    ],
+)
+def test_ranges_that_touch_are_merged(added, ranges, missing):
+    found = OffsetRanges()
+    for begin, end in added:
+        found.add(begin, end)
+    assert (list(found), found.missing(1, 6)) == (ranges, missing)
+    assert found.common(1, 6) == 5 - sum(end - begin for begin, end in missing)
+
+
+@pytest.mark.parametrize(("joins", "offset", "skipped"), [(True, 0, [0, 1]), (True, -1, []), (False, 0, [])])
+def test_a_group_that_has_joined_must_start_at_its_committed_offset(clients, joins, offset, skipped):
+    clients.step("join" if joins else "heartbeat")
+    clients.ask("OffsetFetch", positions=[{"group": "billing", "topic": "orders", "partition": 0, "offset": offset}])
+    clients.read(2, 10)
+    assert offsets(clients.findings().gone) == skipped
+
+
+@pytest.mark.parametrize(("fetches", "gone"), [(True, [2, 3, 4]), (False, [])])
+def test_a_group_that_was_running_before_the_history_starts_at_its_first_fetch_or_commit(clients, fetches, gone):
+    clients.expect()
+    if fetches:
+        clients.read(2, 10)
+    clients.commit(5)
+    assert (offsets(clients.findings().gone), cursor(clients).start) == (gone, 2 if fetches else 5)
+
+
+@pytest.mark.parametrize(("position", "commits"), [(2, [2]), (5, [2, 5]), (6, [2])])
+def test_a_returned_offset_is_an_unlogged_commit_only_if_it_is_new_and_was_fetched(clients, position, commits):
+    clients.join(offset=0)
+    clients.read(0, 5)
+    clients.commit(2)
+    clients.commit(2)
+    clients.join(offset=position)
+    assert [commit.offset for commit in cursor(clients).commits] == commits
+
+
+def test_a_rejected_commit_counts_only_for_its_other_partitions(clients):
+    results = [{"topic": "orders", "partition": number, "offset": 5, "error": 3 * (number == 0)} for number in (0, 1)]
+    clients.ask("OffsetCommit", group="billing", committed=results)
+    assert [partition for partition, one in clients.history.groups[0].cursors.items() if one.commits] == [("orders", 1)]
+
+
+def test_groups_with_one_client_id_are_told_apart_by_their_offsets_also_after_a_failover(clients):
+    for group, offset in (("billing", 0), ("audit", 5), ("mail", 8)):
+        clients.join(group, offset)
+    for connection, begin, end in [("a", 5, 6), ("b", 8, 9), ("c", 0, 2), ("d", 6, 7), ("e", 0, 3), ("f", 9, 10)]:
+        clients.read(begin, end, connection)
+    assert [cursor(clients, group).end for group in ("billing", "audit", "mail")] == [3, 7, 10]
+
+
+def test_of_two_groups_at_one_offset_the_one_that_has_waited_longer_reconnects_first(clients):
+    for group in ("billing", "audit"):
+        clients.join(group, 0)
+        clients.read(0, 5, group)
+    clients.read(5, 5, "billing")
+    clients.read(5, 7, "new")
+    assert [cursor(clients, group).end for group in ("billing", "audit")] == [5, 7]
+
+
+def test_a_consumer_without_a_group_continues_after_a_failover(clients):
+    clients.read(0, 5, "plain")
+    clients.join(offset=0)
+    clients.read(0, 5)
+    clients.read(5, 7, "new")
+    assert cursor(clients).end == 5
+
+
+def test_the_membership_of_a_group(clients):
+    clients.step("join", member="rejected", error=79)
+    clients.step("join", broker=2)
+    (group,) = clients.history.groups
+    member = group.members["m1"]
+    assert (list(group.members), group.coordinator, member.has_committed, member.has_left) == (["m1"], 2, False, False)
+    clients.step("revoked")
+    clients.commit(1, broker=3)
+    assert (group.coordinator, member.has_committed, len(group.rebalances_ns)) == (3, True, 2)
+    clients.step("leave")
+    assert member.has_left
+
+
+@pytest.mark.parametrize(
+    ("events", "waited_ms"),
+    [
+        ("read feed 1s", 1000),
+        ("read feed 1s commit", 0),
+        ("read feed 1s commit-all", 1000),
+        ("read feed 1s empty", 1000),
+        ("read feed 1s leave", 0),
+        ("empty feed 1s", 1000),
+        ("feed 1s empty", 0),
+    ],
+)
+def test_a_record_waits_only_while_its_consumer_has_nothing_else_to_do(clients, events, waited_ms):
+    actions = {
+        "read": lambda: clients.read(0, 10),
+        "empty": lambda: clients.read(10, 10),
+        "feed": lambda: clients.feed(110),
+        "commit": lambda: clients.commit(5),
+        "commit-all": lambda: clients.commit(10),
+        "leave": lambda: clients.step("leave"),
+        "1s": lambda: setattr(clients, "now_ms", clients.now_ms + 1000),
+    }
+    clients.join()
+    for event in events.split():
+        actions[event]()
+    clients.read(10, 11)
+    assert clients.history.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
