@@ -88,7 +88,10 @@ def explore(
     junit: program_options.Junit = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Inject a fault at each type of request that your program sends."""
+    """Inject a fault at each type of request that your program sends.
+
+    A program that uses ZooKeeper gets that address as {zookeeper} and in $ZOOKEEPER_CONNECT.
+    """
     from brokerdemo.explore.clean_runs import CleanRuns
     from brokerdemo.explore.exploration import Exploration
     from brokerdemo.explore.plan import Plan

@@ -109,7 +109,8 @@ def details(outcome: Outcome[Run]) -> list[str]:
         lines.append(
             ("stuck", "it ended with work left" if run.has_exited else "it kept running, and made no more progress")
         )
-        lines += [("stuck", text) for text in run.zookeeper.explain_stuck()]
+    if "stuck" in failures or ("check" in failures and not run.has_exited):
+        lines += [("tree", text) for text in run.zookeeper.explain_ephemerals()]
     if "check" in failures:
         lines += [("check", line) for line in run.check_failure.splitlines()]
     if "crashed" in failures or "stuck" in failures:

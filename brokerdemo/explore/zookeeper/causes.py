@@ -29,6 +29,7 @@ def classic_cause(run: ZooKeeperRun, evidence: Evidence) -> str:
     if point is None or struck is None:
         return ""
     later = [call for call in run.times_ns if run.times_ns[call] > run.fault_ns and call.error is not None]
+    is_vacant = not run.habits.is_finite and bool(run.differences.vacant)
     if point.action is Action.DROP:
         repeat = next((call for call in later if _kind(call) == _kind(struck)), None)
         if point.after and struck.is_write and repeat is not None:
@@ -42,7 +43,7 @@ def classic_cause(run: ZooKeeperRun, evidence: Evidence) -> str:
     elif point.action is Action.KILL_CLIENT:
         if not evidence.has_crashed and (point.after or any(call.is_write for call in run.times_ns if call != struck)):
             return "the restart did not repair a crash between two steps; use one multi, or make them safe to repeat"
-    elif evidence.is_finished and run.ephemerals and point.action is Action.PAUSE_CLIENT:
+    elif point.action is Action.PAUSE_CLIENT and evidence.is_finished and run.ephemerals and not is_vacant:
         return (
             f"{FIRST} went on as the owner of {pattern(run.ephemerals[-1])} after its session had expired; "
             "no check before a write prevents that, so let the resource reject a stale fencing token"

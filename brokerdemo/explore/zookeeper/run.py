@@ -5,6 +5,7 @@ stuck program may still poll. Progress that a service repeats forever, such as a
 resume after the fault, but does not keep the run going.
 """
 
+import signal
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -152,9 +153,8 @@ class ZooKeeperRun:
             self.history.add(name, None, "ends with exit code 0")
             return False
         if name in self.may_exit:
-            self.history.add(
-                name, None, f"{'is killed' if code == -9 else f'ends with exit code {code}'}, and restarts"
-            )
+            how = "is killed" if code == -signal.SIGKILL else f"ends with exit code {code}"
+            self.history.add(name, None, f"{how}, and restarts")
             self.may_exit.discard(name)
             self._restarted.add(name)
             return True
@@ -205,8 +205,11 @@ class ZooKeeperRun:
 
     @property
     def _is_serving(self) -> bool:
-        """True if the program is a service that is back in operation, judging by its current `tree`."""
-        return self._has_resumed and not self.differences.vacant
+        """True if the program is a service that is back in operation, judging by its current `tree`.
+
+        A service may no longer need an ephemeral znode once its work is done. If there is a check, it decides that.
+        """
+        return self._has_resumed and (self.has_check or not self.differences.vacant)
 
     @property
     def is_ready_for_check(self) -> bool:
@@ -219,7 +222,7 @@ class ZooKeeperRun:
         if not self._is_serving:
             self.is_stuck = self._is_overdue(now_ns, self.within_ns)
             return self.is_stuck
-        return is_complete or self._is_overdue(now_ns, self._patience_ns)
+        return (is_complete and not self.differences.vacant) or self._is_overdue(now_ns, self._patience_ns)
 
     def learned(self, known: ZooKeeperHabits) -> ZooKeeperHabits:
         """Return the known habits, updated with what this clean run has shown."""
@@ -244,8 +247,8 @@ class ZooKeeperRun:
     def differences(self) -> Differences:
         return self.reference.differences(self.tree) if self.reference else Differences()
 
-    def explain_stuck(self) -> list[str]:
-        """Return what the tree shows about a stuck run: an ephemeral znode that blocks it, or missing ones."""
+    def explain_ephemerals(self) -> list[str]:
+        """Return what the tree shows about a failure: an ephemeral znode that may be an orphan, or missing ones."""
         created = self.struck.paths("create") if self.struck and self.struck.error == "" else []
         orphans = [znode.path for znode in self.tree if znode.is_ephemeral and znode.path in created]
         return [

@@ -117,6 +117,12 @@ def test_a_service_must_resume_its_routine_and_regain_its_ephemeral_znodes():
         assert (end_of(run, {"set /beat/": beats_s}), run.is_stuck) == (end_s, is_stuck)
 
 
+def test_a_check_that_passes_excuses_a_missing_ephemeral_znode():
+    reference = TreeReference([tree("~/master")], instances=1)
+    run = ZooKeeperRun(1, 15 * S, ZooKeeperHabits(is_known=True), reference, has_check=True)
+    assert (end_of(run, {}), run.is_stuck) == (6, False)
+
+
 def test_a_finite_program_that_keeps_writing_is_stuck():
     run = ZooKeeperRun(1, 15 * S, ZooKeeperHabits(is_known=True, is_finite=True))
     assert (end_of(run, {"create /lock/": range(100)}), run.is_stuck) == (31, True)
