@@ -131,6 +131,14 @@ def test_signals_need_a_service_and_a_second_instance_needs_a_group(clients, opt
     assert [kind for kind in special if kind in found] == kinds.split()
 
 
+def test_a_crash_and_a_lost_response_are_tried_first_and_heartbeats_need_not_have_been_seen(clients):
+    clients.ask("JoinGroup")
+    clients.write("invoices", "a")
+    found = points(clients, is_service=True)
+    assert found[:2] == ["Produce#1:before:kill_client", "Produce#1:after:drop"]
+    assert "Heartbeat#1:before:REBALANCE_IN_PROGRESS" in found
+
+
 def test_each_topic_counts_its_own_requests_and_commits_have_no_topic(clients):
     service(clients)
     clients.write("audit", "a")

@@ -116,6 +116,7 @@ class Clients:
         self.judge.mark_reported(findings)
         advice = advise(findings, self.history, self.events)
         self.advice, self.settings = "\n".join(map(str, advice)), [one.setting for one in advice]
+        assert "None" not in repr(advice), "each piece of advice has its evidence"
         return findings
 
     def unfinished(self, since_ms):

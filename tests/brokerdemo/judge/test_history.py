@@ -157,6 +157,7 @@ def test_a_slow_consumer_has_resumed_unless_it_ignores_a_partition(first, second
         (f"{WRITES} fault 2000", True, ("write", INVOICES, 1898, None)),
         (f"{WRITES} fault 2000", False, None),
         (f"{WRITES} fault 550", True, None),
+        (f"{FETCHES} fault feed 400", True, None),
         ("write 2000 write fault 3900", True, None),
         (f"{FETCHES} fault feed 2000", True, ("read", ORDERS, 2000, None)),
         (f"{FETCHES} fault 2000", True, None),
@@ -182,6 +183,13 @@ def test_an_abandoned_record_has_waited_until_its_last_attempt_failed(error, wai
     assert program.history.activity.longest_wait.ms == waited_ms
 
 
+def test_a_pause_that_a_fault_caused_is_not_the_usual_one():
+    program = Program(f"{WRITES} {FETCHES} fault 9000 write fetch fault")
+    since_ms = program.now_ms
+    program.play("1 write fetch 500 write fetch")
+    assert (program.history.has_routine, program.unfinished(since_ms)) == (True, [])
+
+
 def test_a_fetch_ends_the_wait_of_its_records():
     program = Program("fetch fault feed 700 fetch")
     wait = program.history.activity.longest_wait
@@ -204,6 +212,12 @@ def test_a_write_waits_from_its_timestamp_unless_the_program_sets_that_itself(be
     program.now_ms += 1000
     program.write("invoices", "a", "b", made_ms=made_ms)
     assert program.history.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
+
+
+def test_a_batch_with_the_timestamp_of_the_one_just_before_it_may_have_waited_since_then():
+    program = Program("write 500")
+    program.write("invoices", "a", made_ms=100_000)
+    assert program.history.activity.longest_wait.ms == 504
 
 
 def test_timestamps_are_on_the_wall_clock():

@@ -594,4 +594,8 @@ def test_what_apache_kafka_would_reject(clients):
     assert portability_warnings(clients.history) == []
     clients.join(session_timeout_ms=2000)
     clients.write("invoices", "a", made_ms=4_000_000)
-    assert [warning.setting for warning in portability_warnings(clients.history)] == ["session.timeout.ms", ""]
+    session, timestamps = portability_warnings(clients.history)
+    assert (str(session).startswith("session.timeout.ms: the group billing uses 2000"), timestamps.setting) == (
+        True,
+        "",
+    )

@@ -6,7 +6,8 @@ import uuid
 
 import pytest
 
-from brokerdemo.judge.matching import TopicRecord, UnknownFieldError, match
+from brokerdemo.judge.matching import Matcher, TopicRecord, UnknownFieldError, match
+from brokerdemo.kafka.record_batch import Record
 
 LOST, TWICE = [7, 8, 40], [3, 20, 21, 22]
 PROCESSED = [n for n in range(60) if n not in LOST for _ in range(1 + (n in TWICE))]
@@ -45,6 +46,9 @@ def noise():
         (lambda n: {"id": n}, lambda n: f'billed {{"id": {n}}}', "the JSON field 'id' of the input"),
         (lambda n: (f"c{n % 3}", {"id": n}), lambda n: (f"c{n % 3}", {"id": n}), "by the JSON field 'id'"),
         (lambda n: (f"k{n}", "paid"), lambda n: (f"k{n}", noise()), "by the key"),
+        (str, lambda n: f" [{n}]", "the JSON field '' of the output"),
+        (str, "{{broken {}".format, "word 2 in the value of the output"),
+        (str, lambda n: ("x " * (n % 5) + str(n), "paid"), "any word in the key"),
     ],
 )
 def test_lost_and_repeated_inputs_are_named(order, invoice, method):
@@ -52,7 +56,7 @@ def test_lost_and_repeated_inputs_are_named(order, invoice, method):
     matching = match(topic("orders", map(order, range(60))), topic("invoices", map(invoice, PROCESSED)))
     assert [record.offset for record in matching.missing] == LOST
     assert sorted(inputs[0].offset for inputs, outputs in matching.matches if len(outputs) > len(inputs)) == TWICE
-    assert method in matching.method
+    assert (method in matching.method, matching.only_counted, "can hide" in matching.method) == (True, False, False)
 
 
 def test_a_counter_is_not_mistaken_for_the_identifier():
@@ -65,7 +69,7 @@ def test_the_user_names_the_field():
     orders = topic("orders", ({"id": n} for n in range(60)))
     invoices = topic("invoices", ({"id": number, "ref": {"to": n}} for number, n in enumerate(PROCESSED)))
     assert [record.offset for record in match(orders, invoices, "ref.to").missing] == LOST
-    with pytest.raises(UnknownFieldError, match="no JSON field 'reff'"):
+    with pytest.raises(UnknownFieldError, match=r"no JSON field 'reff' .* orders and invoices"):
         match(orders, invoices, "reff")
 
 
@@ -98,4 +102,76 @@ def test_the_digits_within_a_random_id_identify_nothing_but_the_whole_id_does(fo
 
 def test_without_outputs_every_input_is_missing():
     orders = topic("orders", "abc")
-    assert match(orders, []).missing == orders
+    assert (match(orders, []).missing, match(orders, [], "id").method[:10]) == (orders, "by nothing")
+
+
+def test_a_header_may_hold_the_identifier_and_values_need_not_be_text():
+    def stored(name, value, header):
+        return [TopicRecord.of(name, 0, Record(value(n), None, 0, headers=header(n), offset=n)) for n in range(9)]
+
+    orders = stored("orders", b"%d".__mod__, lambda _: [])
+    invoices = stored("invoices", lambda _: b"\xff", lambda n: [("order", b"%d" % n)])
+    assert match(orders, invoices).method.endswith("the header 'order' of the output")
+    assert orders[0].as_json()["key"] is None
+
+
+@pytest.mark.parametrize(
+    ("order", "invoice", "chosen"),
+    [
+        (str, lambda n: {"count": n, "order_no": n}, "'order_no' of the output"),
+        (lambda n: {"ref": n}, lambda n: {"count": n, "ref": n}, "by the JSON field 'ref'"),
+        (str, lambda n: {"text": f"no {n}", "for": n}, "and the JSON field 'for' of the output"),
+        (lambda n: {"text": f"no {n}", "id": n}, str, "by the JSON field 'id' of the input"),
+        (lambda n: {"lot": min(n, 15), "id": n}, lambda n: {"lot": min(n, 15), "for": n}, "'id' of the input"),
+    ],
+)
+def test_the_most_plausible_of_several_identifiers_is_chosen(order, invoice, chosen):
+    matching = match(topic("orders-3f2a", map(order, range(20))), topic("invoices", map(invoice, range(20))))
+    assert chosen in matching.method
+
+
+@pytest.mark.parametrize(
+    ("orders", "invoices", "is_tied"),
+    [
+        (["a"], ["for a"], True),
+        (["a", "a"], ["a", "a"], False),
+        ([{"id": n % 3} for n in range(12)], [{"id": n % 3} for n in range(12)], True),
+        ([{"id": n % 3} for n in range(12)], [{"of": n % 3} for n in range(12)], False),
+        ([{"id": n % 20} for n in range(60)], [{"of": n % 20} for n in range(60)], True),
+        ([{"id": n % 6} for n in range(12)], [{"of": n % 6} for n in range(12)], False),
+        ([str(n % 3) for n in range(12)], [{"of": n % 3} for n in range(12)], True),
+        ([(str(n % 3), "x") for n in range(12)], [{"of": n % 3} for n in range(12)], True),
+        ([f"x {n % 3}" for n in range(12)], [f"y {n % 3}" for n in range(12)], False),
+        (list("ab"), list("ab" * 20), True),
+        (list("ab"), list("ab" * 21), False),
+        (list("abcd"), list("ax"), True),
+        (list("abcd"), list("abxyz"), False),
+        (list("abcd"), list("abcwxyz"), True),
+        (list("abcdef"), list("fedcba"), True),
+        (list("abcdef"), [{"of": one} for one in "fedcba"], False),
+        (list("abcde"), [{"of": one} for one in "edcba"], True),
+        (list("abcdef"), [{"of": one} for one in "cbadef"], True),
+        ([one * 5 for one in "abcdef"], [{"of": one * 5} for one in "fedcba"], False),
+        ([one * 6 for one in "abcdef"], [{"of": one * 6} for one in "fedcba"], True),
+    ],
+)
+def test_values_that_may_agree_by_chance_are_no_identifier(orders, invoices, is_tied):
+    assert match(topic("orders", orders), topic("invoices", invoices)).only_counted is not is_tied
+
+
+def test_a_dead_letter_goes_to_an_input_that_lacks_an_output():
+    orders = topic("orders", [(key, number) for key, number in zip("abab", "1234", strict=True)])
+    matching = match(orders, topic("invoices", "124"))
+    matching.add(match(orders, topic("rejected", [("a", "x"), ("b", "x")])))
+    assert [len(one.outputs) for one in matching.matches] == [1, 2, 1, 1]
+
+
+def test_a_settled_identifier_is_kept_and_reconsidered_only_once():
+    matcher, orders = Matcher(), topic("orders", "abc")
+    method = matcher.match(orders, orders).method
+    assert not matcher.reconsider()
+    matcher.settle()
+    assert matcher.match(orders, topic("invoices", [{"of": "a"}])).method == method
+    assert matcher.reconsider()
+    matcher.settle()
+    assert not matcher.reconsider()

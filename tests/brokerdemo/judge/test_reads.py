@@ -70,6 +70,29 @@ def test_a_rejected_commit_counts_only_for_its_other_partitions(clients):
     assert [partition for partition, one in clients.history.groups[0].cursors.items() if one.commits] == [("orders", 1)]
 
 
+@pytest.mark.parametrize(("commits", "committed"), [(True, 5), (False, 0)])
+def test_the_offsets_of_a_transaction_take_effect_only_if_it_commits(clients, commits, committed):
+    clients.commit(5, producer=[7, 0])
+    assert cursor(clients).committed == 0
+    clients.end_transaction(commits=commits)
+    assert cursor(clients).committed == committed
+
+
+def test_a_group_has_no_coordinator_until_it_joins_or_commits(clients):
+    clients.ask("OffsetFetch", positions=[{"group": "billing", "topic": "orders", "partition": 0, "offset": -1}])
+    assert clients.history.reads.groups["billing"].coordinator == -1
+
+
+def test_only_records_that_are_fetched_again_are_a_rewind_or_read_twice(clients):
+    clients.join()
+    for begin, end in ((0, 5), (5, 10), (10, 10), (4, 4)):
+        clients.read(begin, end)
+    assert cursor(clients).rewinds_ns == []
+    clients.read(0, 5, markers=[1])
+    clients.read(5, 10)
+    assert clients.history.activity.read_twice == 9
+
+
 def test_groups_with_one_client_id_are_told_apart_by_their_offsets_also_after_a_failover(clients):
     for group, offset in (("billing", 0), ("audit", 5), ("mail", 8)):
         clients.join(group, offset)
@@ -117,6 +140,7 @@ def test_the_membership_of_a_group(clients):
         ("read feed 1s empty", 1000),
         ("read feed 1s leave", 0),
         ("empty feed 1s", 1000),
+        ("read feed 1s leave commit", 0),
         ("feed 1s empty", 0),
     ],
 )

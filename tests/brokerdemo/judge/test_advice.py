@@ -1,0 +1,260 @@
+"""Advice is given only if the requests show its cause, and it quotes that evidence."""
+
+import pytest
+
+from brokerdemo.durations import NS_PER_MS
+from brokerdemo.judge.advice import advise_on_losses, portability_warnings
+from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.judge.reference import Difference
+from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, NOT_LEADER, TRANSACTION, Clients
+from tests.brokerdemo.judge.test_judge import invoices
+
+IDEMPOTENT = TRANSACTION | {"is_transactional": False}
+
+
+@pytest.fixture
+def clients():
+    clients = Clients()
+    clients.now_ms = 100_000
+    return clients
+
+
+@pytest.fixture
+def billing(clients):
+    clients.expect()
+    clients.feed(*range(100, 110))
+    clients.join()
+    clients.read(0, 10)
+    return clients
+
+
+def advice(clients):
+    clients.findings()
+    return clients.advice
+
+
+@pytest.mark.parametrize(
+    ("software", "errors", "pause_ms", "header", "expected"),
+    [
+        ("", [NOT_LEADER], 0, None, "retries: 1 record was not retried after NOT_LEADER_OR_FOLLOWER"),
+        ("", [NOT_LEADER], 0, IDEMPOTENT, "retries: {} 1 attempt, with NOT_LEADER_OR_FOLLOWER"),
+        ("", [NOT_LEADER] * 2, 0, None, "retries: {} 2 attempts, with NOT_LEADER_OR_FOLLOWER"),
+        ("", [None] * 2, 0, None, "delivery.timeout.ms: {} 2 attempts, with no response in time"),
+        (
+            "",
+            [NOT_LEADER],
+            2000,
+            IDEMPOTENT,
+            "delivery.timeout.ms: {} 1 attempt, with no response in time; {}retries{}",
+        ),
+        ("sarama 1.6", [NOT_LEADER] * 2, 600, None, "Producer.Retry.Max: {} 2 attempts, with NOT_LEADER_OR_FOLLOWER"),
+        (
+            "kgo 1.6",
+            [6, 6],
+            600,
+            None,
+            "RecordDeliveryTimeout: {} 2 attempts, with NOT_LEADER_OR_FOLLOWER; {}RecordRetries{}",
+        ),
+    ],
+)
+def test_the_attempts_at_an_abandoned_write_are_quoted(clients, software, errors, pause_ms, header, expected):
+    clients.software = software
+    for error in errors:
+        clients.now_ms += pause_ms
+        clients.write("invoices", "a", made_ms=100_000, error=error, header=header)
+    assert advice(clients) == expected.format(
+        "1 record was given up after up to", "a low value of ", " has the same effect"
+    )
+
+
+@pytest.mark.parametrize(
+    ("is_killed", "is_changed", "read_twice", "start"),
+    [
+        (True, True, 0, "the values are wrong after a restart: store"),
+        (True, True, 2, "the values are wrong after a restart, at which 2 records were read again: store"),
+        (False, True, 0, None),
+        (True, False, 0, None),
+    ],
+)
+def test_wrong_values_are_blamed_on_state_only_after_a_restart(clients, is_killed, is_changed, read_twice, start):
+    record = TopicRecord("totals", 0, 0)
+    findings = Findings(differences=[Difference("totals", changed=[(record, record)] * is_changed)])
+    findings.activity.read_twice = read_twice
+    if is_killed:
+        clients.history.killed(clients.now_ns)
+    found = [str(one)[: len(start or "")] for one in advise_on_losses(findings, clients.history)]
+    assert found == [start] * bool(start)
+
+
+@pytest.mark.parametrize(
+    ("how", "is_killed", "is_explained"),
+    [
+        ({"error": None}, True, True),
+        ({"error": None}, False, False),
+        ({"error": None, "topic": "audit"}, True, False),
+        ({}, True, False),
+    ],
+)
+def test_a_commit_that_overtook_a_write_in_flight_explains_a_loss_at_a_crash(billing, how, is_killed, is_explained):
+    how = dict(how)
+    billing.write(how.pop("topic", "invoices"), "other", **how)
+    billing.now_ms += 1
+    billing.commit(2)
+    billing.history.killed(billing.now_ns if is_killed else 1)
+    expected = "orders/0 offset 0 key 'k' was committed before its output was acknowledged: commit an offset only"
+    assert advice(billing).startswith(expected) if is_explained else "was committed" not in advice(billing)
+
+
+def test_an_output_without_an_acknowledgement_is_no_evidence_of_an_early_commit(billing):
+    billing.commit(1)
+    billing.write("invoices", *invoices([0]), acks=0)
+    assert advice(billing) == ""
+
+
+@pytest.mark.parametrize(("commits", "start"), [([5], "the one early commit came as"), ([5, 6], "all 2 early commits")])
+def test_commits_at_a_shutdown_are_counted_unless_a_lost_write_explains_them(billing, commits, start):
+    for offset in commits:
+        billing.commit(offset)
+    billing.step("leave")
+    assert advice(billing).startswith(start)
+    billing.write("invoices", *invoices([6]), acks=1, stored=False)
+    billing.commit(7)
+    billing.step("leave")
+    assert (billing.findings().lost_records, billing.settings) == (len(range(max(commits), 7)), ["acks=all"])
+
+
+@pytest.mark.parametrize(
+    ("pauses_ms", "settings"),
+    [
+        ([5000], ["auto.commit.interval.ms"]),
+        ([5000, 100], ["auto.commit.interval.ms"]),
+        ([5000, 100, 100], []),
+        ([5500], []),
+    ],
+)
+def test_repeated_reads_are_blamed_on_auto_commit_if_half_of_the_commits_have_its_interval(
+    billing, pauses_ms, settings
+):
+    billing.join("audit")
+    billing.read(0, 10, "audit")
+    for pause_ms in (0, *pauses_ms):
+        billing.now_ms += pause_ms
+        billing.commit(0)
+    billing.read(10, 10)
+    billing.read(0, 10)
+    assert ("10 records were read again" in advice(billing), billing.settings) == (bool(settings), settings)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "expected"),
+    [(9, ""), (11, "enable.auto.commit: 10 records were read again: billing committed nothing in 11 s")],
+)
+def test_a_group_that_never_commits_is_told_so_after_two_intervals(billing, seconds, expected):
+    billing.read(10, 10)
+    billing.read(0, 10)
+    billing.step("heartbeat", took_ms=seconds * 1000)
+    assert advice(billing) == expected
+
+
+@pytest.mark.parametrize(("locked_ms", "is_blamed"), [(6000, True), (4000, False)])
+def test_an_open_transaction_is_blamed_if_it_took_most_of_the_wait(billing, locked_ms, is_blamed):
+    billing.feed(110)
+    for took_ms in (0, 0, locked_ms):
+        billing.ask("OffsetFetch", locked_groups=["billing"], took_ms=took_ms)
+    billing.now_ms += 10_000 - locked_ms
+    billing.read(10, 11)
+    assert (f"the group billing got UNSTABLE_OFFSET_COMMIT for {locked_ms / 1000} s" in advice(billing)) is is_blamed
+
+
+def test_the_wait_for_a_dead_member_is_quoted(billing):
+    billing.feed(110)
+    billing.join(member="m2", took_ms=6000)
+    billing.read(10, 11)
+    assert "waited 6.0 s for a member that had ended without leaving it, until its session of 6 s" in advice(billing)
+
+
+def failover(clients, kind, *events):
+    """Let broker 1 fail under a producer. Return the time of the write that must wait."""
+    clients.write("invoices", "first")
+    clients.events += [{"event": "fault_injected", "fault": "f0", "t_ns": clients.now_ns, **one} for one in events]
+    clients.fail_over(kind)
+    return clients.now_ms
+
+
+def arrives(clients, made_ms, after_ms):
+    clients.now_ms = made_ms + after_ms
+    clients.write("invoices", "late", made_ms=made_ms, broker=2)
+    return advice(clients)
+
+
+@pytest.mark.parametrize(
+    ("fault", "healed_ms", "is_blamed"), [("f1", 500, False), ("f1", 2000, True), ("f0", 500, True)]
+)
+def test_a_request_timeout_is_blamed_only_while_the_broker_was_silent(clients, fault, healed_ms, is_blamed):
+    made_ms = failover(clients, "pause")
+    clients.events.append({"event": "fault_healed", "fault": fault, "t_ns": (made_ms + healed_ms) * NS_PER_MS})
+    expected = "request.timeout.ms: invoices/0 had a new leader for 5.0 s before the program asked it: it waited for"
+    assert arrives(clients, made_ms, 5000).startswith(expected) is is_blamed
+
+
+@pytest.mark.parametrize(
+    ("kind", "connects", "after_ms", "settings"),
+    [
+        ("kill", False, 5000, ["reconnect.backoff.max.ms"]),
+        ("kill", True, 5000, []),
+        ("kill", False, 900, []),
+        ("pause", False, 5000, []),
+        ("cut", False, 5000, []),
+    ],
+)
+def test_the_backoff_is_blamed_if_the_new_leader_had_been_down_and_was_not_contacted(
+    clients, kind, connects, after_ms, settings
+):
+    made_ms = failover(clients, "kill", {"broker": 2, "kind": kind})
+    clients.now_ms += 1
+    clients.ask("ApiVersions", broker=2 if connects else 3)
+    arrives(clients, made_ms, after_ms)
+    assert clients.settings == settings
+
+
+@pytest.mark.parametrize(("asks_ms", "settings"), [(2000, []), (3950, ["metadata.max.age.ms"])])
+def test_stale_metadata_is_blamed_only_if_the_client_did_not_ask_until_the_end(clients, asks_ms, settings):
+    made_ms = failover(clients, "kill")
+    clients.write("invoices", "late", made_ms=made_ms, error=NOT_LEADER)
+    clients.now_ms += asks_ms
+    clients.ask("Metadata")
+    arrives(clients, made_ms, 4000)
+    assert clients.settings == settings
+
+
+@pytest.mark.parametrize(
+    ("api", "connects_ms", "is_blamed"),
+    [
+        ("ApiVersions", 800, True),
+        ("Metadata", 800, True),
+        ("InitProducerId", 800, True),
+        ("Fetch", 800, False),
+        ("Metadata", 100, False),
+    ],
+)
+def test_sparse_connections_are_blamed_if_only_the_failed_broker_was_in_use(clients, api, connects_ms, is_blamed):
+    clients.software = "librdkafka 2.16"
+    clients.ask(api, broker=3)
+    made_ms = failover(clients, "kill")
+    clients.now_ms += connects_ms
+    clients.ask("ApiVersions", broker=2)
+    assert ("its only connection was to broker 1" in arrives(clients, made_ms, 900)) is is_blamed
+
+
+def test_a_fault_of_a_broker_that_the_client_did_not_use_explains_no_wait(clients):
+    made_ms = failover(clients, "pause")
+    clients.events[0]["broker"] = 3
+    assert arrives(clients, made_ms, 5000) == ""
+
+
+@pytest.mark.parametrize(("ahead_ms", "warnings"), [(3_599_000, 0), (3_601_000, 1)])
+def test_timestamps_may_be_an_hour_ahead_of_the_wall_clock(clients, ahead_ms, warnings):
+    clients.history.wall_clock_ns = 10**15
+    clients.write("invoices", "a", made_ms=10**9 + clients.now_ms + ahead_ms, error=NOT_ENOUGH_REPLICAS)
+    assert [one.why[:20] for one in portability_warnings(clients.history)] == ["records for invoices"] * warnings
