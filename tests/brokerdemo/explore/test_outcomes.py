@@ -1,5 +1,7 @@
 """The status of a fault point, the confirmation of a failure, and the verdict on a whole exploration."""
 
+from dataclasses import replace
+
 import pytest
 
 from brokerdemo.explore.outcomes import Results
@@ -89,9 +91,23 @@ def test_the_verdict_on_an_exploration(runs, options, verdict):
     assert results.verdict == verdict
 
 
+@pytest.mark.parametrize(("cause", "repeats"), [("an orphan", DROP), ("another", None), ("", None)])
+def test_a_failure_with_the_cause_of_a_confirmed_one_needs_no_repetition(cause, repeats):
+    results = Results()
+    results.outcomes = [replace(outcome(results, DROP, "lost"), cause=one) for one in ("", "an orphan")]
+    confirmed = results.confirmed([replace(outcome(results, CRASH, "lost"), cause=cause)])
+    assert (confirmed.status, confirmed.repeats) == ("failed" if repeats else "not repeated", repeats)
+
+
 def test_the_rows_are_aligned_and_a_failure_stands_out():
     results = Results(points=[CRASH, DROP], strict=True, accept=["*:drop"])
     failed, accepted = outcome(results, CRASH, "bug"), outcome(results, DROP, "bug")
     assert results.row(failed) == ("Produce#2:before:kill_client=6s", "FAILED")
     assert results.row(accepted) == ("Produce#1:after:drop           ", "accepted")
     assert (failed.run, failed.known_bug, accepted.known_bug) == ("bug", "a bug of the library", "")
+
+
+def test_the_doubt_counts_the_points_that_were_not_judged():
+    results = Results(points=[CRASH])
+    results.outcomes = [outcome(results, CRASH, "blind")]
+    assert results.doubt.endswith(" at 1 point")

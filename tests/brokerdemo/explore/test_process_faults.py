@@ -6,7 +6,7 @@ import pytest
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.process_faults import Step
-from tests.brokerdemo.explore.test_run import clean_runs, faulty, restart
+from tests.brokerdemo.explore.test_run import clean_runs, faulty, restart, with_habits
 
 STOPPED, PAUSED, JOINED = (
     "Produce:before:stop_client",
@@ -54,6 +54,19 @@ def with_second_instance(point):
 )
 def test_no_step_waits_for_ever_for_a_silent_program(point, ordered, expected):
     assert steps(faulty(point, ordered=ordered), expected.count(",") + 1) == expected
+
+
+@pytest.mark.parametrize(
+    ("point", "expected"),
+    [
+        ("Produce:before:MESSAGE_TOO_LARGE", "TERMINATE 1, RELEASE, KILL 45"),
+        ("Produce:before:MESSAGE_TOO_LARGE=4s", "FEED 26.6"),
+        ("Produce:before:drop", "FEED 22.6"),
+        ("OffsetCommit:before:GROUP_AUTHORIZATION_FAILED", "FEED 22.6"),
+    ],
+)
+def test_a_service_that_commits_rarely_is_stopped_only_after_a_write_was_rejected_for_good(point, expected):
+    assert steps(with_habits(point, pause_ns=20 * NS_PER_S), expected.count(",") + 1) == expected
 
 
 def test_the_delay_of_a_kill_counts_from_its_request():

@@ -389,6 +389,13 @@ def produce(service, numbers=range(12)):
     assert service.exit(0) is Step.END
 
 
+@pytest.mark.parametrize(("point", "verdict"), [(DROPPED, ["twice"]), (KILLED, "passed")])
+def test_a_program_without_input_may_repeat_records_only_if_it_was_killed(point, verdict):
+    service = faulty(point, clean_runs(produce, inputs=(), once=True))
+    produce(service, [0, *range(12)])
+    assert service.failures() == verdict
+
+
 @pytest.mark.parametrize(("numbers", "verdict"), [(range(12), "passed"), (range(11), ["lost"])])
 def test_a_program_without_input_starts_from_scratch_and_must_write_everything(numbers, verdict):
     service = faulty(REJECTED, clean_runs(produce, inputs=(), once=True))
@@ -431,6 +438,17 @@ def test_an_internal_topic_is_no_substitute_for_an_output(topic, has_check, doub
         service.work(topic=topic)
 
     assert clean_runs(work, has_check=has_check).doubt == doubt
+
+
+def test_declared_dead_letter_and_internal_topics_are_no_required_outputs():
+    topics = ["invoices", "invoices.DLQ", "retry-1", "count-changelog", "count-repartition"]
+    assert Plan(topics=topics, within_ns=0).outputs == {"invoices"}
+
+
+def test_a_clean_run_that_has_committed_waits_for_a_declared_output():
+    service = Service(CleanRuns(Plan(inputs=ORDERS, topics=["invoices"], within_ns=NS_PER_S)), sample=2)
+    service.bill(0, topic="audit")
+    assert (service.wait(), service.waited_s) == (Step.END, 35)
 
 
 def test_a_program_that_writes_nothing_is_not_judged():

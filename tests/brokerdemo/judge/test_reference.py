@@ -149,7 +149,7 @@ def test_every_output_of_an_input_is_required_if_the_clean_runs_agree_on_their_n
     assert (found.topic, offsets(found.missing), offsets(found.twice)) == ("out", [0], [5])
 
 
-@pytest.mark.parametrize(("second", "changed"), [("billed", []), ("reserved", [1]), ("billed after a retry", [])])
+@pytest.mark.parametrize(("second", "changed"), [("reserved", [1]), ("billed", []), ("billed after a retry", [])])
 def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(second, changed):
     def events(second="billed"):
         names = ["reserved", second, *["reserved", "billed"] * 11]
@@ -158,6 +158,13 @@ def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(
         )
 
     assert [old.offset for _, old in reference(events(), events()).compare(events(second)).changed] == changed
+
+
+def test_a_timestamp_is_compared_if_the_clean_runs_agree_on_it():
+    def dated(day):
+        return topic({"order": number, "on": f"2020-01-{day} 10:00"} for number in NUMBERS)
+
+    assert len(reference(dated(10), dated(10)).compare(dated(11)).changed) == 12
 
 
 def test_each_output_with_other_content_is_changed():

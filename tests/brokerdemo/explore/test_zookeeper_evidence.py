@@ -1,0 +1,88 @@
+"""How the ZooKeeper side of a run enters its decisions and its evidence, without a server."""
+
+import pytest
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.process_faults import Step
+from brokerdemo.explore.zookeeper.run import FIRST, Crash, ZooKeeperHabits
+from brokerdemo.explore.zookeeper.tree import TreeReference, Znode
+from tests.brokerdemo.explore.test_run import DROPPED, Service, clean_runs, faulty, produce
+
+KNOWN = ZooKeeperHabits(is_known=True)
+CONFIG = Znode("/config", "on")
+
+
+def using_zookeeper(service):
+    service.run.zookeeper.habits = KNOWN
+    return service.run.zookeeper
+
+
+@pytest.mark.parametrize(
+    ("has_check", "ending", "verdict"),
+    [(False, "", ["changed"]), (True, "", "passed"), (False, "hang", ["stuck"]), (False, "crash", ["crashed"])],
+)
+def test_a_missing_znode_counts_unless_a_check_or_another_failure_decides(has_check, ending, verdict):
+    service = faulty(DROPPED, has_check=has_check)
+    zookeeper = using_zookeeper(service)
+    zookeeper.reference = TreeReference([[CONFIG], [CONFIG]], 1)
+    if ending == "crash":
+        zookeeper.crash, service.run.check_failure = Crash(FIRST, 1, False), "it is incomplete"
+    service.work(commits=not ending)
+    assert (service.failures(), service.run.may_depend_on_timing) == (verdict, verdict == ["changed"])
+    assert service.run.is_complete is (verdict not in (["changed"], ["crashed"]))
+
+
+def test_a_run_is_not_complete_before_its_fault():
+    for point, is_complete in ((None, True), (DROPPED, False)):
+        service = Service(clean_runs(), point, 0)
+        service.work()
+        service.compare()
+        assert service.run.is_complete is is_complete
+
+
+@pytest.mark.parametrize(("is_injecting", "seconds"), [(False, 15), (True, 240)])
+def test_the_time_of_a_zookeeper_fault_is_not_idle_time(is_injecting, seconds):
+    service = faulty(DROPPED)
+    service.feed_next()
+    using_zookeeper(service).is_injecting = is_injecting
+    assert (service.wait(), service.waited_s, service.run.is_stuck) == (Step.END, seconds, True)
+
+
+def test_a_record_is_progress_and_without_input_the_zookeeper_side_decides_when_to_end():
+    service = faulty(DROPPED, clean_runs(produce, inputs=()))
+    assert service.run.next_step(service.now_ns) is Step.WAIT
+    zookeeper = using_zookeeper(service)
+    service.write("payments", "payment-0")
+    assert (service.wait(), service.run.is_stuck, zookeeper.progress_ns) == (
+        Step.END,
+        False,
+        {"record": service.now_ns},
+    )
+
+
+@pytest.mark.parametrize(
+    ("trees", "doubt"),
+    [
+        ([[CONFIG], [CONFIG]], ""),
+        ([[CONFIG], []], "the clean runs disagree on the znodes /config; judge them with --check"),
+        ([[], []], "it left no znode and wrote no record; judge its effects with --check"),
+    ],
+)
+def test_a_program_without_records_is_judged_by_its_tree_and_gets_no_second_instance(trees, doubt):
+    clean = CleanRuns(Plan(within_ns=NS_PER_S))
+    assert clean.uses_kafka
+    clean.zookeeper.habits = KNOWN
+    for tree in trees:
+        service = Service(clean, sample=0)
+        service.run.zookeeper.tree = tree
+        clean.add(service.run)
+    assert (clean.doubt, clean.uses_kafka, "--instances" in clean.habits.runs_alone) == (doubt, False, True)
+
+
+def test_two_instances_get_no_third_and_the_crash_of_either_spoils_a_clean_run():
+    clean = clean_runs(instances=2)
+    service = Service(clean, sample=0)
+    service.run.zookeeper.crash = Crash("instance 2", 7, False)
+    assert ("--instances" in clean.habits.runs_alone, "exit code 7" in clean.problem(service.run).what) == (True, True)
