@@ -73,7 +73,8 @@ def parse_settings(settings: Mapping[str, Setting]) -> UpOptions:
             example = f"brokerdemo up --{option.name} {option.default or option.metavar}"
             raise opt.usage(f"{origin}: {error}", f"{option.name} = true" if option.is_flag else example) from None
         except ClusterError as error:
-            raise ClusterError(error.code, f"{origin}: {error.what}", error.why, error.do) from None
+            what = error.what.removeprefix(f"{origin}: ")
+            raise ClusterError(error.code, f"{origin}: {what}", error.why, error.do) from None
     return UpOptions(**values)
 
 

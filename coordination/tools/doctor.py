@@ -343,9 +343,8 @@ def _recovery(logs: list[LogReport], snapshots: list[SnapshotReport]) -> Iterato
         return
     count = sum(report.last_zxid > base for report in logs)
     start = f"snapshot 0x{base:x}" if base else "an empty tree"
-    yield Finding(
-        "recovery", OK, f"a server starts from {start} and replays {count} log file(s) up to 0x{max(base, last):x}"
-    )
+    files = "1 log file" if count == 1 else f"{count} log files"
+    yield Finding("recovery", OK, f"a server starts from {start} and replays {files} up to 0x{max(base, last):x}")
 
 
 def _epochs(data_dir: Path, logs: list[LogReport]) -> Iterator[Finding]:

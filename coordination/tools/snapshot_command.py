@@ -56,7 +56,8 @@ def run(argv: list[str]) -> int:
     options = parser.parse_intermixed_args(argv)
     wanted = 2 if options.action in ("diff", "convert") else 1 if options.action == "dump" else None
     if wanted is not None and len(options.places) != wanted:
-        return fail(f"{options.action} takes {wanted} file(s)", "coordination snapshot --help", as_json=options.json)
+        files = "one file" if wanted == 1 else "two files"
+        return fail(f"{options.action} takes {files}", "coordination snapshot --help", as_json=options.json)
     return run_on_files(_ACTIONS[options.action], options, "coordination snapshot verify DATADIR")
 
 

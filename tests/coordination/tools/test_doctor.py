@@ -35,7 +35,7 @@ def test_a_healthy_directory(run: Run, data: Path) -> None:
     ran = run("doctor", data)
     assert ran.code == 0
     assert ran.out.splitlines()[-1].endswith("0 warnings, 0 failures")
-    assert "replays 2 log file(s) up to 0x13" in ran.out
+    assert "replays 2 log files up to 0x13" in ran.out
 
 
 def test_an_empty_directory_is_healthy(run: Run, data: Path) -> None:
