@@ -156,7 +156,7 @@ def diagram(outcome: Outcome[Run]) -> list[Message]:
     run, program = outcome.run, FIRST if outcome.run.zookeeper.point else PROGRAM
     if run.zookeeper.point:
         steps = run.zookeeper.history.excerpt(ZOOKEEPER_STEPS_SHOWN, run.zookeeper.names)
-        messages = [replace(step, text=shortened(step.text)) for step in steps]
+        messages = [replace(step, text=shortened(step.text)) for step in steps if step.sender != "check"]
     else:
         messages = request_diagram(run.history.requests, run.notes, one_program=True)
     results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in _affected(outcome)]

@@ -199,7 +199,9 @@ class _Connection:
                 self._history.sent(call)
             elif opcode == opcodes.CLOSE_SESSION and self._history.sessions.pop(self.session, None):
                 self._history.add(self._program, SERVER, "close the session")
-            await self._send(request)
+            # Nobody else will close a session that the history has dropped, so its closeSession must not be cancelled.
+            with trio.CancelScope(shield=opcode == opcodes.CLOSE_SESSION):
+                await self._send(request)
 
     async def _forward_replies(self) -> None:
         first = await anext(frames := _Frames(self._server))

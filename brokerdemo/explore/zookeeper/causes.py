@@ -38,7 +38,7 @@ def classic_cause(run: ZooKeeperRun, evidence: Evidence) -> str:
                 return f"{point.request} {point.path} was repeated after its reply was lost: {effect}"
         if evidence.has_crashed and repeat is None:
             return "the program exits at a connection loss, although its session is alive; retry the request"
-        if repeat is None:
+        if repeat is None and struck.is_write:
             return f"{point.request} {point.path} was not retried after a connection loss, which leaves its result open"
     elif point.action is Action.KILL_CLIENT:
         if not evidence.has_crashed and (point.after or any(call.is_write for call in run.times_ns if call != struck)):

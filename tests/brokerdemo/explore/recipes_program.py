@@ -4,6 +4,7 @@ The instances append their steps to one journal. The check demands exact results
 crash or an expiry, which leaves the step in progress in doubt.
 """
 
+import math
 import os
 import sys
 from pathlib import Path
@@ -51,8 +52,9 @@ async def locking_queue(zk):
     items = recipes.LockingQueue(zk, "/queue")
     await items.offer(ME.encode())
     while await items.size():
-        with trio.move_on_after(1):
+        with trio.move_on_after(1) as waiting:
             async with items.take() as item:
+                waiting.deadline = math.inf  # a cancelled block would return its item to the queue
                 log(f"took {item.value.decode()}")
 
 

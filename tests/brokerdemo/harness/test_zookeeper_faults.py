@@ -5,6 +5,7 @@ import socket
 import subprocess
 import sys
 import time
+from functools import partial
 
 import pytest
 import trio
@@ -13,7 +14,9 @@ from kazoo.exceptions import ConnectionLoss
 
 import coordination
 from brokerdemo.harness.zookeeper import ZooKeeper
+from brokerdemo.harness.zookeeper_history import History
 from brokerdemo.harness.zookeeper_points import parse_point
+from brokerdemo.harness.zookeeper_proxy import Proxy
 from brokerdemo.scenario import NotStruck
 from coordination.recipes import Counter
 
@@ -151,3 +154,20 @@ def unused_address():
 def test_an_invalid_point_is_explained(text, error):
     with pytest.raises(ValueError, match=error):
         parse_point(text)
+
+
+async def test_a_session_ends_although_its_connection_is_cut_while_it_closes(zookeeper, connect, nursery):
+    def cut_once_closing():
+        if history.steps and history.steps[-1].text == "close the session":
+            proxy.disconnect(session_id)
+
+    history, observer = History(), connect(zookeeper.direct_hosts)
+    hosts, slash, chroot = zookeeper.direct_hosts.partition("/")
+    proxy, add = Proxy(hosts, history, nursery), history.add
+    history.add = lambda *step: (add(*step), cut_once_closing())
+    client = await trio.to_thread.run_sync(connect, proxy.address_for("client") + slash + chroot)
+    session_id, deleted = client.client_id[0], queue.Queue()
+    await trio.to_thread.run_sync(partial(client.create, "/master", ephemeral=True))
+    observer.exists("/master", watch=deleted.put)
+    await trio.to_thread.run_sync(client.stop)
+    assert deleted.get(timeout=5).type == "DELETED"
