@@ -112,7 +112,8 @@ class Run:
     def ended(self, code: int, now_ns: int) -> Step:
         """Record the exit of the program, and return whether to restart it or to end the run."""
         was_signalled, self.is_signalled = self.is_signalled, False
-        self._steps, self._is_in_steps = iter(()), False
+        if self.history.strike:  # otherwise the fault may still be triggered after the restart
+            self._steps, self._is_in_steps = iter(()), False
         self.exit_codes.append(code)
         self.notes.append(
             (now_ns, "killed with SIGKILL" if was_signalled and code == -9 else f"ends with exit code {code}")

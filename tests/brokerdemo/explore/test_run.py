@@ -375,6 +375,14 @@ def test_a_service_may_exit_only_at_a_fault_that_retries_do_not_overcome(point, 
     assert service.failures() == verdict
 
 
+def test_a_program_that_exits_before_its_fault_is_killed_after_the_restart():
+    service = with_habits(KILLED, strikes=False, is_finite=True)
+    assert service.exit(0) is Step.RESTART
+    restart(service, 0)
+    service.strike(KILLED)
+    assert service.wait() is Step.KILL
+
+
 @pytest.mark.parametrize("inputs", [ORDERS, []])
 def test_a_crash_after_a_restart_is_a_failure(inputs):
     clean = healthy() if inputs else clean_runs(produce, inputs=())
