@@ -55,6 +55,7 @@ async def locking_queue(zk):
         with trio.move_on_after(1) as waiting:
             async with items.take() as item:
                 waiting.deadline = math.inf  # a cancelled block would return its item to the queue
+                await trio.lowlevel.checkpoint()  # the deadline may have passed during the claim
                 log(f"took {item.value.decode()}")
 
 
