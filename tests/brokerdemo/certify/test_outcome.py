@@ -32,6 +32,7 @@ def test_json_and_junit_agree_with_the_verdict_on_a_fault(name, verdict, junit, 
     outcome = OUTCOMES[name]
     report = outcome.as_json()
     assert (outcome.verdict, report["fault"], report["notes"]) == (verdict, outcome.fault, notes)
+    assert (report["exit_code"], report["gone"], outcome.warnings) == (None, 0, [])
     assert (report["survived"], report["judged"]) == (verdict == "passed", verdict != "not judged")
     assert tuple(outcome.as_junit())[:4] == (outcome.fault, junit, "".join(notes[:1]), "\n".join(notes))
 

@@ -369,6 +369,7 @@ def test_the_program_is_killed_after_the_delay_of_the_point_and_restarted():
 @pytest.mark.parametrize(("point", "verdict"), [(REJECTED, "passed"), (KILLED, "passed"), (DROPPED, ["crashed"])])
 def test_a_service_may_exit_only_at_a_fault_that_retries_do_not_overcome(point, verdict, code):
     service = faulty(point)
+    assert service.run.next_step(service.now_ns) is Step.WAIT
     assert service.exit(code) is Step.RESTART
     restart(service, 0)
     service.work()
@@ -495,7 +496,7 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
     ],
 )
 def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events, what, advice):
-    clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=NS_PER_S))
+    clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=NS_PER_S), habits=Habits(commits=False))
     service = Service(clean, sample=0)
     for event in events.split():
         if event == "check":
@@ -504,7 +505,7 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
         else:
             getattr(service, event)(*[3] * (event == "exit"))
     assert clean.learn(service.run)
-    assert (clean.habits == Habits()) is ("work" not in events), "nothing is learned from a crash or a hang"
+    assert clean.habits.commits is ("work" in events), "nothing is learned from a crash or a hang"
     error = clean.problem(service.run)
     assert (error.code, error.what.startswith(what), advice in error.do) == (Code.SCENARIO_BROKEN, True, True)
     assert error.why.startswith(service.run.check_failure or "it printed nothing")
@@ -556,6 +557,14 @@ def test_only_the_first_copies_must_be_in_order_and_only_if_the_program_promises
 def test_the_order_is_not_judged_if_no_key_has_two_records():
     inputs = tuple(order._replace(key=order.value) for order in ORDERS)
     assert [bool(clean_runs(inputs=inputs, ordered=ordered).doubt) for ordered in (False, True)] == [False, True]
+
+
+@pytest.mark.parametrize(("once", "verdict"), [(False, "passed"), (True, ["changed"])])
+def test_an_additional_record_fails_only_a_program_that_promises_exactly_once(once, verdict):
+    service = faulty(DROPPED, once=once)
+    service.write("invoices", "sorry", key=None)
+    service.work()
+    assert (service.failures(), len(service.run.surplus)) == (verdict, once)
 
 
 @pytest.mark.parametrize(("commits", "verdict"), [(True, ["changed"]), (False, ["stuck"])])

@@ -48,6 +48,7 @@ def after(events, point=None, **habits):
         (DROPPED, {}, "strike write", 0.4),
         ("Produce:before:kill_broker", {}, "strike 1s write", 0.4),
         (DROPPED, {}, "strike", 7.5),
+        ("Produce:after:throttle=3s", {}, "strike 1s write", 2.4),
         ("Produce:after:delay=3s", {}, "strike write", 3.4),
         ("Produce:after:disconnect=1s", {}, "write commit", 0),
         ("Produce:after:disconnect=1s", {}, "strike write commit", 1.4),

@@ -1,5 +1,7 @@
 """How the ZooKeeper side of a run enters its decisions and its evidence, without a server."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from brokerdemo.durations import NS_PER_S
@@ -8,7 +10,7 @@ from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.process_faults import Step
 from brokerdemo.explore.zookeeper.run import FIRST, Crash, ZooKeeperHabits
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode
-from tests.brokerdemo.explore.test_run import DROPPED, Service, clean_runs, faulty, produce
+from tests.brokerdemo.explore.test_run import DROPPED, Service, clean_runs, faulty, healthy, produce
 
 KNOWN = ZooKeeperHabits(is_known=True)
 CONFIG = Znode("/config", "on")
@@ -36,10 +38,39 @@ def test_a_missing_znode_counts_unless_a_check_or_another_failure_decides(has_ch
 
 def test_a_run_is_not_complete_before_its_fault():
     for point, is_complete in ((None, True), (DROPPED, False)):
-        service = Service(clean_runs(), point, 0)
+        service = Service(healthy(), point, 0)
         service.work()
         service.compare()
         assert service.run.is_complete is is_complete
+
+
+def test_wrong_records_and_wrong_znodes_add_up():
+    service = faulty(DROPPED, once=True)
+    using_zookeeper(service).reference = TreeReference([[CONFIG], [CONFIG]], 1)
+    service.write("invoices", "sorry", "void 100001", key=None)
+    service.work(skip=[0])
+    service.compare()
+    assert service.run.evidence(is_compared=True).changed == 3
+
+
+@pytest.mark.parametrize(
+    ("is_struck", "is_injecting", "fed"), [(False, False, 11), (True, True, 11), (True, False, 12)]
+)
+def test_the_last_input_is_held_back_until_a_zookeeper_fault_is_over(is_struck, is_injecting, fed):
+    service = Service(healthy(), DROPPED)
+    zookeeper = using_zookeeper(service)
+    zookeeper.point, zookeeper.struck, zookeeper.is_injecting = Mock(), Mock() if is_struck else None, is_injecting
+    assert service.run.next_instalment.stop == fed
+
+
+def test_a_program_is_starting_and_not_idle_until_its_first_zookeeper_request():
+    service = faulty(DROPPED)
+    zookeeper = using_zookeeper(service)
+    zookeeper.within_ns = 30 * NS_PER_S
+    zookeeper.started(FIRST, service.now_ns)
+    service.feed_next()
+    assert service.run.is_starting(service.now_ns)
+    assert (service.wait(), service.waited_s) == (Step.END, 25)
 
 
 @pytest.mark.parametrize(("is_injecting", "seconds"), [(False, 15), (True, 240)])

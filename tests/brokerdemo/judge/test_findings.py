@@ -322,6 +322,15 @@ def test_an_output_of_an_unknown_writer_is_safe(billing):
     assert (findings.lost_records, str(findings.comparisons[0]).endswith("of the output")) == (0, True)
 
 
+def test_a_lost_output_counts_once_if_several_expectations_share_its_topic(billing):
+    billing.judge.expectations = [Expectation("invoices", "orders"), Expectation("invoices,audit", "orders")]
+    billing.write("audit", *invoices([0]))
+    billing.write("invoices", *invoices([0]), acks=1, stored=False)
+    billing.write("invoices", *invoices([1]))
+    billing.commit(2)
+    assert len(billing.findings().gone) == 1
+
+
 def test_two_expectations_choose_their_identifiers_independently(billing):
     billing.judge.expectations = [Expectation("invoices", "orders", field) for field in ("order", "typo")]
     billing.write("invoices", '{"order": 100}')
@@ -355,6 +364,46 @@ def test_the_service_is_the_group_that_shares_most_with_the_writer(clients, clue
     for group in ids:
         clients.step("heartbeat", group, client_id=ids[group])
     assert clients.findings().comparisons[0].group.name == "billing"
+
+
+@pytest.mark.parametrize("audited", [2, 5])
+def test_the_service_is_the_group_with_the_most_safe_commits_and_then_with_the_most_violations(billing, audited):
+    billing.expect()
+    billing.join("audit")
+    billing.read(0, 10, "audit")
+    billing.write("invoices", *invoices([0, 1]))
+    billing.commit(audited, "audit")
+    billing.write("invoices", *invoices([2]))
+    billing.commit(3)
+    billing.step("heartbeat", "audit")
+    assert billing.findings().comparisons[0].group.name == "billing"
+
+
+def test_a_group_that_reads_another_topic_is_not_the_service(billing):
+    billing.expect(group="mail")
+    billing.ask("OffsetCommit", group="mail", committed=[{"topic": "invoices", "partition": 0, "offset": 1}])
+    with pytest.raises(WrongExpectationError, match="no group 'mail' read orders"):
+        billing.findings()
+
+
+def test_a_restart_in_a_new_group_skips_only_the_uncommitted_records_before_its_start(billing):
+    billing.expect()
+    billing.write("invoices", *invoices([0, 2]))
+    billing.commit(3)
+    billing.now_ms += 1
+    billing.join("random")
+    billing.read(4, 10, "restarted")
+    billing.write("invoices", *invoices([5]))
+    gone = billing.findings().comparisons[0].gone
+    assert [(one.record.offset, bool(one.committed_ns)) for one in gone] == [(1, True), (3, False)]
+
+
+def test_a_service_without_a_group_is_judged_by_the_gaps_in_its_outputs(clients):
+    clients.expect()
+    clients.feed(*range(100, 110))
+    clients.read(0, 10)
+    clients.write("invoices", *invoices([0, 2]))
+    assert offsets(clients.findings().gone) == [1]
 
 
 @pytest.mark.parametrize(("offset", "is_new", "named"), [(-1, True, [0, 1]), (-1, False, []), (2, True, [])])

@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.history import ProgramHistory, Wait
 from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
 
 WRITE, READ, COMMIT = "to write a record", "to read orders/0", "to commit what it reads"
@@ -106,6 +106,7 @@ def test_a_program_that_has_just_started_has_no_routine(script):
         (COMMITS, "feed", False, [READ]),
         (COMMITS, "feed fetch commit", True, []),
         (COMMITS, "feed feed commit", True, [COMMIT]),
+        (f"{COMMITS} feed feed", "fetch feed commit", True, [COMMIT]),
         (COMMITS, "fetch 500 fetch", True, []),
         (f"{COMMITS} audit leave 1", "feed fetch audit", True, []),
         (f"{COMMITS} audit 1", "feed fetch audit", True, [COMMIT]),
@@ -173,10 +174,10 @@ def test_a_record_that_still_waits_counts_while_the_program_runs(script, runs, w
     assert not (found and found.is_over)
 
 
-@pytest.mark.parametrize(("error", "waited_ms"), [(NOT_ENOUGH_REPLICAS, 1004), (None, 1002)])
+@pytest.mark.parametrize(("error", "waited_ms"), [(NOT_ENOUGH_REPLICAS, 2006), (None, 2003)])
 def test_an_abandoned_record_has_waited_until_its_last_attempt_failed(error, waited_ms):
     program = Program("fault")
-    for _ in range(2):
+    for _ in range(3):
         program.write("invoices", "a", made_ms=100_000, error=error)
         program.now_ms += 1000
     program.history.note_open_waits(program.history.writes.batches, program.now_ns, runs=False)
@@ -188,6 +189,18 @@ def test_a_pause_that_a_fault_caused_is_not_the_usual_one():
     since_ms = program.now_ms
     program.play("1 write fetch 500 write fetch")
     assert (program.history.has_routine, program.unfinished(since_ms)) == (True, [])
+
+
+def test_a_missing_write_is_expected_in_the_partition_of_the_last_one():
+    program = Program(WRITES)
+    program.write("audit", "a")
+    program.play("fault 2000")
+    program.history.note_open_waits([], program.now_ns, runs=True)
+    assert program.history.activity.longest_wait.partition == ("audit", 0)
+
+
+def test_a_program_without_requests_has_not_worked():
+    assert not Program("").history.has_worked_since(0)
 
 
 def test_a_fetch_ends_the_wait_of_its_records():
@@ -225,6 +238,11 @@ def test_timestamps_are_on_the_wall_clock():
     program.history = ProgramHistory(wall_clock_ns=1000 * NS_PER_S)
     program.write("invoices", "a", made_ms=1_000_000 + program.now_ms - 300)
     assert program.history.activity.longest_wait.ms == 302
+
+
+@pytest.mark.parametrize(("end_ns", "ms"), [(1_260_000, 1.3), (-5_000_000, 0)])
+def test_a_wait_is_rounded_to_a_tenth_of_a_millisecond_and_never_negative(end_ns, ms):
+    assert Wait("read", ORDERS, 0, end_ns).ms == ms
 
 
 @pytest.mark.parametrize(
@@ -273,5 +291,6 @@ def test_the_groups_of_a_program_are_those_since_its_last_start():
 def test_the_input_is_committed_only_in_all_partitions_and_an_aborted_write_needs_no_commit():
     program = Program(COMMITS)
     program.write("orders", "aborted", header=TRANSACTION)
+    assert not program.history.has_committed({ORDERS: 2})
     assert program.history.has_committed({ORDERS: 1})
     assert not program.history.has_committed({ORDERS: 1, ("orders", 1): 1})

@@ -159,6 +159,17 @@ def test_values_that_may_agree_by_chance_are_no_identifier(orders, invoices, is_
     assert match(topic("orders", orders), topic("invoices", invoices)).only_counted is not is_tied
 
 
+def test_an_input_without_the_identifier_gets_the_outputs_that_match_no_other():
+    orders = topic("orders", [{"id": 1}, {"id": 2}, {"ping": True}])
+    matching = match(orders, topic("invoices", [{"id": 1}, {"id": 2}, "pong"]))
+    assert (matching.missing, len(matching.matches)) == ([], 3)
+
+
+def test_a_long_key_is_cut_when_a_record_is_named():
+    assert str(TopicRecord("orders", 0, 1)) == "orders/0 offset 1"
+    assert str(TopicRecord("orders", 0, 1, b"k" * 99)).endswith(f" '{'k' * 40}'")
+
+
 def test_a_dead_letter_goes_to_an_input_that_lacks_an_output():
     orders = topic("orders", [(key, number) for key, number in zip("abab", "1234", strict=True)])
     matching = match(orders, topic("invoices", "124"))

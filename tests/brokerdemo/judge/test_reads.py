@@ -118,6 +118,17 @@ def test_a_consumer_without_a_group_continues_after_a_failover(clients):
     assert cursor(clients).end == 5
 
 
+def test_a_group_that_once_started_without_an_offset_is_remembered_for_that(clients):
+    clients.join(offset=-1)
+    clients.join(offset=5)
+    assert cursor(clients).had_no_offset
+
+
+def test_a_member_that_joined_before_the_history_has_no_known_session_timeout(clients):
+    clients.step("heartbeat")
+    assert clients.history.takeover_ns == 0
+
+
 def test_the_membership_of_a_group(clients):
     clients.step("join", member="rejected", error=79)
     clients.step("join", broker=2)
@@ -138,6 +149,7 @@ def test_the_membership_of_a_group(clients):
         ("read feed 1s commit", 0),
         ("read feed 1s commit-all", 1000),
         ("read feed 1s empty", 1000),
+        ("read feed 1s empty commit-all", 1000),
         ("read feed 1s leave", 0),
         ("empty feed 1s", 1000),
         ("read feed 1s leave commit", 0),

@@ -158,6 +158,7 @@ def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(
         )
 
     assert [old.offset for _, old in reference(events(), events()).compare(events(second)).changed] == changed
+    assert reference(events(), events(second)).compare(events(second)).changed == []
 
 
 def test_a_timestamp_is_compared_if_the_clean_runs_agree_on_it():
@@ -194,8 +195,28 @@ def test_the_longest_clean_run_decides_whether_the_program_is_a_filter():
     assert offsets(clean.compare(invoices([*NUMBERS[2:], 7])).missing) == [1]
 
 
-def test_an_identifier_that_only_the_clean_runs_share_must_be_in_both():
-    assert reference(opaque(3), opaque(3), inputs=[]).method == BY_COUNTING
+def test_without_input_the_identifier_is_what_the_clean_runs_share():
+    samples = [topic({"id": noise(), "order": number} for number in NUMBERS) for _ in range(2)]
+    assert reference(*samples, inputs=[]).method == "by the JSON field 'order'"
+
+
+def test_an_aggregate_is_not_counted_by_key_and_may_repeat_its_last_value():
+    inputs = [one._replace(key=b"ab"[one.offset % 2 :][:1]) for one in INPUTS]
+    samples = counts("a3", "a6", "a6", "b6"), counts("a2", "a4", "a6", "b6")
+    assert reference(*samples, inputs=inputs).method == BY_LAST_VALUE
+
+
+def test_the_last_value_of_a_key_does_not_matter_if_each_record_is_compared():
+    keyed = topic("ab", str.encode)
+    found = reference(keyed, keyed, inputs=[]).compare([keyed[0], keyed[1]._replace(value=b"x")])
+    assert (len(found.missing), found.changed) == (1, [])
+    assert reference(*[counts("a1", "a2")] * 2, inputs=[]).compare(counts("a2", "a1")).changed == []
+
+
+def test_clean_runs_that_differ_only_in_long_identifiers_disagree():
+    inputs = [one._replace(value=b"%d" % (10**10 + one.offset)) for one in INPUTS]
+    samples = (invoices(range(10**10 + first, 10**10 + first + 11)) for first in (0, 1))
+    assert reference(*samples, inputs=inputs).method == ""
 
 
 def test_outputs_that_share_a_key_with_several_inputs_are_counted_for_each_key():
