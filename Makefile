@@ -28,7 +28,7 @@ test: $(STAMP)  ## run the whole suite: unit tests, real processes, and then the
 
 test-long: $(STAMP)  ## run the checks that are too slow for every commit
 	@$(COMPILE)
-	$(PYTEST) -m long tests/
+	$(PYTEST) -m long -o faulthandler_timeout=0 tests/
 
 unit: $(STAMP)  ## test the sans-IO cores only, without their long simulations
 	$(PYTEST) -n $(WORKERS) --dist worksteal -k 'not simulation and not histories' \
