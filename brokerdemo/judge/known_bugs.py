@@ -52,6 +52,21 @@ def _new_coordinator_is_never_asked(point: Point, strike: LogEntry, history: Pro
     return None if any(history.sent(api, strike.t_ns) for api in _TRANSACTION_REQUESTS) else strike.client_id
 
 
+def _offsets_are_never_sent(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    added = next(reversed(history.sent("AddOffsetsToTxn")), None)
+    if not point.kills_broker or added is None or added.error or history.sent("TxnOffsetCommit", added.arrived_ns):
+        return None
+    return added.client_id if history.sent("FindCoordinator", added.arrived_ns) else None
+
+
+def _split_batch_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    sizes = {batch.records for batch in history.writes.batches if batch.error == ErrorCode.MESSAGE_TOO_LARGE}
+    is_split = 1 in sizes and len(sizes) > 1
+    return (
+        strike.client_id if is_split and strike.transactional_id and not history.sent("EndTxn", strike.t_ns) else None
+    )
+
+
 _TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
 KNOWN_BUGS: Final = (
     KnownBug(
@@ -80,6 +95,16 @@ KNOWN_BUGS: Final = (
         "kafka-python", ((3, 0), (3, 0)), "stuck",
         "kafka-python hangs in a transaction whose coordinator has just died",
         _new_coordinator_is_never_asked,
+    ),
+    KnownBug(
+        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python hangs in send_offsets_to_transaction() after a broker has died",
+        _offsets_are_never_sent,
+    ),
+    KnownBug(
+        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python hangs in commit_transaction() after it has split a batch whose record is too large",
+        _split_batch_is_never_finished,
     ),
 )  # fmt: skip
 

@@ -110,12 +110,29 @@ def dead_coordinator(clients, point="EndTxn:after:kill_broker", transactional_id
     clients.ask(then)
 
 
+def unsent_offsets(clients, point="Produce:after:kill_broker", error=0, then=("FindCoordinator",)):
+    clients.ask("TxnOffsetCommit")
+    clients.strike(point)
+    clients.ask("AddOffsetsToTxn", error=error)
+    for api in then:
+        clients.ask(api)
+
+
+def split_batch(clients, batches=("abc", "a"), transactional_id="billing", then="Metadata"):
+    clients.strike("Produce:before:MESSAGE_TOO_LARGE=4s", transactional_id=transactional_id)
+    for values in batches:
+        clients.write("invoices", *values, error=MESSAGE_TOO_LARGE)
+    clients.ask(then)
+
+
 BUGS = {
     "hang": (moved_coordinator, "librdkafka 2.16", "stuck", "reads nothing more"),
     "sequence": (reused_sequence, "librdkafka 2.16", "lost", "reuses a sequence number"),
     "rejection": (committed_rejection, "aiokafka 0.14", "lost", "commits a transaction"),
     "lookup": (dead_coordinator, "aiokafka 0.14", "crashed", "fails for good"),
     "coordinator": (dead_coordinator, "kafka-python 3.0", "stuck", "hangs in a transaction"),
+    "offsets": (unsent_offsets, "kafka-python 3.0", "stuck", "send_offsets_to_transaction"),
+    "split": (split_batch, "kafka-python 3.0", "stuck", "commit_transaction"),
 }
 TRACEBACK = "KafkaError: Unexpected error during batch delivery"
 
@@ -145,6 +162,14 @@ def test_a_known_bug_explains_its_symptom_and_a_failed_check_and_names_its_versi
         ("lookup", {"transactional_id": ""}),
         ("coordinator", {"point": "EndTxn:after:drop"}),
         ("coordinator", {"point": "Produce:after:kill_broker"}),
+        ("offsets", {"point": "Produce:after:drop"}),
+        ("offsets", {"error": 30}),
+        ("offsets", {"then": []}),
+        ("offsets", {"then": ["FindCoordinator", "TxnOffsetCommit"]}),
+        ("split", {"batches": ["a"]}),
+        ("split", {"batches": ["abc", "ab"]}),
+        ("split", {"transactional_id": ""}),
+        ("split", {"then": "EndTxn"}),
         *(
             ("coordinator", {"then": api})
             for api in ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
