@@ -28,8 +28,9 @@ def missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
     """Return the precondition that a fault is missing at this request, or "" if it can be applied."""
     if point.action is Action.EXPEL and not _members(apis, body):
         return "a member of its group"
-    if point.error in REBALANCE_ERRORS and not (isinstance(_group(apis, body), ClassicGroup) and _members(apis, body)):
-        return "a member of a classic group"
+    if point.error in REBALANCE_ERRORS:
+        is_member = body.member_id and _members(apis, body)
+        return "" if is_member and isinstance(_group(apis, body), ClassicGroup) else "a member of a classic group"
     if point.action is Action.EXPIRE:
         shard = apis.transactions.now(body.transactional_id)
         transaction = None if isinstance(shard, ErrorCode) else shard.transactions.get(body.transactional_id)

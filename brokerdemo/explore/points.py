@@ -86,7 +86,9 @@ class _Points:
         elif point.action in (Action.STOP_CLIENT, Action.DISCONNECT) or point.request == "Heartbeat":
             is_allowed = self._is_service
         else:
-            is_allowed = point.error not in REBALANCE_ERRORS or bool(self._sent("JoinGroup"))
+            # A transactional producer that knows only the group id is not checked against the generation.
+            is_member = point.request != "TxnOffsetCommit" or any(one.member for one in requests)
+            is_allowed = point.error not in REBALANCE_ERRORS or (is_member and bool(self._sent("JoinGroup")))
         return is_allowed and any(not unmet_condition(point, one) for one in facts)
 
     def all(self) -> Iterator[Point]:

@@ -63,7 +63,7 @@ def test_a_sink_that_neither_writes_nor_commits_is_crashed_too(clients):
     assert [point for point in points(clients) if "kill_client" in point]
 
 
-def service(clients, join="JoinGroup", acks=-1, commits=("OffsetCommit",), transactional_id=""):
+def service(clients, join="JoinGroup", acks=-1, commits=("OffsetCommit",), transactional_id="", member=""):
     """Play three rounds of a service, and return the time at which the last input was fed."""
     clients.ask(join, step="join", group="billing", member="m1")
     for api in ("InitProducerId", "OffsetFetch"):
@@ -75,7 +75,7 @@ def service(clients, join="JoinGroup", acks=-1, commits=("OffsetCommit",), trans
         clients.read(offset, offset + 1)
         clients.write("invoices", offset, acks=acks, transactional_id=transactional_id)
         for api in commits:
-            clients.ask(api, transactional_id=transactional_id)
+            clients.ask(api, transactional_id=transactional_id, member=member)
     return until_ns
 
 
@@ -98,6 +98,8 @@ AT_EVERY_WRITE = "before:kill_client after:kill_client before:drop after:drop af
         ({"join": "ConsumerGroupHeartbeat"}, "OffsetCommit#2", "before:NOT_COORDINATOR", "before:ILLEGAL_GENERATION"),
         ({}, "OffsetCommit#1", "after:kill_client", "before:kill_client"),
         (TRANSACTIONAL, "TxnOffsetCommit#2", f"{AT_EVERY_WRITE} before:expel", "before:delay=2500ms after:disconnect"),
+        (TRANSACTIONAL, "TxnOffsetCommit#2", "before:NOT_COORDINATOR", "before:ILLEGAL_GENERATION"),
+        ({**TRANSACTIONAL, "member": "m1"}, "TxnOffsetCommit#2", "before:ILLEGAL_GENERATION", ""),
         (TRANSACTIONAL, "EndTxn#2", f"{AT_EVERY_WRITE} before:expire", ""),
         (TRANSACTIONAL, "InitProducerId#1", "before:NOT_COORDINATOR", "before:CONCURRENT_TRANSACTIONS"),
         ({}, "InitProducerId#1", "after:drop before:COORDINATOR_LOAD_IN_PROGRESS", "before:NOT_COORDINATOR"),
