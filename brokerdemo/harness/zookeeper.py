@@ -17,20 +17,25 @@ if TYPE_CHECKING:
 class ZooKeeper:
     """A ZooKeeper-compatible service, as provided by the `zookeeper` fixture: its address, and faults to inject.
 
-    The methods work in synchronous, asyncio and trio tests, and with clients in any process that connect to `hosts`.
+    The methods work in synchronous, asyncio and trio tests, and with clients in any process that use the proxy.
     """
 
     hosts: str
-    """The connect string for any ZooKeeper client. It names a proxy on this host, and the test's chroot."""
+    """The connect string for any ZooKeeper client. It ends with the test's chroot.
+
+    It equals `proxy_hosts`, unless the service is on another host: a client in a container could not reach the proxy.
+    """
     external: bool = False
     """True if the service is an existing ensemble, given with `pytest --zookeeper`."""
     _tests: int = 0
     direct_hosts: str = ""
-    """The connect string without the proxy, for clients that no fault may affect or that run on another host."""
+    """The connect string without the proxy, for clients that no fault may affect."""
+    proxy_hosts: str = ""
+    """The connect string of the proxy on the loopback interface. Faults affect only its clients."""
     _injector: "Injector | None" = None
 
     def __post_init__(self) -> None:
-        self.direct_hosts = self.direct_hosts or self.hosts
+        self.direct_hosts, self.proxy_hosts = self.direct_hosts or self.hosts, self.proxy_hosts or self.hosts
 
     def on(self, request: str, *, path: str = "", nth: int = 1, times: int = 1) -> "SelectedZooKeeperRequest":
         """Select a ZooKeeper request for a fault. Call a method of the result to choose the fault.
@@ -57,7 +62,7 @@ class ZooKeeper:
             client: A client of kazoo or `coordination`, or a session id. The default is every session of this test.
 
         Raises:
-            ValueError: No such session is connected through `hosts`.
+            ValueError: No such session is connected through the proxy.
         """
         self._require_injector().interrupt(client, expire=True)
 
@@ -72,11 +77,15 @@ class ZooKeeper:
 
     @contextmanager
     def behind_proxy(self) -> Iterator["ZooKeeper"]:
-        """Start a proxy in a thread, and yield a `ZooKeeper` that points to it and can inject faults."""
+        """Start a proxy in a thread, and yield a `ZooKeeper` that can inject faults."""
         from brokerdemo.harness.zookeeper_faults import Injector
+        from coordination import connect_string
+        from coordination.properties import is_loopback
 
+        is_local = all(is_loopback(host) for host, _port in connect_string.parse(self.hosts).addresses)
         with Injector(self.hosts) as injector:
-            yield ZooKeeper(injector.hosts, self.external, direct_hosts=self.hosts, _injector=injector)
+            hosts = injector.hosts if is_local else self.hosts
+            yield replace(self, hosts=hosts, proxy_hosts=injector.hosts, _injector=injector)
 
     @contextmanager
     def for_test(self) -> Iterator["ZooKeeper"]:
@@ -102,7 +111,12 @@ class ZooKeeper:
             root = client.create(f"/pytest-{os.getpid()}-{self._tests}-", sequence=True)  # pids repeat across runs
             if self._injector is not None:
                 self._injector.begin_test(client.chroot + root)
-            yield replace(self, hosts=self.hosts + root, direct_hosts=self.direct_hosts + root)
+            yield replace(
+                self,
+                hosts=self.hosts + root,
+                direct_hosts=self.direct_hosts + root,
+                proxy_hosts=self.proxy_hosts + root,
+            )
             paths = [root]
             for path in paths:  # one pass, so that a client that keeps writing cannot delay the end
                 with suppress(KazooException):

@@ -72,7 +72,7 @@ class Injector:
         sessions &= sessions - self._earlier_sessions if client is None else {_session_id(client)}
         if not sessions:
             which = "no client has a" if client is None else f"{client!r} has no"
-            raise ValueError(f"{which} session through zookeeper.hosts; connect to that address first")
+            raise ValueError(f"{which} session through zookeeper.proxy_hosts; connect to that address first")
 
         async def interrupt_all() -> None:
             for session_id in sessions:
@@ -176,7 +176,7 @@ class ZooKeeperFault:
         point = self.trigger.point
         requests = sorted(self.trigger.seen.items(), key=lambda item: item[0][0] != point.request)
         if not requests:
-            return f"the fault {point} did not strike: no client of zookeeper.hosts sent a request inside the block"
+            return f"the fault {point} did not strike: no client of zookeeper.proxy_hosts sent a request in the block"
         lines = [
             f"{count:>6}  {name} {path}" + f" (not counted: it failed with {error})" * bool(error)
             for (name, path, error), count in requests[:REQUESTS_SHOWN]

@@ -171,3 +171,10 @@ async def test_a_session_ends_although_its_connection_is_cut_while_it_closes(zoo
     observer.exists("/master", watch=deleted.put)
     await trio.to_thread.run_sync(client.stop)
     assert deleted.get(timeout=5).type == "DELETED"
+
+
+def test_an_ensemble_on_another_host_keeps_its_address():
+    with ZooKeeper("zookeeper.invalid:2181/app", external=True).behind_proxy() as remote:
+        assert remote.hosts == remote.direct_hosts == "zookeeper.invalid:2181/app"
+        assert remote.proxy_hosts.startswith("127.0.0.1:")
+        assert remote.proxy_hosts.endswith("/app")
