@@ -20,7 +20,7 @@ MISSING = "(undocumented)"
 """Replaces the docstring of a public name that has none. A test fails if it appears on a page."""
 
 INTERNAL = {
-    "Brokers": "begin_test clean_up explain failed isolate keep kept",
+    "Brokers": "begin_test clean_up explain failed isolate keep kept stop_services",
     "Cluster": "awaited unique_topics watches",
     "ConfigChange": "warn_if_rejected",
     "ClusterError": "from_json to_json",

@@ -20,7 +20,8 @@ from brokerdemo.scenario import Brokers, Cluster, NotInTime, runner, scenario
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={}, settings={"min.insync.replicas": "2"})
 
 ONLY_IN_SCENARIOS = {"metric", "place"}
-CALLED_BY_THE_PLUGIN = {"begin_test", "clean_up", "explain", "keep"}
+ONLY_IN_TESTS = {"service"}
+CALLED_BY_THE_PLUGIN = {"begin_test", "clean_up", "explain", "keep", "stop_services"}
 ATTRIBUTE_OF_CLUSTER = {"view"}
 
 
@@ -30,7 +31,7 @@ def public(kind):
 
 def test_brokers_and_cluster_have_the_same_members_and_parameters():
     names = public(Cluster) - ONLY_IN_SCENARIOS
-    assert public(Brokers) - CALLED_BY_THE_PLUGIN - ATTRIBUTE_OF_CLUSTER == names
+    assert public(Brokers) - ONLY_IN_TESTS - CALLED_BY_THE_PLUGIN - ATTRIBUTE_OF_CLUSTER == names
 
     def parameters(kind):
         methods = {name: getattr(kind, name) for name in names if inspect.isfunction(getattr(kind, name))}
