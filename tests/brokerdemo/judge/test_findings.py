@@ -140,7 +140,7 @@ def test_a_retry_in_another_batch_stores_its_records_twice_and_each_duplicate_is
 def test_every_identical_retry_that_is_stored_is_a_duplicate(clients):
     for error in (None, None, 0):
         clients.write("invoices", "a", made_ms=1, error=error, stored=True)
-    assert clients.findings().stored_twice == 2
+    assert (clients.findings().stored_twice, len(clients.history.writes.batches)) == (2, 1)
 
 
 @pytest.mark.parametrize(
