@@ -8,7 +8,8 @@ must fail once one record is removed from it. A topic without such a method is n
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import pairwise
 
 from brokerdemo.judge.matching import Match, Matcher, TopicRecord, match
@@ -46,6 +47,8 @@ class _Method:
     units: Callable[[Records], Units]
     is_by_input: bool = False
     """True if each unit is one input record."""
+    is_counted: bool = False
+    """True if a unit holds different records, which are only counted."""
 
 
 class Reference:
@@ -65,7 +68,9 @@ class Reference:
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
         self._is_stable = _agree(_by_content(sample, _masked) for sample in samples)
         """True if the clean runs agree except for timestamps and random ids."""
-        self._has_last_values = all(one.key for one in self._clean) and _agree(map(_last_values, samples))
+        self._last_content = _content if _agree(_last_values(sample, _content) for sample in samples) else _masked
+        self._last_values = partial(_last_values, content=self._last_content)
+        self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
         for method in self._methods(id_field, only_by_input=has_check and bool(inputs)):
             self._method: _Method | None = method
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
@@ -85,18 +90,18 @@ class Reference:
         if by_input and not self._is_reduced:
             yield by_input
         if self._has_last_values:
-            yield _Method(BY_LAST_VALUE, _last_values)
+            yield _Method(BY_LAST_VALUE, self._last_values)
         if not self._is_reduced:
             other = next((sample for sample in self._samples if sample is not self._clean), self._clean)
             if by_shared := _by_identifier(self._clean, other, id_field):
-                yield _Method(by_shared.name, by_shared.units)
-            yield _Method(BY_COUNTING, lambda records: {None: list(records)})
+                yield replace(by_shared, is_by_input=False)
+            yield _Method(BY_COUNTING, lambda records: {None: list(records)}, is_counted=True)
 
     def _notices_a_loss(self, sample: Records) -> bool:
         """Return whether the comparison fails a clean run from which one record and its copies were removed."""
         assert self._method is not None
         if self._method.name == BY_LAST_VALUE:
-            victims = [_by_content(sample)[_content(last)] for (last,) in _last_values(sample).values()]
+            victims = [_by_content(sample)[_content(last)] for (last,) in self._last_values(sample).values()]
         else:
             units = [(unit, records) for unit, records in self._method.units(sample).items() if records]
             # The number of copies of an input's output may vary, as long as there is one.
@@ -120,7 +125,7 @@ class Reference:
             difference.twice += names[:1] * (len(found) - max(counts))
             difference.unexpected += [] if names else found
         self._add_changed(difference, records)
-        if method.name == BY_COUNTING and difference.twice:
+        if method.is_counted and difference.twice and not self._has_every_content(records):
             difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
         elif self._is_reduced and difference.missing and difference.unexpected:
             difference.doubt = f"{self.topic} has other records than in the clean runs, as if its input was regrouped"
@@ -130,6 +135,11 @@ class Reference:
             difference.changed or is_reduced_further or (difference.missing and difference.unexpected)
         )
         return difference
+
+    def _has_every_content(self, records: Records) -> bool:
+        """Return whether the records of the clean runs all differ from each other, and each is among `records`."""
+        contents = set(map(_masked, self._clean))
+        return self._is_stable and len(contents) == len(self._clean) and contents <= set(map(_masked, records))
 
     def _add_changed(self, difference: Difference, records: Records) -> None:
         """Add the records whose content is wrong, although they are not missing."""
@@ -141,14 +151,14 @@ class Reference:
                 # If the content varies, only a copy of one output in place of another is certain to be wrong.
                 if self._is_exact or written <= set(map(content, needed)):
                     difference.changed += [(outputs[-1], one) for one in needed if content(one) not in written]
-        expected = {last.key: last for (last,) in _last_values(self._clean).values()}
+        expected = {last.key: last for (last,) in self._last_values(self._clean).values()}
         is_aggregate = self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE
         if difference.changed or not (self._has_last_values and is_aggregate):
             return
         # Where each record is compared as well, an earlier value at the end of a key only means a different order.
-        allowed = _last_values(self._clean) if self._method.name == BY_LAST_VALUE else set(map(_masked, self._clean))
+        allowed = set(map(self._last_content, expected.values() if self._method.name == BY_LAST_VALUE else self._clean))
         wrong = [
-            last for unit, (last,) in _last_values(records).items() if unit not in allowed and last.key in expected
+            last for unit, (last,) in self._last_values(records).items() if unit not in allowed and last.key in expected
         ]
         if self._method.is_by_input:
             wrong = [last for last in wrong if last not in difference.unexpected]
@@ -214,7 +224,8 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
         known = {record for unit in matched.values() for record in unit}
         return matched | {None: [record for record in records if record not in known]}
 
-    return _Method(matching.method, units, all(len(one.inputs) == 1 for one in matching.matches if one.outputs))
+    is_unique = all(len(one.inputs) == 1 for one in matching.matches if one.outputs)
+    return _Method(matching.method, units, is_by_input=is_unique, is_counted=not is_unique)
 
 
 def _content(record: TopicRecord) -> Hashable:
@@ -228,8 +239,8 @@ def _by_content(records: Records, content: Callable[[TopicRecord], Hashable] = _
     return dict(units)
 
 
-def _last_values(records: Records) -> Units:
-    return {_masked(last): [last] for last in {record.key: record for record in records}.values()}
+def _last_values(records: Records, content: Callable[[TopicRecord], Hashable]) -> Units:
+    return {content(last): [last] for last in {record.key: record for record in records}.values()}
 
 
 def _masked(record: TopicRecord) -> Hashable:

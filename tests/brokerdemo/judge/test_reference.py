@@ -268,3 +268,20 @@ def test_a_dead_letter_replaces_only_the_record_that_it_names(inputs):
     clean = reference(invoices(NUMBERS), invoices(NUMBERS), inputs=inputs)
     found, letters = clean.compare(invoices(NUMBERS[2:])), invoices([NUMBERS[1], NUMBERS[5]])
     assert (clean.divert(found, letters), offsets(found.missing)) == (letters[:1], [0])
+
+
+def test_a_large_total_is_not_taken_for_a_timestamp():
+    clean = reference(counts("a1", "a5000000000"), counts("a5000000000"))
+    assert clean.method == BY_LAST_VALUE
+    assert clean.compare(counts("a6000000000")).changed
+
+
+def test_a_duplicate_casts_doubt_on_outputs_that_share_only_a_key_with_their_inputs():
+    inputs = [one._replace(key=b"customer-%c" % b"ab"[one.offset % 2]) for one in INPUTS]
+
+    def outputs(inputs):
+        return [TopicRecord("out", 0, at, one.key, noise().encode()) for at, one in enumerate(inputs)]
+
+    clean = reference(outputs(inputs), outputs(inputs), inputs=inputs)
+    assert not clean.compare(outputs(inputs)).doubt
+    assert "could hide a loss" in clean.compare(outputs([*inputs, inputs[0]])).doubt
