@@ -106,12 +106,13 @@ class _Points:
             yield from self._at(request, Action.KILL_CLIENT)
         # A client may raise one of these non-retriable errors as an exception, and only report the other.
         yield from self._at("Produce", Action.ERROR, error="TOPIC_AUTHORIZATION_FAILED")
-        yield from self._after_input(Action.STOP_CLIENT)
         yield from self._at("OffsetCommit", Action.EXPEL)
         yield from self._at("TxnOffsetCommit", Action.EXPEL)
         yield from self._at("EndTxn", Action.EXPIRE)
         for request in WRITES:
             yield from self._at(request, Action.KILL_CLIENT, after=True)
+        # These two race with the program's work, so the points above give more reliable reproducers.
+        yield from self._after_input(Action.STOP_CLIENT)
         yield from self._after_input(Action.KILL_CLIENT, MID_BATCH_MS)
         yield from self._at("Produce", Action.STOP_CLIENT)
         yield from self._at("Produce", Action.ERROR, error="MESSAGE_TOO_LARGE", ms=OUTAGE_MS)
