@@ -94,6 +94,8 @@ class _Explorer:
         self._samples = count(2)
         self._extra_clean_runs = 0
         self._sampling = trio.Lock()
+        self._confirming = 0
+        """With `first`, the number of failures that are being reproduced. No new point competes with them."""
 
     async def run(self) -> None:
         async with self._cleanup:
@@ -116,7 +118,7 @@ class _Explorer:
             # Most runs wait most of the time, so add a cluster whenever a core is idle.
             while len(self._runners) < exploration.jobs and len(self._remaining) > len(self._runners) // 2:
                 await trio.sleep(IDLE_CORE_S)
-                if self._cores.available_tokens and self._remaining:
+                if self._cores.available_tokens and self._remaining and not self._confirming:
                     async with self._cores:
                         nursery.start_soon(self._work, await self._start_runner(), nursery.cancel_scope)
 
@@ -217,11 +219,16 @@ class _Explorer:
     async def _work(self, runner: Runner, everything: trio.CancelScope) -> None:
         exploration = self._exploration
         while self._remaining:
+            if self._confirming:
+                await trio.sleep(IDLE_CORE_S)
+                continue
             outcome = await self._attempt(runner, self._remaining.popleft())
             if not exploration.are_chosen:
                 repeats = [outcome]
+                self._confirming += exploration.first
                 while (again := exploration.to_repeat(repeats)) is not None:
                     repeats.append(await self._attempt(runner, again))
+                self._confirming -= exploration.first
                 outcome = exploration.confirmed(repeats)
             exploration.outcomes.append(outcome)
             self._notify(outcome)
