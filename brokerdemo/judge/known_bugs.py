@@ -67,6 +67,11 @@ def _split_batch_is_never_finished(point: Point, strike: LogEntry, history: Prog
     )
 
 
+def _rejoin_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    is_rejoin = point.request == "SyncGroup" and point.nth > 1
+    return strike.client_id if is_rejoin and not history.sent("SyncGroup", strike.t_ns) else None
+
+
 _TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
 KNOWN_BUGS: Final = (
     KnownBug(
@@ -105,6 +110,11 @@ KNOWN_BUGS: Final = (
         "kafka-python", ((3, 0), (3, 0)), "stuck",
         "kafka-python hangs in commit_transaction() after it has split a batch whose record is too large",
         _split_batch_is_never_finished,
+    ),
+    KnownBug(
+        "kafka-python", ((3, 0), (3, 0)), "stuck",
+        "kafka-python does not retry a failed SyncGroup when it rejoins its group because of new metadata",
+        _rejoin_is_never_finished,
     ),
 )  # fmt: skip
 

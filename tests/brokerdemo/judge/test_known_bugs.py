@@ -125,6 +125,12 @@ def split_batch(clients, batches=("abc", "a"), transactional_id="billing", then=
     clients.ask(then)
 
 
+def lost_rejoin(clients, point="SyncGroup#2:after:drop", then="Metadata"):
+    clients.strike(point)
+    clients.now_ms += 1
+    clients.ask(then)
+
+
 BUGS = {
     "hang": (moved_coordinator, "librdkafka 2.16", "stuck", "reads nothing more"),
     "sequence": (reused_sequence, "librdkafka 2.16", "lost", "reuses a sequence number"),
@@ -133,6 +139,7 @@ BUGS = {
     "coordinator": (dead_coordinator, "kafka-python 3.0", "stuck", "hangs in a transaction"),
     "offsets": (unsent_offsets, "kafka-python 3.0", "stuck", "send_offsets_to_transaction"),
     "split": (split_batch, "kafka-python 3.0", "stuck", "commit_transaction"),
+    "rejoin": (lost_rejoin, "kafka-python 3.0", "stuck", "failed SyncGroup"),
 }
 TRACEBACK = "KafkaError: Unexpected error during batch delivery"
 
@@ -166,6 +173,9 @@ def test_a_known_bug_explains_its_symptom_and_a_failed_check_and_names_its_versi
         ("offsets", {"error": 30}),
         ("offsets", {"then": []}),
         ("offsets", {"then": ["FindCoordinator", "TxnOffsetCommit"]}),
+        ("rejoin", {"point": "SyncGroup#1:after:drop"}),
+        ("rejoin", {"point": "JoinGroup#2:after:drop"}),
+        ("rejoin", {"then": "SyncGroup"}),
         ("split", {"batches": ["a"]}),
         ("split", {"batches": ["abc", "ab"]}),
         ("split", {"transactional_id": ""}),
