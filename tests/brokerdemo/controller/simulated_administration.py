@@ -183,11 +183,14 @@ class AdministeredCluster(Cluster):
     async def drain(self) -> None:
         broker, request = self.rng.choice(sorted(self.members)), SimpleNamespace(step=lambda *_: None)
         assignments = [one for topic in self.server.topics().values() for one in topic.partitions.values()]
+        # The controller may still place these partitions on the broker, before it learns of the drain.
+        unplaced = sum(topic.request.partitions for topic in self.server.topics().values() if not topic.partitions)
         try:
             async with drain.drained(self.supervisor, frozenset([broker]), DRAIN_WITHIN_S * 1000, request):
                 # A drain moves only its own replicas, and a broker that shares their partitions can take none.
                 shared = Counter(other for one in assignments if broker in one.replicas for other in one.replicas)
                 self.slack += 1 + max((count for other, count in shared.items() if other != broker), default=0)
+                self.slack += unplaced
                 self.members.pop(broker, None)
                 if broker in self.running:
                     await self.kill(broker)
