@@ -8,6 +8,7 @@ It does no I/O. `explore`, its marker, `certify`, `watch()` and the report of a 
     matching.py      which output belongs to which input
     expectations.py  whether each committed input has an output that was safe in time
     reference.py     how the outputs differ from those of the clean runs
+    content.py       which fields of an output can be compared
     findings.py      the records that are lost, at risk or repeated
     verdict.py       failed, passed or not judged
     libraries.py     which client library sent the requests

@@ -183,7 +183,7 @@ def _contents(record: TopicRecord, only: _Place | None = None) -> Mapping[_Place
     With `only`, other locations may be left out. A field inside a JSON array has several values.
     """
     contents: defaultdict[_Place, list[str]] = defaultdict(list)
-    for part, name, text in _texts(record):
+    for part, name, text in texts_of(record):
         if only is not None and only.position != ANYWHERE and (part, name) != (only.part, only.name):
             continue
         contents[_Place(part, name)].append(text)
@@ -202,7 +202,7 @@ def _values(record: TopicRecord, place: _Place) -> Sequence[str]:
     return _contents(record, place).get(place, ())
 
 
-def _texts(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
+def texts_of(record: TopicRecord) -> Iterator[tuple[str, str, str]]:
     """Yield (part, name, text) for a record's key, each header, and the value or each of its JSON fields."""
     if record.key:
         yield "key", "", _text(record.key).casefold()

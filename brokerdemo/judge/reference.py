@@ -5,21 +5,18 @@ as the last value of a key. Each topic gets the first method that passes a self-
 must fail once one record is removed from it. A topic without such a method is not judged.
 """
 
-import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import pairwise
 
+from brokerdemo.judge.content import Units, exact, fields, masked, result_fields, stable_fields
 from brokerdemo.judge.matching import Match, Matcher, TopicRecord, match
 
 Records = Sequence[TopicRecord]
-Units = Mapping[Hashable, list[TopicRecord]]
 BY_CONTENT, BY_COUNTING, BY_CHECK = "by key and value", "only by counting", "only by --check"
 BY_LAST_VALUE = "by the last value of each key"
-_VOLATILE = re.compile(rb"\d{4}-\d\d-\d\d[T ][\d:.]+|\d{10,}(\.\d+)?|(?i:[\da-f]{8}(-[\da-f]{4}){3}-)?[\da-fA-F]{12,}")
-"""Timestamps and random ids, which are ignored where the clean runs differ in them."""
 
 
 @dataclass(slots=True)
@@ -65,22 +62,22 @@ class Reference:
         self._inputs, self._samples, self._clean = inputs, samples, max(samples, key=len)
         self._is_reduced = len(self._clean) < len(inputs)
         """True for a filter or an aggregate."""
+        self._id_field = id_field
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
-        self._is_stable = _agree(_by_content(sample, _masked) for sample in samples)
-        """True if the clean runs agree except for timestamps and random ids."""
-        self._last_content = _content if _agree(_last_values(sample, _content) for sample in samples) else _masked
-        self._last_values = partial(_last_values, content=self._last_content)
+        self._last_fields = stable_fields([{one.key: [one] for one in sample} for sample in samples])
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
-        for method in self._methods(id_field, only_by_input=has_check and bool(inputs)):
+        for method in self._methods(only_by_input=has_check and bool(inputs)):
             self._method: _Method | None = method
+            self._sample_units, self._clean_units = list(map(method.units, samples)), method.units(self._clean)
+            self._content = exact if self._is_exact else partial(fields, only=result_fields(self._sample_units))
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
                 self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
                 return
         self._method, self.method = None, BY_CHECK if has_check else ""
 
-    def _methods(self, id_field: str | None, *, only_by_input: bool) -> Iterator[_Method]:
+    def _methods(self, *, only_by_input: bool) -> Iterator[_Method]:
         """Yield the methods in order of their strength."""
-        by_input = _by_identifier(self._inputs, self._clean, id_field)
+        by_input = _by_identifier(self._inputs, self._clean, self._id_field)
         if by_input and by_input.is_by_input:
             yield by_input
         if only_by_input and (by_input is None or self._is_reduced):
@@ -93,7 +90,7 @@ class Reference:
             yield _Method(BY_LAST_VALUE, self._last_values)
         if not self._is_reduced:
             other = next((sample for sample in self._samples if sample is not self._clean), self._clean)
-            if by_shared := _by_identifier(self._clean, other, id_field):
+            if by_shared := _by_identifier(self._clean, other, self._id_field):
                 yield replace(by_shared, is_by_input=False)
             yield _Method(BY_COUNTING, lambda records: {None: list(records)}, is_counted=True)
 
@@ -101,7 +98,7 @@ class Reference:
         """Return whether the comparison fails a clean run from which one record and its copies were removed."""
         assert self._method is not None
         if self._method.name == BY_LAST_VALUE:
-            victims = [_by_content(sample)[_content(last)] for (last,) in self._last_values(sample).values()]
+            victims = [_by_content(sample)[exact(last)] for (last,) in self._last_values(sample).values()]
         else:
             units = [(unit, records) for unit, records in self._method.units(sample).items() if records]
             # The number of copies of an input's output may vary, as long as there is one.
@@ -114,7 +111,7 @@ class Reference:
         difference = Difference(self.topic)
         if (method := self._method) is None:
             return difference
-        actual, clean = method.units(records), [method.units(sample) for sample in self._samples]
+        actual, clean = method.units(records), self._sample_units
         for unit in {unit: None for units in (*clean, actual) for unit in units}:
             found, counts = actual.get(unit, []), [len(units.get(unit, ())) for units in clean]
             names = max((units.get(unit, []) for units in clean), key=len)
@@ -138,18 +135,25 @@ class Reference:
 
     def _has_every_content(self, records: Records) -> bool:
         """Return whether the records of the clean runs all differ from each other, and each is among `records`."""
-        contents = set(map(_masked, self._clean))
-        return self._is_stable and len(contents) == len(self._clean) and contents <= set(map(_masked, records))
+        contents = set(map(masked, self._clean))
+        is_stable = _agree(_by_content(sample, masked) for sample in self._samples)
+        return is_stable and len(contents) == len(self._clean) and contents <= set(map(masked, records))
+
+    def _last_content(self, record: TopicRecord) -> Hashable:
+        return masked(record), fields(record, self._last_fields)
+
+    def _last_values(self, records: Records) -> Units:
+        return {self._last_content(last): [last] for last in {record.key: record for record in records}.values()}
 
     def _add_changed(self, difference: Difference, records: Records) -> None:
         """Add the records whose content is wrong, although they are not missing."""
         assert self._method is not None
-        if self._is_stable and self._method.is_by_input:
-            clean, content = self._method.units(self._clean), _content if self._is_exact else _masked
+        if self._method.is_by_input:
+            content = self._content
             for inputs, outputs in (one for one in difference.matches if len(one.outputs) >= len(one.inputs)):
-                written, needed = set(map(content, outputs)), clean.get(inputs[0], [])
-                # If the content varies, only a copy of one output in place of another is certain to be wrong.
-                if self._is_exact or written <= set(map(content, needed)):
+                written, needed = set(map(content, outputs)), self._clean_units[inputs[0]]
+                # With an id field, only a copy of one output in place of another is certain to be wrong.
+                if self._id_field is None or written <= set(map(content, needed)):
                     difference.changed += [(outputs[-1], one) for one in needed if content(one) not in written]
         expected = {last.key: last for (last,) in self._last_values(self._clean).values()}
         is_aggregate = self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE
@@ -186,7 +190,7 @@ class Reference:
         """Return, for each key and partition, the inputs or clean records in the order of their first copies."""
         if self._method is None or self._method.name == BY_LAST_VALUE:
             return ()
-        clean, lanes = self._method.units(self._clean), defaultdict(list)
+        clean, lanes = self._clean_units, defaultdict(list)
         firsts = [
             (copies[0], unit) for unit, copies in self._method.units(records).items() if clean.get(unit) and copies
         ]
@@ -228,23 +232,11 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
     return _Method(matching.method, units, is_by_input=is_unique, is_counted=not is_unique)
 
 
-def _content(record: TopicRecord) -> Hashable:
-    return record.key, record.value
-
-
-def _by_content(records: Records, content: Callable[[TopicRecord], Hashable] = _content) -> Units:
+def _by_content(records: Records, content: Callable[[TopicRecord], Hashable] = exact) -> Units:
     units: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
     for record in records:
         units[content(record)].append(record)
     return dict(units)
-
-
-def _last_values(records: Records, content: Callable[[TopicRecord], Hashable]) -> Units:
-    return {content(last): [last] for last in {record.key: record for record in records}.values()}
-
-
-def _masked(record: TopicRecord) -> Hashable:
-    return record.key, record.value and _VOLATILE.sub(b"", record.value)
 
 
 def _agree(samples: Iterable[Units]) -> bool:

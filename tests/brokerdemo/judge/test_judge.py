@@ -169,9 +169,9 @@ def test_judging_again_parses_only_the_new_records(billing, monkeypatch):
     billing.write("invoices", *invoices([300]))
     billing.commit(301)
     monkeypatch.setattr(record_batch, "records", Mock(wraps=record_batch.records))
-    monkeypatch.setattr(matching, "_texts", Mock(wraps=matching._texts))
+    monkeypatch.setattr(matching, "texts_of", Mock(wraps=matching.texts_of))
     assert billing.findings().comparisons[0].safe == 301
-    assert (record_batch.records.call_count, matching._texts.call_count) == (2, 2)
+    assert (record_batch.records.call_count, matching.texts_of.call_count) == (2, 2)
 
 
 def test_a_log_that_was_truncated_since_the_last_verdict_is_parsed_again(clients):

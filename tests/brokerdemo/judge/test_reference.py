@@ -149,7 +149,7 @@ def test_every_output_of_an_input_is_required_if_the_clean_runs_agree_on_their_n
     assert (found.topic, offsets(found.missing), offsets(found.twice)) == ("out", [0], [5])
 
 
-@pytest.mark.parametrize(("second", "changed"), [("reserved", [1]), ("billed", []), ("billed after a retry", [])])
+@pytest.mark.parametrize(("second", "changed"), [("reserved", [1]), ("billed", []), ("cancelled", [1])])
 def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(second, changed):
     def events(second="billed"):
         names = ["reserved", second, *["reserved", "billed"] * 11]
@@ -159,6 +159,27 @@ def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(
 
     assert [old.offset for _, old in reference(events(), events()).compare(events(second)).changed] == changed
     assert reference(events(), events(second)).compare(events(second)).changed == []
+
+
+@pytest.mark.parametrize(
+    ("value", "changed"),
+    [
+        (lambda order, nth, restarted: {"balance": 50 * nth}, 6),
+        (lambda order, nth, restarted: {"balance": 10**12 + 50 * nth}, 6),
+        (lambda order, nth, restarted: {"note": f"{50 * nth} EUR at {time.time()}"}, 6),
+        (lambda order, nth, restarted: {"number": f"INV-{nth + 1:03}"}, 0),
+        (lambda order, nth, restarted: {"attempt": 1 + restarted}, 0),
+        (lambda order, nth, restarted: {"host": noise(), "balance": order * 50}, 0),
+        (lambda order, nth, restarted: {"host": noise(), "balance": nth * 50}, 6),
+    ],
+)
+def test_the_fields_that_depend_on_the_input_are_compared_beside_a_timestamp(value, changed):
+    def outputs(restart_at=99):
+        rows = (value(order, at % restart_at, at >= restart_at) | {"order": order} for at, order in enumerate(NUMBERS))
+        return topic(row | {"at": time.time()} for row in rows)
+
+    assert len(reference(outputs(), outputs()).compare(outputs(restart_at=6)).changed) == changed
+    assert reference(outputs(), outputs(), id_field="order").compare(outputs(restart_at=6)).changed == []
 
 
 def test_a_timestamp_is_compared_if_the_clean_runs_agree_on_it():
@@ -270,10 +291,11 @@ def test_a_dead_letter_replaces_only_the_record_that_it_names(inputs):
     assert (clean.divert(found, letters), offsets(found.missing)) == (letters[:1], [0])
 
 
-def test_a_large_total_is_not_taken_for_a_timestamp():
-    clean = reference(counts("a1", "a5000000000"), counts("a5000000000"))
+@pytest.mark.parametrize("stamped", [False, True])
+def test_a_large_total_is_not_taken_for_a_timestamp(stamped):
+    clean = reference(counts("a1", "a5000000000", stamped=stamped), counts("a5000000000", stamped=stamped))
     assert clean.method == BY_LAST_VALUE
-    assert clean.compare(counts("a6000000000")).changed
+    assert clean.compare(counts("a6000000000", stamped=stamped)).changed
 
 
 def test_a_duplicate_casts_doubt_on_outputs_that_share_only_a_key_with_their_inputs():
