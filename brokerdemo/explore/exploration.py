@@ -236,12 +236,15 @@ class _Explorer:
                 everything.cancel()
 
     async def _attempt(self, runner: Runner, point: Point) -> Outcome[Run]:
-        """Run a fault point once, and judge the run."""
-        run, clean = await self._run(runner, point), self._clean
-        for _ in range(ATTEMPTS_TO_REACH - 1):
-            if run.zookeeper.has_missed_point and not run.evidence(is_compared=True).failures:
-                shutil.rmtree(run.directory, ignore_errors=True)
-                run = await self._run(runner, point)
+        """Run a fault point, again if the run may have missed it, and judge the run."""
+        clean = self._clean
+        for runs in count(1):
+            run = await self._run(runner, point)
+            evidence = run.evidence(is_compared=True)
+            has_missed = run.zookeeper.has_missed_point and not evidence.failures and runs < ATTEMPTS_TO_REACH
+            if not has_missed and not self._exploration.needs_another_run(point, evidence, runs):
+                break
+            shutil.rmtree(run.directory, ignore_errors=True)
         # The clean runs may have agreed by accident, as on a coarse timestamp, so take another sample.
         async with self._sampling if run.wrong_znodes else nullcontext():  # a sample in progress may explain the tree
             while run.may_depend_on_timing and self._extra_clean_runs < EXTRA_CLEAN_RUNS_MAX:

@@ -14,6 +14,7 @@ from brokerdemo.judge.verdict import Evidence, Verdict
 from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.plurals import plural
 
+RACING_RUNS = 5
 R = TypeVar("R")
 """The record of one run."""
 
@@ -74,38 +75,36 @@ class Results(Generic[R]):
             status = Status.KNOWN_BUG if known_bug else Status.FAILED
         return Outcome(point, point, status, evidence, run, known_bug if status is Status.KNOWN_BUG else "")
 
+    def needs_another_run(self, point: Point, evidence: Evidence, runs: int) -> bool:
+        """Return whether a run at a point that the user has named may have missed a failure because of a race."""
+        may_differ = _is_timed(point) or (point.nth > 1 and not evidence.is_triggered)
+        return self.are_chosen and may_differ and not evidence.failures and runs < RACING_RUNS
+
     def to_repeat(self, outcomes: Sequence[Outcome[R]]) -> Point | None:
         """Return the point to run next in order to reproduce a failure, or None. `outcomes` are the runs so far.
 
-        The first request of its type is tried first, because it gives the shortest reproducer. If it does not fail
-        twice, the point itself gets two more chances.
+        The first request of its type is tried first, because it gives the shortest reproducer. If it does not fail,
+        the point itself gets two more chances.
         """
         first, *repeats = outcomes
-        if self.confirmed(outcomes).status is not Status.NOT_REPEATED or first.status is not Status.FAILED:
+        if self.confirmed(outcomes).status is not Status.NOT_REPEATED:
             return None
-        earliest = replace(first.point, nth=1)
-        is_timed = first.point.request.endswith(("Fetch", "Heartbeat"))  # their number selects a moment of the run
-        if (
-            not self.are_chosen
-            and not is_timed
-            and earliest != first.point
-            and all(_is_alike(first, one) for one in repeats)
-        ):
-            return earliest
+        if not (self.are_chosen or _is_timed(first.point) or repeats):
+            return replace(first.point, nth=1)
         return first.point if sum(one.point == first.point for one in repeats) < 2 else None
 
     def confirmed(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
         """Return the outcome of the point of the first run.
 
-        A failure counts if two runs at one request show it, or if its cause is that of a confirmed failure.
+        A failure counts if a second run shows it, or if its cause is that of a confirmed failure.
         """
         first, last = outcomes[0], outcomes[-1]
         if first.status is not Status.FAILED:
             return first
         if earlier := next((one for one in self.failures if first.cause and one.cause == first.cause), None):
             return replace(first, repeats=earlier.point)
-        alike = [one for one in outcomes if one.point == last.point and _is_alike(first, one)]
-        if len(alike) >= 2 or (alike and last.known_bug):
+        is_alike = not set(first.evidence.failures).isdisjoint(last.evidence.failures)
+        if len(outcomes) > 1 and last.status is Status.FAILED and is_alike:
             return replace(last, point=first.point)
         return replace(first, status=Status.NOT_REPEATED)
 
@@ -144,8 +143,9 @@ class Results(Generic[R]):
         return f"{outcome.point!s:<{width}}", "FAILED" if self.is_failure(outcome) else outcome.status.value
 
 
-def _is_alike(first: Outcome[R], other: Outcome[R]) -> bool:
-    return not set(first.evidence.failures).isdisjoint(other.evidence.failures)
+def _is_timed(point: Point) -> bool:
+    """Return whether the request is periodic, so that its number selects a moment and not a step of the program."""
+    return point.request in ("Fetch", "Heartbeat", "ConsumerGroupHeartbeat")
 
 
 def _without_numbers(point: str) -> str:

@@ -162,7 +162,10 @@ class Judge:
             findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
         if self.references is not None:
             self._compare_with_clean_runs(self.references, logs, until_ns, findings)
-        findings.lost = [batch for batch in writes.lost(logs, until_ns) if _identity(batch) not in self._reported]
+        for batch in writes.lost(logs, until_ns):
+            # A batch with acks=0 was never acknowledged, so the clean runs decide whether its records are needed.
+            is_needed = batch.acks or self.references is None or self._matters(batch, findings)
+            findings.lost += [batch] if is_needed and _identity(batch) not in self._reported else []
         for batch in writes.given_up(logs, pending):
             if batch.sent_ns[0] <= until_ns and _identity(batch) not in self._reported:
                 (findings.given_up if self._matters(batch, findings) else findings.redone).append(batch)

@@ -13,6 +13,7 @@ Pytest loads this module wherever brokerdemo is installed, so it imports the res
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -155,7 +156,10 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
 def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, call: pytest.TestReport) -> None:
     """Run the test once per fault point, and add the outcomes to the report `call`."""
     for point in results.points:
-        runs = [_attempt(item, point, options.client, results)]
+        for tries in count(1):
+            runs = [_attempt(item, point, options.client, results)]
+            if not results.needs_another_run(point, runs[0].evidence, tries):
+                break
         while not options.strict and (again := results.to_repeat(runs)) is not None:
             runs.append(_attempt(item, again, options.client, results))
         call.duration += sum(report.duration for one in runs for report in one.run.reports)

@@ -31,12 +31,13 @@ def outcome(results, point, run):
         ("missed", [], "not reached"),
         ("blind", [], "not judged"),
         ("bug", [], "known client bug"),
-        ("lost lost lost", [1, 1], "failed"),
+        ("lost lost", [1], "failed"),
         ("lost ok lost", [1, 2], "failed"),
-        ("lost lost ok ok lost", [1, 1, 2, 2], "failed"),
+        ("lost ok ok lost", [1, 2, 2], "failed"),
         ("lost ok ok ok", [1, 2, 2], "not repeated"),
         ("lost stuck stuck stuck", [1, 2, 2], "not repeated"),
-        ("lost bug", [1], "known client bug"),
+        ("lost bug lost", [1, 2], "failed"),
+        ("lost bug bug bug", [1, 2, 2], "not repeated"),
     ],
 )
 def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tried, status):
@@ -53,6 +54,25 @@ def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tr
 def test_a_point_that_the_user_chose_or_that_selects_a_moment_is_repeated_as_it_is(request_name, are_chosen):
     results, point = Results(are_chosen=are_chosen), Point.parse(f"{request_name}#5:before:kill_client")
     assert results.to_repeat([outcome(results, point, "lost")]) == point
+
+
+@pytest.mark.parametrize(
+    ("point", "are_chosen", "runs"),
+    [
+        ("Fetch#1", True, "ok ok ok ok ok"),
+        ("Heartbeat#1", True, "ok missed lost"),
+        ("ConsumerGroupHeartbeat#1", True, "ok lost"),
+        ("Produce#2", True, "missed ok"),
+        ("Produce#1", True, "missed"),
+        ("OffsetFetch#1", True, "ok"),
+        ("Fetch#2", False, "ok"),
+    ],
+)
+def test_a_chosen_point_that_races_with_the_program_gets_several_runs(point, are_chosen, runs):
+    results, point = Results(are_chosen=are_chosen), Point.parse(f"{point}:before:kill_client")
+    evidence = [outcome(results, point, run).evidence for run in runs.split()]
+    *earlier, last = (results.needs_another_run(point, one, count) for count, one in enumerate(evidence, 1))
+    assert (all(earlier), last) == (True, False)
 
 
 @pytest.mark.parametrize(

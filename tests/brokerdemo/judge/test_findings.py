@@ -439,3 +439,15 @@ def test_a_missing_output_counts_once_and_only_if_it_was_committed_or_all_work_i
     assert str(findings.comparisons[0]) == "invoices was matched to orders by key and value"
     findings.is_complete = True
     assert [str(record) for record in findings.gone] == [f"orders/0 offset {at} key 'k'" for at in (0, 8, 9)]
+
+
+@pytest.mark.parametrize(("acks", "is_redone", "lost"), [(0, True, 0), (0, False, 1), (1, True, 1)])
+def test_a_dropped_batch_with_acks_0_is_no_loss_if_its_input_is_processed_again(billing, acks, is_redone, lost):
+    clean = Clients()
+    clean.write("invoices", *invoices(range(10)))
+    records = clean.read_logs()["invoices", 0].records
+    reference = Reference("invoices", billing.read_logs()["orders", 0].records, [records], None, has_check=False)
+    billing.judge = Judge(billing.history, references=[reference])
+    billing.write("invoices", *invoices([0]), acks=acks, stored=False)
+    billing.write("invoices", *invoices(range(not is_redone, 10)))
+    assert len(billing.findings().lost) == lost
