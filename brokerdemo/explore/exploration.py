@@ -18,6 +18,7 @@ from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.evidence import doubts, evidence_of, may_depend_on_timing
 from brokerdemo.explore.outcomes import Outcome, Results, Status
 from brokerdemo.explore.plan import instalments
 from brokerdemo.explore.points import points_of
@@ -240,14 +241,14 @@ class _Explorer:
         clean = self._clean
         for runs in count(1):
             run = await self._run(runner, point)
-            evidence = run.evidence(is_compared=True)
+            evidence = evidence_of(run, is_compared=True)
             has_missed = run.zookeeper.has_missed_point and not evidence.failures and runs < ATTEMPTS_TO_REACH
             if not has_missed and not self._exploration.needs_another_run(point, evidence, runs):
                 break
             shutil.rmtree(run.directory, ignore_errors=True)
         # The clean runs may have agreed by accident, as on a coarse timestamp, so take another sample.
         async with self._sampling if run.wrong_znodes else nullcontext():  # a sample in progress may explain the tree
-            while run.may_depend_on_timing and self._extra_clean_runs < EXTRA_CLEAN_RUNS_MAX:
+            while may_depend_on_timing(run) and self._extra_clean_runs < EXTRA_CLEAN_RUNS_MAX:
                 self._extra_clean_runs += 1
                 methods = clean.methods
                 if not clean.problem(sample := await self._clean_run(runner, next(self._samples))):
@@ -256,8 +257,8 @@ class _Explorer:
                     self._notify(None)
                 self._compare(run)
         self._compare(run)  # another runner may have added a sample
-        evidence = run.evidence(is_compared=not clean.doubt)
-        if not evidence.failures and not run.doubts:
+        evidence = evidence_of(run, is_compared=not clean.doubt)
+        if not evidence.failures and not doubts(run):
             shutil.rmtree(run.directory, ignore_errors=True)
         bug = known_bug(run.history, evidence.failures, run.last_output)
         outcome = self._exploration.outcome(point, evidence, run, bug)

@@ -7,6 +7,7 @@ from dataclasses import replace
 from math import inf
 from typing import Any
 
+from brokerdemo.explore.evidence import doubts, surplus, twice
 from brokerdemo.explore.exploration import Exploration
 from brokerdemo.explore.outcomes import Outcome, Status
 from brokerdemo.explore.run import Run
@@ -79,7 +80,7 @@ def details(outcome: Outcome[Run]) -> list[str]:
     """Return the evidence for a failed run, and how to reproduce it from the shell and in a test."""
     run, failures = outcome.run, outcome.evidence.failures
     if not failures or outcome.status is Status.ACCEPTED:
-        reasons = [] if failures else filter(None, [run.skipped, *run.doubts])
+        reasons = [] if failures else filter(None, [run.skipped, *doubts(run)])
         return [f"because:   {visible_line(reason)}" for reason in reasons]
     if outcome.repeats:
         return [f"cause:     the same as at {visible_line(str(outcome.repeats))}"]
@@ -89,7 +90,7 @@ def details(outcome: Outcome[Run]) -> list[str]:
     lines += [
         ("wrong", f"{record} is {_value(record)}, not {_value(clean)}") for record, clean in changed[:RECORDS_NAMED]
     ]
-    lines += [("surplus", _named(run.surplus))] if "changed" in failures else []
+    lines += [("surplus", _named(surplus(run)))] if "changed" in failures else []
     lines += [("order", f"{late} came before {early}") for late, early in run.reordered[:RECORDS_NAMED]]
     if crash := run.zookeeper.crash:
         when = "after its restart" if crash.is_after_restart else "although the fault did not end its session"
@@ -138,7 +139,7 @@ def _advice(outcome: Outcome[Run]) -> list[Advice]:
 
 
 def _affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
-    named = (("lost", outcome.run.findings.gone), ("twice", outcome.run.twice))
+    named = (("lost", outcome.run.findings.gone), ("twice", twice(outcome.run)))
     return [(name, records) for name, records in named if records]
 
 

@@ -19,8 +19,7 @@ from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reads import Member
 from brokerdemo.judge.records import RETRY_NS, Log
 from brokerdemo.judge.reference import Difference, Reference
-from brokerdemo.judge.verdict import Evidence
-from brokerdemo.kafka.request_faults import INPUT, SIGNALS_CLIENT, Action, Point
+from brokerdemo.kafka.request_faults import INPUT, Action, Point
 from brokerdemo.kafka.request_log_entry import TopicPartition
 
 QUIET_NS = 400 * NS_PER_MS
@@ -78,6 +77,7 @@ class Run:
     second_started_ns: int = 0
     second_exit_code: int | None = None
     """Set if a second instance has exited without being told to."""
+    second_has_crashed: bool = False
     skipped: str = ""
     """Why the fault could not be carried out, although its request arrived."""
     reordered: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
@@ -88,7 +88,6 @@ class Run:
     _steps: Iterator[Step] | None = None
     """The remaining steps of the fault, once it has been triggered."""
     _is_in_steps: bool = False
-    _second_has_crashed: bool = False
     _observed: Habits = field(default_factory=Habits)
     _habits_shown: Habits = field(default_factory=Habits)
     _fed: int = 0
@@ -144,7 +143,7 @@ class Run:
         if lacks_port or not any(one.assigned_ns for one in self.second_members.values()):
             self.skipped = f"a second instance ended with exit code {code}: {''.join(output.splitlines()[-1:])}"
         elif self.point.action is Action.SECOND_INSTANCE:  # beside a paused instance, it may find a file locked
-            self._second_has_crashed, self.last_output = True, output
+            self.second_has_crashed, self.last_output = True, output
 
     def next_step(self, now_ns: int) -> Step:
         """Decide what to do while the program is running. Call this whenever the history has been updated.
@@ -246,10 +245,10 @@ class Run:
         if self._is_in_steps:
             return range(self._fed, (self._fed + len(self.plan.inputs)) // 2)
         left = [size for size in self.instalments if size > self._fed]
-        return range(self._fed, left[-1 if self._is_triggered else 0]) if left else range(0)
+        return range(self._fed, left[-1 if self.is_triggered else 0]) if left else range(0)
 
     @property
-    def _is_triggered(self) -> bool:
+    def is_triggered(self) -> bool:
         if self.zookeeper.point:
             return self.zookeeper.struck is not None and not self.zookeeper.is_injecting
         return bool(self._fed) if self.point and self.point.request == INPUT else self.history.strike is not None
@@ -299,11 +298,11 @@ class Run:
             return False
         if not self._fed:
             return True
-        if self.point and self.point.request.endswith("Heartbeat") and not self._is_triggered:
+        if self.point and self.point.request.endswith("Heartbeat") and not self.is_triggered:
             return idle_ns > self.pause_ns_max // 2  # wait for the heartbeat
-        if self._is_committed and not (self._is_triggered and self.point and self.point.action is Action.DISCONNECT):
+        if self._is_committed and not (self.is_triggered and self.point and self.point.action is Action.DISCONNECT):
             return True
-        if self._is_triggered:
+        if self.is_triggered:
             if (strike := self.history.strike) and self.point and self.point.error and strike.t_ns > self.starts_ns[-1]:
                 idle_ns = min(idle_ns, self.now_ns - strike.t_ns - self.point.ms * NS_PER_MS)  # the error may persist
             return idle_ns > (QUIET_NS if self._input_positions else self.pause_ns_max // 2)
@@ -369,7 +368,7 @@ class Run:
             late_write_ns=max(known.late_write_ns, observed.late_write_ns),
         )
 
-    # --- the verdict
+    # --- the comparison
 
     def needs_comparison(self, now_ns: int) -> bool:
         """Return whether `next_step` is waiting for `compare` to find all outputs."""
@@ -381,7 +380,7 @@ class Run:
         self._note_progress()
         self.findings = Judge(self.history, references=references).findings(self.logs, now_ns)
         # A program that never commits has no other way to claim that it is done than to exit or fall idle.
-        is_done = not self.is_stuck and not self._gave_up and not self.habits.commits
+        is_done = not self.is_stuck and not self.gave_up and not self.habits.commits
         self.findings.is_complete = is_done or self._is_all_committed
         differences = self.findings.differences
         if self.point and self.point.request == INPUT:
@@ -393,7 +392,7 @@ class Run:
             self.reordered = [pair for one in ordered for pair in one.reordered(outputs.get(one.topic, ()))]
 
     @property
-    def _gave_up(self) -> bool:
+    def gave_up(self) -> bool:
         return any(self.crashes) or bool(self.zookeeper.crash)  # only the first process is restarted after a crash
 
     @property
@@ -403,63 +402,14 @@ class Run:
     @property
     def is_complete(self) -> bool:
         """True if the fault, if any, was triggered, and the latest comparisons found everything of the clean runs."""
-        return (self.point is None or self._is_triggered) and self._has_outputs and not self.wrong_znodes
+        return (self.point is None or self.is_triggered) and self._has_outputs and not self.wrong_znodes
 
     @property
     def wrong_znodes(self) -> list[str]:
         """How the final tree differs from the clean runs, unless a check or another failure takes precedence."""
         differences = self.zookeeper.differences
-        is_compared = not (self.plan.has_check or self.is_stuck or self._gave_up)
+        is_compared = not (self.plan.has_check or self.is_stuck or self.gave_up)
         return [*differences.missing, *differences.unexpected] if is_compared else []
-
-    @property
-    def may_depend_on_timing(self) -> bool:
-        """True if another clean run could show that this run's records differ for another reason than the fault."""
-        differences = self.findings.differences if not self.is_stuck and not self._gave_up else ()
-        may_records = (one.may_depend_on_timing or (one.unexpected and self._must_not_repeat) for one in differences)
-        return any(may_records) or bool(self.wrong_znodes)
-
-    @property
-    def doubts(self) -> list[str]:
-        return [] if self.plan.has_check else [one.doubt for one in self.findings.differences if one.doubt]
-
-    @property
-    def twice(self) -> list[TopicRecord]:
-        """The repeated records, if they count. A program without input starts from scratch after a restart."""
-        repeated = (record for one in self.findings.differences for record in one.twice)
-        return sorted(repeated, key=lambda record: record[:3]) if self._must_not_repeat else []
-
-    @property
-    def surplus(self) -> list[TopicRecord]:
-        """The records that no clean run has, if they count."""
-        unexpected = [record for one in self.findings.differences for record in one.unexpected]
-        return unexpected if self._must_not_repeat else []
-
-    @property
-    def _must_not_repeat(self) -> bool:
-        if self.point and self.point.action is Action.ABORTED_TRANSACTION:
-            return True  # any additional output stems from the aborted record
-        was_killed = len(self.starts_ns) > 1 or (self.point is not None and self.point.action is Action.KILL_CLIENT)
-        return self.plan.once and (bool(self.plan.inputs) or not was_killed)
-
-    def evidence(self, *, is_compared: bool) -> Evidence:
-        """Return what this run with a fault has shown. `is_compared` is false if an output topic is not judged."""
-        assert self.point is not None
-        findings, may_exit = self.findings, self.point.is_lasting or self.point.action in SIGNALS_CLIENT
-        is_incomplete = not findings.is_complete and any(one.missing for one in findings.differences)
-        is_finished = not (self.is_stuck or self._gave_up or is_incomplete)
-        changed = sum(len(one.changed) for one in findings.differences) + len(self.surplus) + len(self.wrong_znodes)
-        return Evidence(
-            is_triggered=self._is_triggered and not self.skipped,
-            is_finished=is_finished,
-            is_compared=is_compared and not self.doubts,
-            lost=len(findings.gone),
-            twice=len(self.twice),
-            changed=changed * is_finished,  # the last values of an unfinished run are out of date
-            reordered=len(self.reordered),
-            check_failed=bool(self.check_failure) and not self.is_stuck and not self.zookeeper.crash,
-            has_crashed=self._gave_up or self._second_has_crashed or (bool(self.crashes) and not may_exit),
-        )
 
 
 def _allow_for_odd_input(point: Point, differences: Sequence[Difference]) -> None:

@@ -8,6 +8,7 @@ import pytest
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surplus, twice
 from brokerdemo.explore.plan import Habits, Plan, instalments
 from brokerdemo.explore.process_faults import Step
 from brokerdemo.explore.run import Run
@@ -83,7 +84,7 @@ class Service(Clients):
 
     def failures(self):
         self.compare()
-        evidence = self.run.evidence(is_compared=not self.clean.doubt)
+        evidence = evidence_of(self.run, is_compared=not self.clean.doubt)
         return evidence.failures or evidence.verdict
 
 
@@ -564,7 +565,7 @@ def test_an_additional_record_fails_only_a_program_that_promises_exactly_once(on
     service = faulty(DROPPED, once=once)
     service.write("invoices", "sorry", key=None)
     service.work()
-    assert (service.failures(), len(service.run.surplus)) == (verdict, once)
+    assert (service.failures(), len(surplus(service.run))) == (verdict, once)
 
 
 @pytest.mark.parametrize(("commits", "verdict"), [(True, ["changed"]), (False, ["stuck"])])
@@ -572,7 +573,7 @@ def test_a_wrong_value_counts_only_in_a_finished_run(commits, verdict):
     service = faulty(DROPPED)
     service.write("invoices", "void 100001", key=None)
     service.work(skip=[0], commits=commits)
-    assert (service.failures(), service.run.may_depend_on_timing) == (verdict, commits)
+    assert (service.failures(), may_depend_on_timing(service.run)) == (verdict, commits)
 
 
 def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
@@ -581,7 +582,7 @@ def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
     assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.RESTART)
     restart(service, 0)
     service.work()
-    assert (service.failures(), service.run.twice) == (["twice"], [*ORDERS[:6]])
+    assert (service.failures(), twice(service.run)) == (["twice"], [*ORDERS[:6]])
 
 
 def test_a_dead_letter_is_no_additional_record():
@@ -628,4 +629,4 @@ def test_odd_input_may_have_any_output_unless_it_was_aborted(action, once, extra
     for value in extra:
         service.write("invoices", value, key=None)
     service.work(skip=skip)
-    assert (service.failures(), service.run.may_depend_on_timing) == (verdict, verdict == ["changed"])
+    assert (service.failures(), may_depend_on_timing(service.run)) == (verdict, verdict == ["changed"])

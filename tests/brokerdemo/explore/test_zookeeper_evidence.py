@@ -6,6 +6,7 @@ import pytest
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.process_faults import Step
 from brokerdemo.explore.zookeeper.run import FIRST, Crash, ZooKeeperHabits
@@ -32,7 +33,7 @@ def test_a_missing_znode_counts_unless_a_check_or_another_failure_decides(has_ch
     if ending == "crash":
         zookeeper.crash, service.run.check_failure = Crash(FIRST, 1, False), "it is incomplete"
     service.work(commits=not ending)
-    assert (service.failures(), service.run.may_depend_on_timing) == (verdict, verdict == ["changed"])
+    assert (service.failures(), may_depend_on_timing(service.run)) == (verdict, verdict == ["changed"])
     assert service.run.is_complete is (verdict not in (["changed"], ["crashed"]))
 
 
@@ -50,7 +51,7 @@ def test_wrong_records_and_wrong_znodes_add_up():
     service.write("invoices", "sorry", "void 100001", key=None)
     service.work(skip=[0])
     service.compare()
-    assert service.run.evidence(is_compared=True).changed == 3
+    assert evidence_of(service.run, is_compared=True).changed == 3
 
 
 @pytest.mark.parametrize(
