@@ -73,6 +73,7 @@ SANS_IO = (
     "brokerdemo.client.producer",
     "brokerdemo.judge",
     "brokerdemo.explore.clean_runs",
+    "brokerdemo.explore.evidence",
     "brokerdemo.explore.outcomes",
     "brokerdemo.explore.plan",
     "brokerdemo.explore.points",

@@ -54,8 +54,8 @@ class Exploration(Results[Run]):
     odd_input: bool = False
     jobs: int = 1
     """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper."""
-    zookeeper_jobs: int = 1
-    """`jobs` for a program that uses ZooKeeper, if its clean runs also pass in parallel."""
+    isolated_jobs: int = 1
+    """`jobs` for a program whose state belongs to its run, if its clean runs also pass in parallel."""
     cores: int = 1
     notes: list[str] = field(default_factory=list)
     runs: int = 0
@@ -104,11 +104,7 @@ class _Explorer:
 
     async def _explore(self) -> None:
         exploration, clean = self._exploration, await self._clean_runs()
-        if (
-            self._clean.zookeeper.tree
-            and exploration.zookeeper_jobs > exploration.jobs
-            and len(exploration.points) != 1
-        ):
+        if self._clean.is_isolated and exploration.isolated_jobs > exploration.jobs and len(exploration.points) != 1:
             await self._try_parallel_runs()
         exploration.points = exploration.points or self._points(clean)
         self._remaining.extend(exploration.points)
@@ -176,7 +172,7 @@ class _Explorer:
         if len(runs) > 1 and any(run.has_crashed for run in runs.values()):
             del self._runners[1:]
             runs.clear()
-            self._exploration.jobs = self._exploration.zookeeper_jobs = 1
+            self._exploration.jobs = self._exploration.isolated_jobs = 1
             self._clean.zookeeper.needs_first_ahead = False
             self._clean.habits = replace(self._clean.habits, runs_alone="two instances cannot run at once")
             self._exploration.notes.append("two instances of the program cannot run at once, so the runs take turns")
@@ -210,7 +206,7 @@ class _Explorer:
             del self._runners[1:]
             self._exploration.notes.append("two runs of the program disturb each other, so the runs take turns")
         else:
-            self._exploration.jobs = self._exploration.zookeeper_jobs
+            self._exploration.jobs = self._exploration.isolated_jobs
 
     async def _clean_run(self, runner: Runner, sample: int) -> Run:
         while not self._clean.learn(run := await self._run(runner, None, sample)):
@@ -270,4 +266,4 @@ class _Explorer:
 
     def _compare(self, run: Run) -> None:
         run.zookeeper.reference = self._clean.zookeeper.tree
-        run.compare(self._references(run), time.monotonic_ns())
+        run.compare(self._references(run), run.compared_ns)

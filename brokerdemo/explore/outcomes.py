@@ -84,14 +84,15 @@ class Results(Generic[R]):
         """Return the point to run next in order to reproduce a failure, or None. `outcomes` are the runs so far.
 
         The first request of its type is tried first, because it gives the shortest reproducer. If it does not fail,
-        the point itself gets two more chances.
+        the point itself gets two more chances, or more if it has lost records.
         """
         first, *repeats = outcomes
         if self.confirmed(outcomes).status is not Status.NOT_REPEATED:
             return None
         if not (self.are_chosen or _is_timed(first.point) or repeats):
             return replace(first.point, nth=1)
-        return first.point if sum(one.point == first.point for one in repeats) < 2 else None
+        chances = RACING_RUNS if first.evidence.lost else 2
+        return first.point if sum(one.point == first.point for one in repeats) < chances else None
 
     def confirmed(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
         """Return the outcome of the point of the first run.
@@ -129,6 +130,8 @@ class Results(Generic[R]):
             return "the program never sent the request that the fault targets"
         if unjudged := self.with_status(Status.NOT_JUDGED):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
+        if once := [one.point for one in self.outcomes if one.status is Status.NOT_REPEATED and one.evidence.lost]:
+            return f"records were lost at {once[0]}, but only in one run"
         if self.needs_crash and all(point.action is not Action.KILL_CLIENT for point in reached):
             return "no crash was among the points that were reached"
         return ""

@@ -74,6 +74,8 @@ class Run:
     seconds: float = 0
     outside_files: list[str] = field(default_factory=list)
     """The files outside its working directory that the program had open for writing in a clean run."""
+    has_local_files: bool = False
+    """True if the program has left files other than logs in its working directory."""
     second_started_ns: int = 0
     second_exit_code: int | None = None
     """Set if a second instance has exited without being told to."""
@@ -83,6 +85,8 @@ class Run:
     reordered: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
     now_ns: int = 0
     """The time of the latest call of `next_step`."""
+    compared_ns: int = 0
+    """The time just before `logs` were read. Later writes may be missing from them."""
     is_signalled: bool = False
     """True from our SIGKILL or SIGTERM at a Kafka request until the exit."""
     _steps: Iterator[Step] | None = None
@@ -230,10 +234,14 @@ class Run:
 
     def idle_ns(self, now_ns: int) -> int:
         """Return the time since the last progress. It is negative during the fault, and while a rebalance may last."""
-        fault_end_ns, point = self.history.struck_ns, self.point
-        if fault_end_ns and point and point.action in (Action.DELAY, Action.THROTTLE, Action.DISCONNECT):
-            fault_end_ns += point.duration_ms * NS_PER_MS
-        return now_ns - max(self._active_ns, fault_end_ns, self.history.joining_until_ns)
+        return now_ns - max(self._active_ns, self._fault_end_ns, self.history.joining_until_ns)
+
+    @property
+    def _fault_end_ns(self) -> int:
+        struck_ns, point = self.history.struck_ns, self.point
+        if struck_ns and point and point.action in (Action.DELAY, Action.THROTTLE, Action.DISCONNECT):
+            return struck_ns + point.duration_ms * NS_PER_MS
+        return struck_ns
 
     @property
     def pause_ns_max(self) -> int:
@@ -315,6 +323,9 @@ class Run:
 
     def _has_finished(self, idle_ns: int, now_ns: int) -> bool:
         habits, history = self.habits, self.history
+        is_late = self.point and self.point.action is Action.DELAY and not self.point.after
+        if is_late and now_ns < self._fault_end_ns + QUIET_NS:
+            return False  # a client that has timed out and retried still has to meet the effect of its late request
         if self._is_committed:
             if self.point is not None:  # wait for missing records for as long as the program keeps trying
                 quiet_ns = min(idle_ns, now_ns - history.writes.last_sent_ns)
@@ -378,6 +389,7 @@ class Run:
     def compare(self, references: Sequence[Reference], now_ns: int) -> None:
         """Compare `logs` with the clean runs, and store the result in `findings`."""
         self._note_progress()
+        self.compared_ns = now_ns
         self.findings = Judge(self.history, references=references).findings(self.logs, now_ns)
         # A program that never commits has no other way to claim that it is done than to exit or fall idle.
         is_done = not self.is_stuck and not self.gave_up and not self.habits.commits

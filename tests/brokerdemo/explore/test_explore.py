@@ -136,3 +136,15 @@ def test_the_marker_kills_a_service_and_starts_it_again(tmp_path, is_fixed, poin
     Path("test_shop.py").write_text(SERVICE_TEST.replace("POINTS", points))
     code, out = run(tmp_path, *PLAIN)
     assert (code, text in out) == (int(not is_fixed), True), out
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("directory", "is_parallel"), [(".", True), ("{shared}", False)])
+def test_runs_with_a_check_take_turns_unless_their_files_are_their_own(tmp_path, directory, is_parallel):
+    state = f"{directory.format(shared=tmp_path)}/state"
+    Path("billing.py").write_text(f"open({state!r}, 'w').close()\n{FIXED}")
+    command = [word for word in COMMAND if word not in ("--jobs", "1")]
+    check = f"test -f {state} && echo $KAFKA_BOOTSTRAP_SERVERS >> {tmp_path}/clusters"
+    options = ["--check", check, "--at", "Produce:after:drop", "--at", "OffsetCommit:after:drop"]
+    assert subprocess.run([*command, *options], capture_output=True, check=False).returncode == 0
+    assert (len(set(Path("clusters").read_text().split())) > 1) is is_parallel

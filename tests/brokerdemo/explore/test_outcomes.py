@@ -34,10 +34,10 @@ def outcome(results, point, run):
         ("lost lost", [1], "failed"),
         ("lost ok lost", [1, 2], "failed"),
         ("lost ok ok lost", [1, 2, 2], "failed"),
-        ("lost ok ok ok", [1, 2, 2], "not repeated"),
-        ("lost stuck stuck stuck", [1, 2, 2], "not repeated"),
+        ("lost ok ok ok ok ok ok", [1, 2, 2, 2, 2, 2], "not repeated"),
+        ("stuck lost lost lost", [1, 2, 2], "not repeated"),
         ("lost bug lost", [1, 2], "failed"),
-        ("lost bug bug bug", [1, 2, 2], "not repeated"),
+        ("stuck bug bug bug", [1, 2, 2], "not repeated"),
     ],
 )
 def test_a_failure_is_confirmed_at_the_earliest_request_that_repeats_it(runs, tried, status):
@@ -117,6 +117,13 @@ def test_a_failure_with_the_cause_of_a_confirmed_one_needs_no_repetition(cause, 
     results.outcomes = [replace(outcome(results, DROP, "lost"), cause=one) for one in ("", "an orphan")]
     confirmed = results.confirmed([replace(outcome(results, CRASH, "lost"), cause=cause)])
     assert (confirmed.status, confirmed.repeats) == ("failed" if repeats else "not repeated", repeats)
+
+
+@pytest.mark.parametrize(("run", "verdict"), [("lost", "not judged"), ("stuck", "passed")])
+def test_a_loss_that_cannot_be_reproduced_is_no_pass(run, verdict):
+    results = Results(points=[CRASH])
+    results.outcomes = [results.confirmed([outcome(results, CRASH, run)])]
+    assert results.verdict == verdict
 
 
 def test_the_rows_are_aligned_and_a_failure_stands_out():
