@@ -1,10 +1,11 @@
 """The table of sessions and their expiry times.
 
-Sessions are kept in time buckets of EXPIRY_BUCKET_MS. Touching a session only records the time. When its bucket comes
-due, a session that was touched meanwhile moves to a later bucket. Stale entries in a session's earlier buckets are
+Sessions are kept in time buckets of EXPIRY_BUCKET_MS. Touching a session only records the time. The session moves to a
+later bucket when its own bucket has become the earliest, or is due. Stale entries in a session's earlier buckets are
 ignored.
 
 * A session expires at the first bucket boundary after its timeout, never earlier.
+* The deadline moves ahead of sessions that keep pinging, so no timer wakes the server for them.
 * Session ids are never reused, even after a restart: they start from the wall clock and above every id in the log.
 * A closing session is tracked until its closeSession txn is applied.
 * One call of `expire` does a bounded amount of work. Any further sessions expire in the next call.
@@ -14,6 +15,7 @@ ZooKeeper counterparts: SessionTrackerImpl and ExpiryQueue.
 """
 
 import heapq
+from collections import deque
 from collections.abc import Callable
 
 EXPIRY_BUCKET_MS = 20
@@ -57,7 +59,7 @@ class SessionTracker:
     def __init__(self, first_id: int) -> None:
         self.by_id: dict[int, Session] = {}
         self._next_id = first_id
-        self._buckets: dict[int, list[Session]] = {}
+        self._buckets: dict[int, deque[Session]] = {}
         self._bucket_ends: list[int] = []  # the keys of _buckets, as a heap
         self._expires = True
 
@@ -94,7 +96,20 @@ class SessionTracker:
         return self.by_id.pop(id_, None)
 
     def next_deadline(self) -> int | None:
-        """Return the time at which `expire` must next be called, or None if no session can expire."""
+        """Return the time at which `expire` must next be called, or None if no session can expire.
+
+        Sessions that were touched or closed leave the earliest bucket first. At most EXPIRED_MAX do so in one call,
+        so the result may be too early, but never too late.
+        """
+        for _ in range(EXPIRED_MAX):
+            if not self._bucket_ends:
+                return None
+            bucket_ms = self._bucket_ends[0]
+            session = self._buckets[bucket_ms][0]
+            if self._is_in_bucket(session, bucket_ms) and expiry_ms(session) <= bucket_ms:
+                return bucket_ms
+            if self._pop_earliest() is not None:
+                self._move_to_bucket(session)
         return self._bucket_ends[0] if self._bucket_ends else None
 
     def expire(
@@ -113,24 +128,30 @@ class SessionTracker:
         expired: list[Session] = []
         budget = EXPIRED_MAX
         while self._bucket_ends and self._bucket_ends[0] <= now_ms and budget > 0:
-            bucket_ms = heapq.heappop(self._bucket_ends)
-            bucket = self._buckets.pop(bucket_ms)
-            for index, session in enumerate(bucket):
-                if budget <= 0:
-                    self._buckets[bucket_ms] = bucket[index:]
-                    heapq.heappush(self._bucket_ends, bucket_ms)
-                    break
-                budget -= 1
-                if session.bucket_ms != bucket_ms or session.closing or self.by_id.get(session.id) is not session:
-                    continue
-                known_ms = now_ms if known_until_ms is None else known_until_ms(session)
-                if session.touched_ms + session.timeout_ms > known_ms:
-                    self._move_to_bucket(session, now_ms)
-                else:
-                    session.closing = True
-                    expired.append(session)
-                    budget -= extra_cost(session)
+            budget -= 1
+            session = self._pop_earliest()
+            if session is None:
+                continue
+            known_ms = now_ms if known_until_ms is None else known_until_ms(session)
+            if session.touched_ms + session.timeout_ms > known_ms:
+                self._move_to_bucket(session, now_ms)
+            else:
+                session.closing = True
+                expired.append(session)
+                budget -= extra_cost(session)
         return expired
+
+    def _pop_earliest(self) -> Session | None:
+        """Remove the first entry of the earliest bucket. Return its session, or None if the entry is stale."""
+        bucket_ms = self._bucket_ends[0]
+        bucket = self._buckets[bucket_ms]
+        session = bucket.popleft()
+        if not bucket:
+            del self._buckets[heapq.heappop(self._bucket_ends)]
+        return session if self._is_in_bucket(session, bucket_ms) else None
+
+    def _is_in_bucket(self, session: Session, bucket_ms: int) -> bool:
+        return session.bucket_ms == bucket_ms and not session.closing and self.by_id.get(session.id) is session
 
     def stop_expiring(self) -> None:
         """Stop expiring sessions until `touch_all` is called, because another member is the leader."""
@@ -155,7 +176,7 @@ class SessionTracker:
         session.bucket_ms = key
         bucket = self._buckets.get(key)
         if bucket is None:
-            self._buckets[key] = [session]
+            self._buckets[key] = deque([session])
             heapq.heappush(self._bucket_ends, key)
         else:
             bucket.append(session)

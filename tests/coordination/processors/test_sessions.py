@@ -41,6 +41,35 @@ def test_a_touched_session_does_not_expire() -> None:
     assert table.expire(2000) == [session]
 
 
+def test_no_deadline_comes_due_while_sessions_ping() -> None:
+    """Every deadline that comes due wakes an idle server."""
+    table = SessionTracker(1)
+    sessions = [table.track(i, 1500, 100 * i) for i in range(5)]
+    for now_ms in range(500, 20_000, 100):
+        due = table.next_deadline()
+        assert due is not None
+        assert due > now_ms
+        sessions[now_ms // 100 % 5].touched_ms = now_ms
+    for session in sessions:  # each still expires on time once its pings stop
+        due = session.touched_ms + 1500
+        assert table.next_deadline() == due
+        assert table.expire(due) == [session]
+
+
+def test_a_closed_session_leaves_no_deadline() -> None:
+    table = SessionTracker(1)
+    table.track(1, 1000, 0)
+    table.forget(1)
+    assert table.next_deadline() is None
+
+
+def test_the_deadline_moves_past_many_touched_sessions_in_several_steps() -> None:
+    table = SessionTracker(1)
+    for i in range(EXPIRED_MAX + 1):
+        table.track(i, 1000, 0).touched_ms = 500
+    assert [table.next_deadline(), table.next_deadline()] == [1000, 1500]
+
+
 def test_a_shorter_timeout_takes_effect_at_once() -> None:
     table = SessionTracker(1)
     session = table.track(1, 40_000, 0)
