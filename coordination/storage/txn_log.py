@@ -29,6 +29,7 @@ from zlib import adler32
 from coordination.durable_file import datasync, fsync, rename, sync_directory
 from coordination.faults import disk
 from coordination.storage.errors import LogWriteError, StorageError
+from coordination.storage.link_count import link_count
 from coordination.storage.log_file import (
     HEADER,
     HEADER_BYTES,
@@ -212,7 +213,7 @@ class TxnLog:
             datasync(self._fd)
         except OSError as error:
             raise self._fail("sync", error) from error
-        if os.fstat(self._fd).st_nlink == 0:
+        if link_count(self._fd) == 0:
             self._failed = (
                 f"{self._path} was removed while the server wrote to it, and its content is lost. Writes stop "
                 "here. Put the directory back from a copy, then restart the server."

@@ -7,7 +7,7 @@ from zlib import adler32
 
 import pytest
 
-from coordination.storage import LogWriteError, MemoryLog, StorageError, TransactionLog, TxnLog, txn_log
+from coordination.storage import LogWriteError, MemoryLog, StorageError, TransactionLog, TxnLog, link_count, txn_log
 from tests.coordination.storage.conftest import MakeLog, payload, reopened
 
 
@@ -235,7 +235,35 @@ def test_a_failed_write_or_sync_ends_writing(
     assert reopened(tmp_path)[0] == 1
 
 
-def test_writing_stops_after_the_file_was_deleted(tmp_path: Path) -> None:
+@pytest.mark.skipif(link_count._statx is None, reason="needs statx")
+def test_a_sync_does_not_read_the_timestamps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a call that reads them, the next sync may have to write the inode too."""
+    log = TxnLog.open(tmp_path)
+    log.append([payload(1)])
+    masks: list[int] = []
+    real = link_count._statx
+
+    def statx(fd: int, path: bytes, flags: int, mask: int, words: object) -> int:
+        masks.append(mask)
+        return real(fd, path, flags, mask, words)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(link_count, "_statx", statx)
+        patch.delattr(os, "fstat")
+        log.sync()
+    assert masks == [link_count._STATX_NLINK]
+    log.close()
+
+
+@pytest.mark.parametrize(
+    "statx",
+    [link_count._statx, None, lambda *_: -1, lambda *_: 0],
+    ids=["statx", "no statx", "statx fails", "statx omits the link count"],
+)
+def test_writing_stops_after_the_file_was_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statx: object
+) -> None:
+    monkeypatch.setattr(link_count, "_statx", statx)
     log = TxnLog.open(tmp_path)
     log.append([payload(1)])
     log.sync()
