@@ -51,7 +51,7 @@ class Proposals:
         context = self._context
         zxid = self.last_zxid = self.last_zxid + 1
         type_ = opcodes.ERROR if type(body) is ErrorTxn else request_opcode
-        header = TxnHeader(session_id, xid, zxid, context.wall_ms, type_)
+        header = tuple.__new__(TxnHeader, (session_id, xid, zxid, context.wall_ms, type_))  # faster than TxnHeader()
         proposal = Proposal(header, body, connection, xid, request_opcode, context.now_ms)
         self.outstanding.append(proposal)
         payload = encode(header, body)

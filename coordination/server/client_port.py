@@ -200,6 +200,7 @@ class ClientPort:
     def send(self, connections: Sequence[Connection]) -> None:
         """Send the output of these connections, and buffer whatever their sockets do not accept."""
         clients = self._clients
+        connections = list(dict.fromkeys(connections))  # a writer is listed for its request and again for its reply
         if len(connections) >= CONNECTIONS_MIN:
             self.traffic.bytes_sent += self._broadcast.send(clients, connections)
         for connection in connections:

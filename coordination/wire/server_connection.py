@@ -204,6 +204,8 @@ class ServerConnection:
                     events.append(decoder(xid, buf, pos + 12, end))
                 except RemoteProtocolError as error:
                     events.append(Malformed(xid, opcode, str(error)))
+            if end == size:
+                return events
             pos = end
         buffer.keep(buf[pos:], needed)
         return events
