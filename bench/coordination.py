@@ -3,13 +3,13 @@
     python -m bench.coordination              # about 10 minutes; the comparison needs Java and Maven
     python -m bench.coordination --quick      # a minute or two
     python -m bench.coordination --json       # the result as one JSON object
-    python -m bench.coordination --only read  # only the lines whose name contains the word
+    python -m bench.coordination --only read "write 10 x 1"  # only the lines whose name contains one of these
 
 Both servers have a durable log on the same disk. They are measured alternately, line by line and round by round, so
 that other load on the machine affects both. The table shows the medians of all rounds, and the ratio ours / theirs.
 
 On two cores the load generator competes with the server. A line in which the generator was busy for over 90 % of the
-time is marked `*`, because the server could do more. `ceiling` is the rate against a server that sends canned replies.
+time is marked `*`, because the server could do more. `ceiling` is the result of a server that sends canned replies.
 The last columns are each server's CPU time per operation, which other load affects least.
 """
 
@@ -17,12 +17,13 @@ import argparse
 import json
 import os
 import platform
+import re
 import statistics
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -52,11 +53,26 @@ class Plan:
     fan_out_rounds: int = 7
     starts: int = 5
     warm_up_s: float = WARM_UP_S
-    only: str = ""
+    idle_pings: int = 70
+    only: Sequence[str] = ()
+
+    def includes(self, name: str) -> bool:
+        """Return True if the line `name` is to be measured: `only` is empty, or has a whole word or phrase of it."""
+        name = " ".join(name.split())
+        return not self.only or any(re.search(rf"\b{re.escape(words)}\b", name) for words in self.only)
 
 
-QUICK = Plan(rounds=2, seconds=0.5, latency_calls=300, fan_out_sessions=100, fan_out_rounds=3, starts=1)
-TINY = Plan(rounds=1, seconds=0.05, latency_calls=10, fan_out_sessions=5, fan_out_rounds=1, starts=1, warm_up_s=0.0)
+QUICK = Plan(rounds=2, seconds=0.5, latency_calls=300, fan_out_sessions=100, fan_out_rounds=3, starts=1, idle_pings=35)
+TINY = Plan(
+    rounds=1,
+    seconds=0.05,
+    latency_calls=10,
+    fan_out_sessions=5,
+    fan_out_rounds=1,
+    starts=1,
+    warm_up_s=0.0,
+    idle_pings=1,
+)
 
 
 @dataclass
@@ -99,9 +115,9 @@ RATES: tuple[tuple[str, Callable[[], load.Workload], int, int, str], ...] = (
     ("read   50 x 128", load.reads, 50, 128, ">= 3"),
     ("write   1 x 1", load.writes, 1, 1, ">= 1"),
     ("write   1 x 128", load.writes, 1, 128, ">= 1"),
-    ("write  10 x 1", load.writes, 10, 1, ">= 1"),
+    ("write  10 x 1", load.writes, 10, 1, ">= 1.3"),
     ("write  10 x 16", load.writes, 10, 16, ">= 1"),
-    ("write  50 x 1", load.writes, 50, 1, ">= 1"),
+    ("write  50 x 1", load.writes, 50, 1, ">= 1.3"),
     ("write  50 x 16", load.writes, 50, 16, ">= 1"),
     ("create+delete 1 x 128", load.churn, 1, 128, ">= 1"),
     ("mixed   1 x 128", load.mixed, 1, 128, ">= 2"),
@@ -131,8 +147,8 @@ def measure(plan: Plan, *, with_peer: bool, say: Callable[[str], None]) -> dict[
     reason = apache.why_unavailable() if with_peer else "not asked for"
     say(f"load average {load.load_average():.2f}, {os.cpu_count()} cores")
     with tempfile.TemporaryDirectory(prefix="bench-") as scratch, ExitStack() as stack:
-        wanted = [cell for cell in RATES if plan.only in cell[0]]
-        if plan.only in "start":
+        wanted = [cell for cell in RATES if plan.includes(cell[0])]
+        if plan.includes("start"):
             add(_starts(plan, Path(scratch), reason is None))
         ours = stack.enter_context(serve(Path(scratch, "ours"), options=_options(Path(scratch))))
         servers = [Contender("ours", ours.port, ours.pid)]
@@ -158,10 +174,15 @@ def measure(plan: Plan, *, with_peer: bool, say: Callable[[str], None]) -> dict[
                 with load.null_server(workload()) as port:
                     cell.add("ceiling", load.run(port, workload(), clients, window, plan.seconds).per_second)
             add([cell])
-        if plan.only in "latency":
+        if plan.includes("latency"):
             add(_latencies(servers, plan))
-        if plan.only in "fan-out":
+        if plan.includes("fan-out"):
             add([_fan_out(servers, plan)])
+        if plan.includes("idle"):
+            idle = Cell("idle wakeups per ping", "", "", higher_is_better=False)
+            for server in servers:
+                idle.add(server.name, load.wakeups_per_ping(server.port, server.pid, plan.idle_pings))
+            add([idle])
         memory_loaded = Cell("memory after load", "MiB", "", higher_is_better=False)
         for server in servers:
             memory_loaded.add(server.name, load.rss_mib(server.pid))
@@ -210,10 +231,12 @@ def _latencies(servers: list[Contender], plan: Plan) -> list[Cell]:
 
 def _fan_out(servers: list[Contender], plan: Plan) -> Cell:
     cell = Cell(f"fan-out to {plan.fan_out_sessions}", "ms", "<= 0.5", higher_is_better=False)
-    for _ in range(max(1, plan.rounds // 2)):
-        for server in servers:
-            for took in load.fan_out_ms(server.port, plan.fan_out_sessions, plan.fan_out_rounds):
-                cell.add(server.name, took)
+    with load.null_fan_out_server() as null_port:
+        ports = {server.name: server.port for server in servers} | {"ceiling": null_port}
+        for _ in range(max(1, plan.rounds // 2)):
+            for name, port in ports.items():
+                for took in load.fan_out_ms(port, plan.fan_out_sessions, plan.fan_out_rounds):
+                    cell.add(name, took)
     return cell
 
 
@@ -284,11 +307,13 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--no-peer", action="store_true", help="do not measure Apache ZooKeeper")
     parser.add_argument("--rounds", type=int, help="number of rounds for each line")
     parser.add_argument(
-        "--only", default="", help="only lines whose name contains this: read, write, mixed, latency ..."
+        "--only", nargs="+", default=(), help="only lines whose name contains one of these: read, 'write 10 x 1' ..."
     )
+    parser.add_argument("--warm-up", type=float, metavar="SECONDS", help="load on ZooKeeper before it is measured")
     options = parser.parse_args(argv)
-    plan = TINY if options.tiny else QUICK if options.quick else Plan()
-    plan.only = options.only
+    plan = replace(TINY if options.tiny else QUICK if options.quick else Plan(), only=options.only)
+    if options.warm_up is not None:
+        plan.warm_up_s = options.warm_up
     if options.rounds:
         plan.rounds = options.rounds
     quiet = options.json

@@ -13,20 +13,23 @@ import struct
 import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import accumulate
+from pathlib import Path
 
 from coordination.testing.raw_client import RawClient, create
-from coordination.wire.opcodes import EPHEMERAL
+from coordination.wire.opcodes import EPHEMERAL, EVENT_DATA_CHANGED
 from coordination.wire.records import STAT_BYTES, ConnectResponse
-from coordination.wire.replies import decode_header, frame, reply
-from coordination.wire.requests import CloseSession, Delete, GetData, SetData, encode
+from coordination.wire.replies import decode_header, event, frame, reply
+from coordination.wire.requests import CloseSession, Delete, GetData, Ping, SetData, encode
 
 REPLY_HEADER_BYTES = 4 + 16
 NODE_EXISTS = -110
 SESSION_TIMEOUT_MS = 30_000
 ANSWER_TIMEOUT_S = 30.0
+IDLE_TIMEOUT_MS = 4000
 
 
 class Failed(Exception):
@@ -286,16 +289,36 @@ def _receive_all(poll: select.epoll, clients: dict[int, RawClient], each_bytes: 
                 del missing[fd]
 
 
-@contextmanager
-def null_server(workload: Workload) -> Iterator[int]:
+def wakeups_per_ping(port: int, pid: int, pings: int, sessions: int = 7) -> float:
+    """Let idle sessions ping in turn, each at a third of its timeout. Return the server's wakeups per ping."""
+    clients = [RawClient(port, IDLE_TIMEOUT_MS) for _ in range(sessions)]
+    before = wakeups(pid)
+    for number in range(pings):
+        clients[number % sessions].call(Ping(-2))
+        time.sleep(IDLE_TIMEOUT_MS / 1000 / 3 / sessions)
+    count = wakeups(pid) - before
+    for client in clients:
+        client.end_session()
+    return count / pings
+
+
+def null_server(workload: Workload) -> AbstractContextManager[int]:
     """Run a process that answers each request with a canned reply, and yield its port.
 
     The rate against this server is the limit of the load generator and the sockets.
     """
+    return _forked_server(partial(_answer_blindly, workload=workload))
+
+
+def null_fan_out_server() -> AbstractContextManager[int]:
+    """Run a process for `fan_out_ms` that has no log and no tree and only sends canned events, and yield its port."""
+    return _forked_server(_notify_blindly)
+
+
+@contextmanager
+def _forked_server(serve: Callable[[socket.socket], None]) -> Iterator[int]:
     listener = socket.create_server(("127.0.0.1", 0))
-    process = multiprocessing.get_context("fork").Process(
-        target=_answer_blindly, args=(listener, workload), daemon=True
-    )
+    process = multiprocessing.get_context("fork").Process(target=serve, args=(listener,), daemon=True)
     process.start()
     try:
         yield listener.getsockname()[1]
@@ -338,6 +361,34 @@ def _answer_blindly(listener: socket.socket, workload: Workload) -> None:
                     socks[fd].sendall(view[: whole * reply_bytes])
 
 
+def _notify_blindly(listener: socket.socket) -> None:
+    poll = select.epoll()
+    poll.register(listener, select.EPOLLIN)
+    socks: dict[int, socket.socket] = {}
+    watchers: list[socket.socket] = []
+    changed = event(EVENT_DATA_CHANGED, _path("fan"), 1)
+    while True:
+        for fd, _ in poll.poll():
+            if fd == listener.fileno():
+                sock, _ = listener.accept()
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                sock.recv(4096)
+                sock.sendall(frame(ConnectResponse(0, SESSION_TIMEOUT_MS, 1, bytes(16)).encode()))
+                poll.register(sock, select.EPOLLIN)
+                socks[sock.fileno()] = sock
+            elif not (data := socks[fd].recv(4096)):
+                socks.pop(fd).close()
+            elif (opcode := int.from_bytes(data[8:12])) == GetData.opcode:
+                watchers.append(socks[fd])
+                socks[fd].sendall(reply(1, 0, bytes(4 + 100 + STAT_BYTES)))
+            else:
+                if opcode == SetData.opcode:
+                    for watcher in watchers:
+                        watcher.send(changed)
+                    watchers.clear()
+                socks[fd].sendall(reply(1, 0))
+
+
 def first_create_s(start: Callable[[], object], alive: Callable[[], bool], port: int, limit_s: float = 60.0) -> float:
     """Call `start`, which launches a server, and return the seconds until a first create succeeds.
 
@@ -373,6 +424,12 @@ def cpu_s(pid: int) -> float:
     with open(f"/proc/{pid}/stat") as stat:
         fields = stat.read().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def wakeups(pid: int) -> int:
+    """Return how often the threads of a process have slept: their voluntary context switches (Linux only)."""
+    lines = (line for status in Path(f"/proc/{pid}/task").glob("*/status") for line in status.read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("voluntary_ctxt_switches:"))
 
 
 def percentile(values: Sequence[float], percent: float) -> float:

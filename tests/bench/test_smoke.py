@@ -40,12 +40,14 @@ def test_coordination(capsys: pytest.CaptureFixture[str]) -> None:
         "mixed 10 x 16",
         "latency set p99",
         "fan-out to 5",
+        "idle wakeups per ping",
         "memory fresh",
     ):
         assert cells[name]["medians"]["ours"] > 0
         assert cells[name]["ratio"] is None
     assert cells["start to first create"]["medians"]["ours"] > 0
     assert cells["read 1 x 16"]["medians"]["ceiling"] > 0
+    assert cells["fan-out to 5"]["medians"]["ceiling"] > 0
 
 
 def test_kafka_codec(capsys: pytest.CaptureFixture[str]) -> None:
