@@ -121,8 +121,9 @@ class _Explorer:
 
     def _points(self, clean: Run) -> list[Point]:
         habits = self._clean.habits
+        self._compare(clean)
         points = points_of(
-            clean.history, until_ns=clean.feeds_ns[1] if len(clean.feeds_ns) > 1 else None,
+            clean.history, until_ns=clean.first_part_done_ns, comparisons=clean.findings.comparisons,
             is_service=not habits.is_finite, may_run_twice=not habits.runs_alone, pause_ns=habits.pause_ns,
         )  # fmt: skip
         points[:0] = zookeeper_points(self._clean.zookeeper.runs)

@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from typing import Generic, TypeVar
 
 from brokerdemo.judge.verdict import Evidence, Verdict
-from brokerdemo.kafka.request_faults import Action, Point
+from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action, Point
 from brokerdemo.plurals import plural
 
 RACING_RUNS = 5
@@ -77,7 +77,8 @@ class Results(Generic[R]):
 
     def needs_another_run(self, point: Point, evidence: Evidence, runs: int) -> bool:
         """Return whether a run at a point that the user has named may have missed a failure because of a race."""
-        may_differ = _is_timed(point) or (point.nth > 1 and not evidence.is_triggered)
+        is_racing = _is_timed(point) or point.nth > 2 or 0 < point.ms < KILL_CLIENT_AFTER_MS
+        may_differ = is_racing or (point.nth > 1 and not evidence.is_triggered)
         return self.are_chosen and may_differ and not evidence.failures and runs < RACING_RUNS
 
     def to_repeat(self, outcomes: Sequence[Outcome[R]]) -> Point | None:

@@ -1,12 +1,13 @@
 """Derives the fault points to try from a program's fault-free run, ordered so that the likeliest bugs come first."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.judge.expectations import Comparison
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.request_faults import (
@@ -48,19 +49,23 @@ def points_of(
     is_service: bool = False,
     may_run_twice: bool = False,
     pause_ns: int = 0,
+    comparisons: Sequence[Comparison] = (),
 ) -> list[Point]:
     """Return a point for each fault and each request type of a clean run, except combinations impossible in Kafka.
 
     Args:
         history: The requests of the clean run.
-        until_ns: When its last input was fed. The points target earlier requests, so that input follows the fault.
+        until_ns: When it had processed the first part of its input. The points target earlier requests, so that input
+            follows the fault.
         by_topic: Give a program that writes to several topics separate Produce points for each topic.
         is_service: Include SIGTERM, and the faults that wait for a heartbeat or an idle connection.
         may_run_twice: Include the faults with a second instance.
         pause_ns: The longest time for which the program made no progress.
+        comparisons: The comparisons of its commits with its outputs.
     """
     points = _Points(history, until_ns, by_topic, is_service, may_run_twice and is_service, pause_ns)
-    return [point for point in dict.fromkeys(points.all()) if points.is_possible(point)]
+    every = dict.fromkeys([*points.at_latest_output(comparisons), *points.all()])
+    return [point for point in every if points.is_possible(point)]
 
 
 @dataclass
@@ -91,6 +96,15 @@ class _Points:
             is_allowed = point.error not in REBALANCE_ERRORS or (is_member and bool(self._sent("JoinGroup")))
         return is_allowed and any(not unmet_condition(point, one) for one in facts)
 
+    def at_latest_output(self, comparisons: Sequence[Comparison]) -> Iterator[Point]:
+        """Yield a crash at the write that came longest after the commit of its input, as from a slow worker thread."""
+        at_risk = (one for comparison in comparisons for one in comparison.at_risk)
+        delays_ns = {b: b.sent_ns[0] - one.committed_ns for one in at_risk if (b := one.output and one.output.batch)}
+        if delays_ns and delays_ns[batch := max(delays_ns, key=delays_ns.__getitem__)] > MID_BATCH_MS * NS_PER_MS:
+            topic = batch.partition[0] if batch.partition[0] in self._topics else ""
+            nth = sum(one.t_ns <= batch.sent_ns[0] for one in self._sent_to("Produce", topic))
+            yield Point("Produce", Action.KILL_CLIENT, nth=nth, topic=topic)
+
     def all(self) -> Iterator[Point]:
         yield from self._productive()
         yield from self._slow()
@@ -111,9 +125,10 @@ class _Points:
         yield from self._at("EndTxn", Action.EXPIRE)
         for request in WRITES:
             yield from self._at(request, Action.KILL_CLIENT, after=True)
-        # These two race with the program's work, so the points above give more reliable reproducers.
+        # These three race with the program's work, so the points above give more reliable reproducers.
         yield from self._after_input(Action.STOP_CLIENT)
         yield from self._after_input(Action.KILL_CLIENT, MID_BATCH_MS)
+        yield Point("OffsetCommit", Action.KILL_CLIENT, after=True, ms=1)  # before other threads finish their work
         yield from self._at("Produce", Action.STOP_CLIENT)
         yield from self._at("Produce", Action.ERROR, error="MESSAGE_TOO_LARGE", ms=OUTAGE_MS)
 
@@ -183,10 +198,12 @@ class _Points:
         always targets the first, which may return the entire input.
         """
         for topic in self._topics if request == "Produce" else [""]:
-            sent = [one for one in self._sent(request) if not topic or any(b.topic == topic for b in one.batches)]
-            if sent:
+            if sent := self._sent_to(request, topic):
                 nth = 2 if len(self._early(sent)) > 1 and request != "Fetch" else 1
                 yield Point(request, action, after, nth, error, ms, topic)
+
+    def _sent_to(self, request: str, topic: str) -> list[LogEntry]:
+        return [one for one in self._sent(request) if not topic or any(batch.topic == topic for batch in one.batches)]
 
     def _time_to_commit_ms(self) -> int:
         """Return how long to hold a Produce request so that a periodic commit overtakes it, or 0 to use the default."""

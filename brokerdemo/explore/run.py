@@ -27,7 +27,7 @@ QUIET_NS = 400 * NS_PER_MS
 STARTUP_NS = 60 * NS_PER_S
 """How long a program may be silent before its first request, and at any time in a clean run."""
 COMMIT_NS, FLUSH_NS = 35 * NS_PER_S, 6 * NS_PER_S
-"""How long a clean run waits for a commit (Kafka Streams commits every 30 s), and without a group for a write."""
+"""How long a clean run waits for a commit (Kafka Streams commits every 30 s), and otherwise for a write."""
 KNOWN_HANG_NS = 3 * NS_PER_S
 """How long to wait for a program whose requests show a known hang of its library."""
 PAUSES_MAX = 8
@@ -58,6 +58,8 @@ class Run:
     findings: Findings = field(default_factory=Findings)
     logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
     feeds_ns: list[int] = field(default_factory=list)
+    first_part_done_ns: int | None = None
+    """When the program last made progress before its second instalment of input, if there was one."""
     starts_ns: list[int] = field(default_factory=list)
     exit_codes: list[int] = field(default_factory=list)
     """The exit code of each start of the program. A negative code is the signal that ended it."""
@@ -109,6 +111,8 @@ class Run:
         self._active_ns = now_ns
 
     def fed(self, indexes: range, now_ns: int) -> None:
+        if len(self.feeds_ns) == 1:
+            self.first_part_done_ns = self._active_ns + 1
         self.feeds_ns.append(now_ns)
         self._fed, self._active_ns, self._has_outputs = indexes.stop, now_ns, False
 
@@ -299,7 +303,9 @@ class Run:
         """Return how long a program that has read its input must be idle before it counts as having processed it."""
         if self.point is not None:
             return QUIET_NS + self.habits.pause_ns * 3 // 2
-        return max(COMMIT_NS, self.plan.within_ns) if expects_commit and self.history.reads.groups else FLUSH_NS
+        # A program that has not asked for its committed offsets stores them elsewhere.
+        expects_commit &= any(group.cursors for group in self.history.reads.groups.values())
+        return max(COMMIT_NS, self.plan.within_ns) if expects_commit else FLUSH_NS
 
     def _wants_input(self, idle_ns: int) -> bool:
         if self.habits.starts_at_end and len(self._input_positions) < self.plan.partitions:
