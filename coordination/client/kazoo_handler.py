@@ -37,7 +37,7 @@ from kazoo.exceptions import (
     UnimplementedError,
 )
 from kazoo.protocol.connection import WATCH_XID, ConnectionHandler
-from kazoo.protocol.serialization import SASL, Connect, Sync, Watch
+from kazoo.protocol.serialization import SASL, Connect, Sync, Watch, int_struct
 from kazoo.protocol.states import KeeperState
 
 from coordination import errors
@@ -385,8 +385,14 @@ class KazooConnection(ConnectionHandler):
         return header, buffer, offset
 
     def _read_watch_event(self, buffer: bytes, offset: int) -> None:
-        event = Watch.deserialize(buffer, offset)[0]
-        self._callbacks.post(self._watches.fired, event.type, event.path)
+        """Deliver this watch event, and those that follow it in the read buffer.
+
+        A multi can trigger hundreds, and a pass through kazoo's loop for each would cost several times as much.
+        """
+        assert self._socket is not None
+        for frame in (buffer, *self._socket.take_frames(int_struct.pack(WATCH_XID))):
+            event = Watch.deserialize(frame, offset)[0]
+            self._callbacks.post(self._watches.fired, event.type, event.path)
 
     def _read_response(self, header: Any, buffer: bytes, offset: int) -> Any:
         if header.err == errors.UnimplementedError.code:

@@ -24,6 +24,7 @@ from contextlib import suppress
 from coordination.faults.sockets import TcpSocket
 from coordination.tls_connection import TlsConnection
 
+LENGTH_BYTES = 4  # at the start of each frame
 READ_AHEAD_BYTES = 64 * 1024
 # Flush once this much is buffered, so that the server can start working.
 WRITE_BEHIND_BYTES = 32 * 1024
@@ -56,6 +57,17 @@ class BufferedSocket(TcpSocket):
         piece = self._read_buffer[self._at : self._at + bufsize]
         self._at += len(piece)
         return piece
+
+    def take_frames(self, prefix: bytes) -> list[bytes]:
+        """Remove and return the next frames in the read buffer, as long as they are whole and start with `prefix`."""
+        frames, buffer = [], self._read_buffer
+        while buffer.startswith(prefix, start := self._at + LENGTH_BYTES):
+            end = start + int.from_bytes(buffer[self._at : start])
+            if end > len(buffer):
+                break
+            frames.append(buffer[start:end])
+            self._at = end
+        return frames
 
     def send(self, data: bytes | bytearray | memoryview, _flags: int = 0) -> int:  # type: ignore[override]
         """Append `data` to the write buffer. Connection errors are raised later, by `flush`."""

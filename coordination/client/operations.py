@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from kazoo.protocol import serialization
-from kazoo.protocol.serialization import int_struct, write_string
+from kazoo.protocol.serialization import int_struct, multiheader_struct, write_string
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, Id
 
 from coordination import paths
@@ -192,8 +192,10 @@ class MultiRead:
     type = opcodes.MULTI_READ
 
     def serialize(self) -> bytes:
-        reads = requests.MultiRead(0, [requests.GetData(0, path, watch=False) for path in self.server_paths])
-        return requests.encode(reads)[int_struct.size + requests.HEADER_BYTES :]
+        # Only the paths differ, so this is several times faster than `requests.encode`.
+        header, no_watch = multiheader_struct.pack(opcodes.GET_DATA, False, -1), b"\0"
+        reads = [header + write_string(path) + no_watch for path in self.server_paths]
+        return b"".join([*reads, multiheader_struct.pack(-1, True, -1)])
 
     @classmethod
     def deserialize(cls, buffer: bytes, offset: int) -> list[replies.ReadResult]:

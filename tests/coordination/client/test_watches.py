@@ -9,6 +9,7 @@ import trio.testing
 
 import coordination
 from coordination import ConnectionState
+from coordination.client.kazoo_handler import KazooConnection
 
 
 async def test_data_changes_are_delivered_in_order(
@@ -243,3 +244,21 @@ async def test_session_expiry_ends_the_tree_watch(zk: coordination.Client, root:
         await zk.wait_for(coordination.ConnectionState.LOST)
         with trio.fail_after(10), pytest.raises(coordination.SessionExpiredError):
             await anext(changes)
+
+
+async def test_a_burst_of_watch_events_is_read_in_few_passes(
+    zk: coordination.Client, root: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    created = {f"{root}/{number:0200}" for number in range(500)}  # the events do not fit into one read
+    passes, read_header = list[float](), KazooConnection._read_header
+
+    def counted(connection: KazooConnection, timeout: float) -> Any:
+        passes.append(timeout)
+        return read_header(connection, timeout)
+
+    async with zk.watch_tree(root) as changes:
+        await anext(changes)
+        monkeypatch.setattr(KazooConnection, "_read_header", counted)
+        await zk.multi([coordination.Create(path) for path in created])
+        assert await anext(changes) == created
+    assert len(passes) < 50
