@@ -12,8 +12,9 @@ import os
 import socket
 import time
 from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
 
 import trio
 
@@ -22,8 +23,11 @@ from brokerdemo.observe import logs
 # A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000
 READ_BYTES = 4096
-# Logging an event costs several times as much as sending it, so delay the log until a failover's burst is over.
+# The log is written this much later, so that it does not delay a failover and a burst of events takes one write.
 LOG_DELAY_S = 0.02
+LINES_PER_SEND = 500
+
+_to_json = json.JSONEncoder(separators=(",", ":"), default=repr).encode
 
 
 class Channel:
@@ -36,7 +40,8 @@ class Channel:
         if self._socket is not None:
             self._socket.setblocking(False)
         self._unsent: deque[bytes] = deque()
-        self._unlogged: deque[tuple[str, dict[str, object]]] = deque()
+        self._unlogged: list[dict[str, object]] = []
+        self._is_batching = False
         self._work = trio.Event()
         self._to_log = trio.Event()
         self._log = logs.get(broker=broker_id)
@@ -47,14 +52,25 @@ class Channel:
         """Stamp an event with the monotonic time and this broker's id, and send it without blocking."""
         if self.before_emit is not None:
             self.before_emit()
-        payload: dict[str, object] = {"event": event, "t_ns": time.monotonic_ns(), "source": self._source}
         # An event about another broker, such as broker_lost, overrides the field `broker`.
-        payload.update({"broker": self._broker_id, **fields})
+        fields = {"broker": self._broker_id, **fields}
+        payload = {"event": event, "t_ns": time.monotonic_ns(), "source": self._source, **fields}
         self._send(payload)
-        self._unlogged.append((event, payload))
+        fields["event"] = event
+        self._unlogged.append(fields)
         self._to_log.set()
         for listener in self.listeners:
             listener(payload)
+
+    @contextmanager
+    def batch(self) -> Iterator[None]:
+        """Send the events of this block together at its end, to wake the supervisor once. The block must not await."""
+        self._is_batching = True
+        try:
+            yield
+        finally:
+            self._is_batching = False
+            self._send_queued()
 
     def certificate(self, session_id: int, password: bytes) -> None:
         """Send the session's id and password to the supervisor, which closes the session if this process dies."""
@@ -67,20 +83,28 @@ class Channel:
     def _send(self, line: dict[str, object]) -> None:
         if self._socket is None:
             return
-        data = json.dumps(line, separators=(",", ":"), default=repr).encode() + b"\n"
-        if not self._unsent:
+        self._unsent.append(_to_json(line).encode() + b"\n")
+        if len(self._unsent) > QUEUED_LINES_MAX:
+            del self._unsent[1]  # never drop the first line: it may be partly sent
+        if len(self._unsent) == 1 and not self._is_batching:
+            self._send_queued()
+
+    def _send_queued(self) -> None:
+        """Send as many queued lines as the socket accepts, and leave the rest to `drain`."""
+        unsent = self._unsent
+        while unsent and self._socket is not None:
             try:
-                sent = self._socket.send(data)
+                sent = self._socket.send(b"".join(islice(unsent, LINES_PER_SEND)))
             except BlockingIOError:
-                sent = 0
+                self._work.set()
+                return
             except OSError:
-                return  # the supervisor has exited; `listen` will exit this process
-            data = data[sent:]
-        if data:
-            self._unsent.append(data)
-            while len(self._unsent) > QUEUED_LINES_MAX:
-                del self._unsent[1]  # never drop the first line: it may be partly sent
-            self._work.set()
+                unsent.clear()  # the supervisor has exited; `listen` will exit this process
+                return
+            while unsent and sent >= len(unsent[0]):
+                sent -= len(unsent.popleft())
+            if sent:
+                unsent[0] = unsent[0][sent:]
 
     async def drain(self) -> None:
         """Send the queued events and write them to the log, until cancelled."""
@@ -99,19 +123,9 @@ class Channel:
         while True:
             await self._work.wait()
             self._work = trio.Event()
-            while self._unsent and self._socket is not None:
-                try:
-                    sent = self._socket.send(self._unsent[0])
-                except BlockingIOError:
-                    await trio.lowlevel.wait_writable(self._socket)
-                    continue
-                except OSError:
-                    self._unsent.clear()
-                    break
-                if sent == len(self._unsent[0]):
-                    self._unsent.popleft()
-                else:
-                    self._unsent[0] = self._unsent[0][sent:]
+            if self._socket is not None:
+                await trio.lowlevel.wait_writable(self._socket)
+                self._send_queued()
 
     def send_now(self) -> None:
         """Send and log all queued events now, blocking if necessary. Call this just before the process is killed."""
@@ -131,9 +145,8 @@ class Channel:
 
     def flush_log(self) -> None:
         """Write all pending events to the log."""
-        while self._unlogged:
-            event, payload = self._unlogged.popleft()
-            self._log.info(event, **{k: v for k, v in payload.items() if k not in ("event", "t_ns", "source")})
+        entries, self._unlogged = self._unlogged, []
+        logs.info_many(entries)
 
     async def listen(self, stop: trio.Event) -> None:
         """Read the supervisor's messages, and set `stop` when it requests a shutdown.

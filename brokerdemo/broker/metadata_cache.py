@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 import trio
 
@@ -64,6 +65,7 @@ class TopicMetadata:
         return bool(self.partitions) and all(p.leader != NO_LEADER for p in reversed(self.partitions.values()))
 
 
+@lru_cache(256)
 def topic_id_bytes(text: str) -> bytes:
     """Convert a topic id from a znode to its 16 bytes. Text that is not a UUID is hashed into one."""
     try:
@@ -96,7 +98,7 @@ class MetadataCache:
         """When this broker learned of each recent topic deletion. Some clients keep using a deleted topic's offsets."""
         self.removal_listeners: list[Callable[[str, bytes], None]] = []
         """Callbacks that receive the name and id of each deleted topic."""
-        self._changed = trio.Event()
+        self._waiting = trio.lowlevel.ParkingLot()
 
     def put_broker(self, broker_id: int, broker: LiveBroker) -> None:
         self.brokers[broker_id] = broker
@@ -216,14 +218,14 @@ class MetadataCache:
 
     def notify(self) -> None:
         """Wake all tasks that wait in `until`, so that they check their condition again."""
-        self._changed.set()
-        self._changed = trio.Event()
+        if self._waiting:
+            self._waiting.unpark_all()
 
     async def until(self, reached: Callable[[], bool], timeout_s: float) -> bool:
         """Wait up to `timeout_s` for `reached()` to become true, and return its final value."""
         with trio.move_on_after(timeout_s):
             while not reached():
-                await self._changed.wait()
+                await self._waiting.park()
         return reached()
 
 

@@ -221,9 +221,10 @@ class MetadataWatch:
             changed, self._changed_states, self._state_changed = list(self._changed_states.items()), {}, trio.Event()
             for batch in in_batches(changed):
                 items = await self._zk.get_many([znodes.state_path(*where) for where, _ in batch])
-                for (where, watch), item in zip(batch, items, strict=True):
-                    if not watch.cancel_called:
-                        self._apply_state(*where, item)
+                with self._channel.batch():
+                    for (where, watch), item in zip(batch, items, strict=True):
+                        if not watch.cancel_called:
+                            self._apply_state(*where, item)
 
     def _apply_state(self, topic: str, number: int, item: "tuple[bytes, coordination.Stat] | None") -> None:
         if item is None:

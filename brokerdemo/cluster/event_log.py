@@ -26,6 +26,7 @@ from brokerdemo.observe.fault_report import FaultReport
 
 CAPACITY = 10_000
 _T = TypeVar("_T")
+_to_json = json.JSONEncoder(separators=(",", ":"), default=str).encode
 
 
 class FellBehindError(ClusterError):
@@ -58,7 +59,7 @@ class Record:
     def line(self) -> bytes:
         """The event encoded as JSON, without a trailing newline."""
         if self._line is None:
-            self._line = json.dumps(self.event, separators=(",", ":"), default=str).encode()
+            self._line = _to_json(self.event).encode()
         return self._line
 
 

@@ -67,6 +67,8 @@ class FaultRegistry:
         """Feed an event to the open timelines. If it advances one, set the event's field `fault` to that fault's id."""
         news = News()
         match event["event"]:
+            case "follower_started" | "isr_changed":
+                return news  # no timeline uses these, and they are most of the events of a large failover
             case "records_checked" if (name := event.get("fault", "")) in self.all:
                 self.all[name].feed(event)
                 self.unchecked.discard(name)

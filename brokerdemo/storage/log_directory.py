@@ -22,6 +22,7 @@ import shutil
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -167,8 +168,8 @@ def _read_lines(path: str, *columns: int) -> list[list[str]]:
 
 def write_offsets(path: str, offsets: Mapping[tuple[str, int, bytes], int]) -> None:
     """Write a checkpoint file with one offset for each (topic, partition, topic id)."""
-    lines = ((topic, partition, offset, topic_id_text(of)) for (topic, partition, of), offset in offsets.items())
-    _write_lines(path, (" ".join(map(str, line)) for line in lines))
+    lines = (f"{topic} {partition} {offset} {topic_id_text(of)}" for (topic, partition, of), offset in offsets.items())
+    _write_lines(path, lines)
 
 
 def read_offsets(path: str) -> dict[tuple[str, int, bytes], int]:
@@ -227,5 +228,6 @@ def _topic_id(text: str) -> bytes:
     return base64.urlsafe_b64decode(text + "==")
 
 
+@lru_cache(256)
 def topic_id_text(topic_id: bytes) -> str:
     return base64.urlsafe_b64encode(topic_id).rstrip(b"=").decode()

@@ -1,7 +1,11 @@
 """The event channel over a socketpair: ordering, a slow reader, and stop requests."""
 
 import json
+import re
 import socket
+import subprocess
+import sys
+import textwrap
 from typing import Any
 
 import pytest
@@ -83,3 +87,41 @@ async def test_a_supervisor_may_ask_to_stop() -> None:
             await stop.wait()
             nursery.cancel_scope.cancel()
         channel.close()
+
+
+async def test_the_events_of_a_batch_are_sent_together() -> None:
+    ours, theirs = socket.socketpair(type=socket.SOCK_DGRAM)  # each `recv` returns what one `send` has sent
+    with theirs:
+        channel = Channel(3, ours.detach())
+        with channel.batch():
+            for number in range(10):
+                channel.emit("mark", label=number)
+        channel.emit("mark", label=10)
+        sends = [[one["label"] for one in lines(theirs.recv(1 << 16))] for _ in range(2)]
+        channel.close()
+    assert sends == [list(range(10)), [10]]
+
+
+def test_a_burst_of_events_is_logged_with_one_write_and_in_the_usual_format() -> None:
+    program = """
+        import io, sys
+        from brokerdemo.broker.event_channel import Channel
+        from brokerdemo.observe import logs
+
+        class Stream(io.StringIO):
+            def write(self, text):
+                print(text, end="|")
+
+        sys.stderr = Stream()
+        logs.set_up(process="broker 3")
+        channel, label = Channel(3), "a\\x1b\\x7f\\u2028"
+        channel.log("info", "mark", label=label)
+        for level in ("info", "warning"):
+            logs.set_level(level)
+            channel.emit("mark", label=label)
+            channel.emit("mark", label=label)
+            channel.flush_log()
+    """
+    printed = subprocess.check_output([sys.executable, "-c", textwrap.dedent(program)], text=True)
+    single, burst, rest = re.sub(r'"t_ns": \d+', "", printed).split("|")
+    assert (burst, rest) == (2 * single, "")
