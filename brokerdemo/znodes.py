@@ -369,20 +369,14 @@ class Topic:
         read = Reader(znode, value)
         topic_id = read.text("topic_id", "")
         partitions: dict[int, ReplicaAssignment] = {}
+        distinct: dict[str, ReplicaAssignment] = {}  # thousands of partitions have a few dozen assignments
         for name, inner in read.objects("partitions", {}).items():
             partition = parse_id(name)
             if partition is None:
                 raise ZnodeValueError(znode, f"partitions.{name}", name, "a partition is a whole number from 0 up")
-            of = Reader(znode, inner, f"partitions.{name}.")
-            assignment = ReplicaAssignment(
-                of.ids("replicas"), of.ids("adding", ()), of.ids("removing", ()), of.ids("before", ())
-            )
-            for key, listed in (("adding", assignment.adding), ("removing", assignment.removing)):
-                if not set(listed) <= set(assignment.replicas):
-                    raise ZnodeValueError(znode, f"partitions.{name}.{key}", listed, "not all of them are in replicas")
-            if not assignment.target:
-                raise ZnodeValueError(znode, f"partitions.{name}.replicas", assignment.replicas, "no replica is left")
-            partitions[partition] = assignment
+            if (text := repr(inner)) not in distinct:
+                distinct[text] = _assignment(znode, inner, f"partitions.{name}.")
+            partitions[partition] = distinct[text]
         request = None
         if (asked := read.take("request", None)) is not None:
             of = Reader(znode, asked, "request.")
@@ -392,6 +386,19 @@ class Topic:
         return cls(
             topic_id, dict(sorted(partitions.items())), request, first_leader_epoch, read.rest(), hashed_partitions
         )
+
+
+def _assignment(znode: str, value: object, prefix: str) -> ReplicaAssignment:
+    read = Reader(znode, value, prefix)
+    assignment = ReplicaAssignment(
+        read.ids("replicas"), read.ids("adding", ()), read.ids("removing", ()), read.ids("before", ())
+    )
+    for key, listed in (("adding", assignment.adding), ("removing", assignment.removing)):
+        if not set(listed) <= set(assignment.replicas):
+            raise ZnodeValueError(znode, prefix + key, listed, "not all of them are in replicas")
+    if not assignment.target:
+        raise ZnodeValueError(znode, f"{prefix}replicas", assignment.replicas, "no replica is left")
+    return assignment
 
 
 class FormerMember(NamedTuple):

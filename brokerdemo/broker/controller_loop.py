@@ -8,6 +8,7 @@
   and becomes a candidate again.
 * After a connection loss the outcome of a write is unknown, so the loop reads everything again.
 * A watch event only triggers a read. Plans are based on the data read afterwards.
+* After a large multi, the controller lets its own broker apply the new states before it plans or writes more.
 * A fenced broker plans and writes nothing.
 * A controller epoch is never used twice, even if someone deletes or overwrites /master_epoch. Candidates repair it.
 
@@ -29,8 +30,8 @@ from brokerdemo.broker.controller_context import ControllerContext, LostBrokers,
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN, Fence
 from brokerdemo.broker.settings_watch import LiveSettings
-from brokerdemo.controller.controller import Controller
-from brokerdemo.controller.model import Fact, Multi
+from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
+from brokerdemo.controller.model import Fact, Multi, Set
 from brokerdemo.settings.definitions import controller_settings
 from brokerdemo.znodes import Master, MasterEpoch, PartitionState, Worker, ZnodeValueError
 
@@ -43,6 +44,8 @@ PAUSE_MAX_S = 5.0
 # Planning visits every partition, so ISR changes made by leaders are batched for this long per partition in the
 # cluster. That keeps planning cheap while thousands of changes arrive.
 ISR_CHANGES_DELAY_S = 0.0001
+# The longest wait for this broker to apply the partition states of a multi.
+APPLY_WITHIN_S = 0.2
 
 
 class _Epoch(NamedTuple):
@@ -77,6 +80,8 @@ class ControllerLoop:
         self._unread_topics: set[str] = set()
         self._changed = trio.Event()
         self._state_changed = trio.Event()
+        self._unapplied: set[tuple[str, int]] = set()  # partitions of the last multi that this broker has yet to read
+        self._applied = trio.Event()
         self._deposed = ""  # the reason, once this controller has been deposed
         self._context: ControllerContext | None = None  # set while this broker is the controller
         self._last_epoch = 0  # the highest controller epoch seen so far
@@ -373,6 +378,9 @@ class ControllerLoop:
 
     def state_read(self, topic: str, partition: int, state: PartitionState, version: int) -> None:
         """Take note of a partition state read by the broker's metadata watch, such as a leader's ISR change."""
+        self._unapplied.discard((topic, partition))
+        if not self._unapplied:
+            self._applied.set()
         if self._context is not None and self._context.state_read(topic, partition, state, version):
             self._state_changed.set()
 
@@ -418,6 +426,9 @@ class ControllerLoop:
 
         Return False if it was rejected or its outcome is unknown. The rest of the plan must then be discarded.
         """
+        paths = [operation.path for operation in multi.operations if isinstance(operation, Set)]
+        self._unapplied, self._applied = set(filter(None, map(znodes.partition_of_state_path, paths))), trio.Event()
+        is_large = len(self._unapplied) > FEW_PARTITIONS
         try:
             results = await self._zk.multi([translate(operation) for operation in multi.operations])
         except coordination.MultiError as rejected:
@@ -433,10 +444,15 @@ class ControllerLoop:
         zxid = max((r.mzxid for r in results if isinstance(r, coordination.Stat)), default=None)
         if not context.wrote(multi.operations, results):
             self._unread |= {context.read_all_topics, context.read_requests}
-        for fact in multi.facts:
-            if fact.event == "assignment_written" and zxid is not None:
-                fact = Fact(fact.event, {**fact.fields, "zxid": zxid})
-            self._emit(fact)
+        with self._channel.batch():
+            for fact in multi.facts:
+                if fact.event == "assignment_written" and zxid is not None:
+                    fact = Fact(fact.event, {**fact.fields, "zxid": zxid})
+                self._emit(fact)
+        if is_large:
+            # Otherwise the partitions that this broker now leads would be served last, after all further plans.
+            with trio.move_on_after(APPLY_WITHIN_S):
+                await self._applied.wait()
         return True
 
     def _emit(self, fact: Fact) -> None:

@@ -9,6 +9,7 @@ empty one.
 * Writes that recover from a broker failure come first: elections, then new topics, reassignments and deletions.
 * Every write is conditional on the version it was based on. After a rejected write the view is read again.
 * A plan has at most `STEPS_MAX` elections and creations, so that the broker can serve clients between plans.
+* If many partitions need an election, those without a live leader and those of small topics are written first.
 * Topics that are unreadable or marked for deletion take no part in elections and reassignments.
 
 Kafka counterpart: KafkaController.
@@ -41,6 +42,8 @@ from brokerdemo.internal_topics import INTERNAL_TOPICS
 from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
 
 STEPS_MAX = 2000
+# Up to this many elections are written together, because a second multi would take longer than the elections do.
+FEW_PARTITIONS = 100
 # Placing a topic looks at every partition of the cluster, so one plan places only a few.
 PLACEMENTS_MAX = 10
 
@@ -81,7 +84,7 @@ class Controller:
         moves, move_facts = self.replica_moves.plan(view, topics, now_ms, has_new_partitions=bool(creations))
         facts += move_facts
         groups = [
-            list(islice(self._elections(view, topics, now_ms), STEPS_MAX)),
+            *self._elections(view, topics, now_ms),
             creations,
             list(replica_moves.steps(view, topics, moves.targets)),
         ]
@@ -100,9 +103,9 @@ class Controller:
             planned |= {"reason": moves.reason, "brokers": list(moves.brokers), "moving": names(moves.targets)}
         # Each group gets its own multis, so that a rejected deletion does not block an election.
         fence = {"controller_epoch": self.controller_epoch, "master_epoch_version": view.master_epoch_version}
-        elected, *later = (bundle(group, **fence) for group in groups)
+        urgent, elected, *later = (bundle(group, **fence) for group in groups)
         # A broker that is down is recorded as due a share before any replica is placed without it.
-        return Plan((*facts, Fact("assignment_planned", planned)), tuple(chain(elected, balanced, *later)))
+        return Plan((*facts, Fact("assignment_planned", planned)), tuple(chain(urgent, elected, balanced, *later)))
 
     # --- registered brokers
 
@@ -138,39 +141,43 @@ class Controller:
 
     # --- leaders and ISRs
 
-    def _elections(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> Iterator[Step]:
+    def _elections(
+        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
+    ) -> tuple[list[Step], list[Step]]:
+        """Return the urgent elections and the others, at most `STEPS_MAX` in all."""
         self._leader_return_ms = None
+        urgent, others = _by_urgency(_unsettled(view, topics), topics, view.live)
+        first = list(islice(self._election_steps(view, urgent, now_ms), STEPS_MAX))
+        second = list(islice(self._election_steps(view, others, now_ms), STEPS_MAX - len(first)))
+        if view.elections is not None and len(first) + len(second) < STEPS_MAX:
+            (second or first).append(Step((Delete(znodes.PREFERRED_REPLICA_ELECTION),)))
+        return first, second
+
+    def _election_steps(self, view: ControllerView, unsettled: list[_Unsettled], now_ms: int) -> Iterator[Step]:
         request = view.elections or ElectionRequest(frozenset())
         live, intact_since, is_on_loopback = view.live, view.intact_since, view.is_on_loopback
-        unsettled: list[_Unsettled] = []
-        for name, topic in topics.items():
-            for partition, assignment in topic.topic.partitions.items():
-                if partition in topic.states:
-                    state, version = topic.states[partition]
-                    if view.stopping or not elections.is_at_rest(assignment, state, live):
-                        unsettled.append(_Unsettled(name, partition, assignment, state, version))
-        if len(unsettled) > STEPS_MAX:
-            # Small topics, such as those of the coordinators, come first, and then partitions without a live leader.
-            unsettled.sort(key=lambda each: (len(topics[each.topic].states), each.state.leader in live))
+        # Equal values are decoded to the same object, so a large topic has only a few dozen cases to decide.
+        decided: dict[tuple[str, int, int, bool], tuple[PartitionState, bytes] | None] = {}
         for name, partition, assignment, state, version in unsettled:
             is_asked = (name, partition) in request.partitions
-            new = elections.next_state(
-                assignment,
-                state,
-                live,
-                controller_epoch=self.controller_epoch,
-                return_to_preferred=(is_asked and not request.unclean)
-                or self._may_return(view, assignment, state, now_ms),
-                stopping=view.stopping,
-                intact_since=intact_since,
-                unclean=is_on_loopback and view.settings.may_elect_uncleanly(name),
-                forced=is_asked and request.unclean,
-            )
-            if new is not None:
-                write = Set(znodes.state_path(name, partition), new.encode(), version)
+            if (case := (name, id(assignment), id(state), is_asked)) not in decided:
+                new = elections.next_state(
+                    assignment,
+                    state,
+                    live,
+                    controller_epoch=self.controller_epoch,
+                    return_to_preferred=(is_asked and not request.unclean)
+                    or self._may_return(view, assignment, state, now_ms),
+                    stopping=view.stopping,
+                    intact_since=intact_since,
+                    unclean=is_on_loopback and view.settings.may_elect_uncleanly(name),
+                    forced=is_asked and request.unclean,
+                )
+                decided[case] = None if new is None else (new, new.encode())
+            if (decision := decided[case]) is not None:
+                new, value = decision
+                write = Set(znodes.state_path(name, partition), value, version)
                 yield self._state_step(TopicPartition(name, partition), (write,), state, new)
-        if view.elections is not None:
-            yield Step((Delete(znodes.PREFERRED_REPLICA_ELECTION),))
 
     def _may_return(
         self, view: ControllerView, assignment: ReplicaAssignment, state: PartitionState, now_ms: int
@@ -280,6 +287,40 @@ class Controller:
             last.append(Delete(znodes.delete_topic_path(name)))
             deleted = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
             yield [*steps, Step(tuple(last), deleted)]
+
+
+def _unsettled(view: ControllerView, topics: Mapping[str, TopicView]) -> list[_Unsettled]:
+    """Return the partitions that may need an election."""
+    live, unsettled = view.live, []
+    at_rest: dict[tuple[int, int], bool] = {}  # by the identity of the assignment and the state
+    for name, topic in topics.items():
+        for partition, assignment in topic.topic.partitions.items():
+            if partition in topic.states:
+                state, version = topic.states[partition]
+                if (case := (id(assignment), id(state))) not in at_rest:
+                    at_rest[case] = not view.stopping and elections.is_at_rest(assignment, state, live)
+                if not at_rest[case]:
+                    unsettled.append(_Unsettled(name, partition, assignment, state, version))
+    return unsettled
+
+
+def _by_urgency(
+    unsettled: list[_Unsettled], topics: Mapping[str, TopicView], live: Mapping[int, int]
+) -> tuple[list[_Unsettled], list[_Unsettled]]:
+    """Split many partitions into the urgent ones and the rest. Within each group, smaller topics come first.
+
+    A partition is urgent if it has no live leader, or belongs to a small topic such as those of the coordinators.
+    """
+    if len(unsettled) <= min(FEW_PARTITIONS, STEPS_MAX):
+        return unsettled, []
+    urgent: list[_Unsettled] = []
+    others: list[_Unsettled] = []
+    for each in unsettled:
+        is_urgent = each.state.leader not in live or len(topics[each.topic].states) <= FEW_PARTITIONS
+        (urgent if is_urgent else others).append(each)
+    urgent.sort(key=lambda each: (len(topics[each.topic].states), each.state.leader in live))
+    others.sort(key=lambda each: len(topics[each.topic].states))
+    return urgent, others
 
 
 def _place(view: ControllerView, name: str, request: TopicRequest, existing: Targets) -> dict[int, tuple[int, ...]]:

@@ -1,12 +1,13 @@
 """Examples of the controller's plans: what it writes and reports after each change to a model cluster."""
 
 from collections import Counter
+from unittest import mock
 
 import pytest
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.controller import replica_moves
+from brokerdemo.controller import elections, replica_moves
 from brokerdemo.controller.controller import Controller
 from brokerdemo.controller.model import MULTI_BYTES_MAX, MULTI_OPERATIONS_MAX, Check, ControllerSettings, Create, Set
 from brokerdemo.internal_topics import OFFSETS_TOPIC
@@ -442,3 +443,20 @@ def test_small_topics_and_leaders_do_not_wait_behind_a_large_topic(monkeypatch: 
     assert first["partitions"] == ["large/8", "large/9", "t/0", "t/1"]
     assert len(later) == 2
     assert all(2 not in state.isr for state in tree.states("large").values())
+
+
+def test_partitions_without_a_leader_get_the_first_multi_and_equal_ones_one_decision() -> None:
+    tree, controller, version = cluster(3, HOME)
+    large = {p: ReplicaAssignment((2, 3, 1) if p % 3 == 2 else (1, 2, 3)) for p in range(150)}
+    tree.create_topic("large", Topic("large", large))
+    run_until_idle(tree, controller, version)
+    tree.stop(2)
+    with mock.patch.object(elections, "next_state", wraps=elections.next_state) as next_state:
+        first, second = facts(run_until_idle(tree, controller, version), "assignment_written")
+    assert {name for name in first["partitions"] if "large" in name} == {f"large/{p}" for p in range(2, 150, 3)}
+    assert len(second["partitions"]) == 100
+    assert next_state.call_count < 20
+    assert {(state.leader, frozenset(state.isr)) for state in tree.states("large").values()} == {
+        (1, frozenset({1, 3})),
+        (3, frozenset({1, 3})),
+    }
