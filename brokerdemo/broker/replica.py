@@ -1,12 +1,15 @@
 """A replica hosted by this broker, and the writer that persists its ISR changes."""
 
 from collections import deque
+from collections.abc import Iterator
+from functools import partial
 from typing import NamedTuple, Protocol
 
 import trio
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.controller_context import side_by_side
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata_cache import MetadataCache
@@ -17,8 +20,10 @@ from brokerdemo.znodes import PartitionState, ReplicaAssignment
 
 # How long a rejected write waits for this broker's watch to read the topic's new assignment.
 ASSIGNMENT_READ_S = 1.0
-# A restarted broker joins thousands of ISRs at once. The session's other requests must not queue behind them all.
-WRITES_IN_FLIGHT = 64
+# A restarted broker joins thousands of ISRs at once. A multi of this size holds about 200 of these changes.
+MULTI_BYTES = 64 * 1024
+# The session's other requests must not queue behind all multis.
+MULTIS_IN_FLIGHT = 16
 
 
 class FlushWaiter(NamedTuple):
@@ -94,18 +99,39 @@ class Replicas(Protocol):
     ) -> None: ...
 
 
+class _Write(NamedTuple):
+    """An ISR change or log end report, as the two operations that it needs in a multi."""
+
+    replica: Replica
+    state: PartitionState
+    check: "coordination.Check"
+    set: "coordination.Set"
+
+
+def _in_multis(writes: list[_Write]) -> Iterator[list[_Write]]:
+    start = size_bytes = 0
+    for end, write in enumerate(writes, 1):
+        size_bytes += len(write.set.path) + len(write.set.value)
+        if size_bytes >= MULTI_BYTES or end == len(writes):
+            yield writes[start:end]
+            start, size_bytes = end, 0
+
+
 class IsrWriter:
     """Writes ISR changes and log end reports to a partition's state znode, with compare-and-set.
 
     The write also checks the version of the topic's znode. Otherwise a leader that has not yet seen a reassignment
     finish could add a broker that has already deleted its log.
 
+    Changes that arise together share a multi. If it is rejected, none was applied, and each is written on its own.
+
     Kafka counterpart: ZkIsrManager, AlterPartitionManager.
     """
 
     def __init__(self, manager: Replicas) -> None:
         self._manager = manager
-        self._in_flight = trio.Semaphore(WRITES_IN_FLIGHT)
+        self._in_flight = trio.Semaphore(MULTIS_IN_FLIGHT)
+        self._queued: list[_Write] = []
         self._zk: coordination.Client | None = None
         self._nursery: trio.Nursery | None = None
 
@@ -126,32 +152,46 @@ class IsrWriter:
         if self._nursery is None or self._zk is None or topic is None:
             # The next session reads the states again and retries the change.
             replica.partition.isr_not_written()
-        else:
-            self._nursery.start_soon(self._write, self._zk, replica, change, topic.version)
+            return
+        if not self._queued:
+            self._nursery.start_soon(self._write_queued, self._zk)
+        check = coordination.Check(znodes.topic_path(replica.topic), topic.version)
+        write = coordination.Set(znodes.state_path(*replica.where), change.state.encode(), change.version)
+        self._queued.append(_Write(replica, change.state, check, write))
 
-    async def _write(
-        self, zk: "coordination.Client", replica: Replica, change: IsrChange, assignment_version: int
-    ) -> None:
-        path = znodes.state_path(replica.topic, replica.number)
-        checked = coordination.Check(znodes.topic_path(replica.topic), assignment_version)
+    async def _write_queued(self, zk: "coordination.Client") -> None:
+        writes, self._queued = self._queued, []
+        await side_by_side([partial(self._write, zk, multi) for multi in _in_multis(writes)])
+
+    async def _write(self, zk: "coordination.Client", writes: list[_Write]) -> None:
+        checks = list(dict.fromkeys(write.check for write in writes))
         try:
             async with self._in_flight:
-                _, stat = await zk.multi([checked, coordination.Set(path, change.state.encode(), change.version)])
-        except (coordination.MultiError, *OUTCOME_UNKNOWN):
-            await self._recheck(zk, replica, path)
+                results = await zk.multi([*checks, *(write.set for write in writes)])
+        except (coordination.MultiError, *OUTCOME_UNKNOWN) as error:
+            async with trio.open_nursery() as nursery:
+                for write in writes:
+                    if len(writes) > 1 and isinstance(error, coordination.MultiError):
+                        nursery.start_soon(self._write, zk, [write])
+                    else:
+                        nursery.start_soon(self._recheck, zk, write.replica, write.set.path)
             return
-        assert isinstance(stat, coordination.Stat)
-        self._manager.isr_written(replica, stat.version)
-        if change.state.leader == znodes.NO_LEADER:
-            return
-        self._manager.channel.emit(
-            "isr_changed",
-            topic=replica.topic,
-            partition=replica.number,
-            isr=list(change.state.isr),
-            leader=change.state.leader,
-            leader_epoch=change.state.leader_epoch,
-        )
+        with self._manager.channel.batch():
+            for write, stat in zip(writes, results[len(checks) :], strict=True):
+                assert isinstance(stat, coordination.Stat)
+                self._written(write.replica, write.state, stat.version)
+
+    def _written(self, replica: Replica, state: PartitionState, version: int) -> None:
+        self._manager.isr_written(replica, version)
+        if state.leader != znodes.NO_LEADER:
+            self._manager.channel.emit(
+                "isr_changed",
+                topic=replica.topic,
+                partition=replica.number,
+                isr=list(state.isr),
+                leader=state.leader,
+                leader_epoch=state.leader_epoch,
+            )
 
     async def _recheck(self, zk: "coordination.Client", replica: Replica, path: str) -> None:
         """Reload the partition state after a write was rejected or its outcome is unknown."""
