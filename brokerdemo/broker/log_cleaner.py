@@ -46,10 +46,18 @@ class LogCleaner:
         self._replicas = replicas
         self._channel = channel
         self._retry_s: dict[Key, float] = {}
+        self._woken = trio.Event()
+
+    def wake(self) -> None:
+        """Resume the checks, which pause while no log is compacted. Call it when a log gets that cleanup policy."""
+        self._woken.set()
 
     async def run(self) -> None:
         """Compact logs until cancelled."""
         while True:
+            if not any(replica.log.settings.compact for replica in self._replicas.values()):
+                self._woken = trio.Event()
+                await self._woken.wait()
             await trio.sleep(INTERVAL_S)
             found = self._dirtiest()
             if found is not None:

@@ -23,10 +23,10 @@ from brokerdemo.znodes import Worker, ZnodeValueError
 # The fraction of the session timeout that may pass without hearing from the coordination service. ZooKeeper's clients
 # use the same fraction for their read timeout.
 SILENCE = 2 / 3
-# The clock is checked this many times per allowed silence, and at least every TICK_MAX_S. Without that maximum, a
-# dynamic change to a much shorter session timeout would make the gap since the last check look like a pause.
-TICKS_PER_SILENCE = 5
-TICK_MAX_S = 0.05
+# The clock is checked this many times per allowed silence, and at least every TICK_MAX_S, so that a new session or a
+# shorter session timeout is soon taken into account.
+TICKS_PER_SILENCE = 4
+TICK_MAX_S = 0.25
 
 
 # A write that failed with one of these errors may still have been executed. Read before retrying it.
@@ -133,6 +133,7 @@ class Fence:
         self.now_s = now_s
         self._zk: coordination.Client | None = None
         self._checked_s = now_s()
+        self._tick_s = 0.0  # the planned time from `_checked_s` to the next tick
         self.fenced = False
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
@@ -160,7 +161,8 @@ class Fence:
         now_s, limit_s = self.now_s(), self.limit_s
         paused_s, silent_s = now_s - self._checked_s, now_s - self._zk.last_heard()
         timeout_ms = self._zk.session_timeout_ms
-        if paused_s > limit_s:
+        # The next tick may have been planned for a longer session timeout. Waiting for it is not a pause.
+        if paused_s > limit_s + (self._tick_s if self._tick_s > limit_s / TICKS_PER_SILENCE else 0):
             self._fence(f"stood still for {paused_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
         elif self._zk.state is coordination.ConnectionState.LOST:
             self._fence("the session expired")
@@ -185,9 +187,14 @@ class Fence:
         self._became_fenced = trio.Event()
         self._lifted.set()
 
-    def tick(self) -> None:
+    def tick(self) -> float:
+        """Check the fence, record that the process is running, and return the seconds until the next tick."""
         self.check()
         self._checked_s = self.now_s()
+        self._tick_s = min(self.limit_s / TICKS_PER_SILENCE, TICK_MAX_S)
+        if self._zk is None or self.fenced or self._is_off:
+            return self._tick_s
+        return max(0.0, min(self._tick_s, self._zk.last_heard() + self.limit_s - self._checked_s))
 
     async def until_lifted(self) -> None:
         """Wait until the broker is not fenced."""
@@ -203,8 +210,8 @@ class Fence:
 async def watch_clock(fence: Fence) -> None:
     """Check the fence at short intervals, so that a pause of the process is detected. Run until cancelled."""
     while True:
-        fence.tick()
-        await trio.sleep(min(fence.limit_s / TICKS_PER_SILENCE, TICK_MAX_S))
+        next_tick_s = fence.tick()
+        await trio.sleep(next_tick_s)
 
 
 async def watch_registration(

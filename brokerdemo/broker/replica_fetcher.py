@@ -26,6 +26,10 @@ from coordination.exception_groups import first_leaf
 from coordination.faults.sockets import TcpSocket, TcpStream, network
 
 MAX_WAIT_MS = 500  # replica.fetch.wait.max.ms
+# After an empty response, the next fetch waits longer, but at most for this share of replica.lag.time.max.ms. New
+# records end the wait at once. The fetch after them has the short wait, because its response brings the high watermark.
+IDLE_WAIT_MS = 2000
+IDLE_WAIT_SHARE = 1 / 5
 PARTITION_BYTES_MAX = 1 << 20  # replica.fetch.max.bytes
 RESPONSE_BYTES_MAX = 10 << 20  # replica.fetch.response.max.bytes
 NAMED_MAX = 1000  # partitions in one request
@@ -94,6 +98,11 @@ class ReplicaFetcher:
             self._due.discard(replica.key)
             self._flushing.discard(replica.key)
             self._session.forget(replica.key)
+
+    def fetch_again(self) -> None:
+        """End the wait of the fetch in flight, by sending another."""
+        self._due.update(islice(self._replicas.keys() - self._flushing, 1))
+        self._changed.set()
 
     def flushed(self, replica: Replica) -> None:
         """Resume fetching a partition that was paused for a sync."""
@@ -193,7 +202,7 @@ class ReplicaFetcher:
                     for response in self._receive(connected) or self._receive(connected):
                         self._apply(response)
                         if not self._session.awaits_response:
-                            self._ask()
+                            self._ask(is_idle=not response.responses)
         finally:
             self._socket = None
             trio.lowlevel.notify_closing(connected)
@@ -225,7 +234,7 @@ class ReplicaFetcher:
             if len(self._rejected) > MANY_REJECTED:
                 await trio.sleep(min(RETRY_MAX_S, RETRY_EACH_S * len(self._rejected)))
 
-    def _ask(self) -> None:
+    def _ask(self, *, is_idle: bool = False) -> None:
         """Send an incremental fetch request for the due partitions. The session remembers the others."""
         broker_epoch = self._manager.metadata.epochs.get(self.leader, -1)
         for key in [key for key in self._due if self._replicas[key].partition.has_outdated_leader(broker_epoch)]:
@@ -242,6 +251,9 @@ class ReplicaFetcher:
         self._due -= named.keys()
         if self._due:
             request.max_wait_ms = 0  # the next request follows the response
+        elif is_idle and not named:
+            lag_ms = next(iter(self._replicas.values())).partition.settings.replica_lag_time_max_ms
+            request.max_wait_ms = max(MAX_WAIT_MS, min(IDLE_WAIT_MS, int(lag_ms * IDLE_WAIT_SHARE)))
         self._session.ask(request, named)
         # A request is at most 40 KB, and the leader reads it before it answers: it always fits the socket's buffer.
         frame = self._connection.request(FETCH, request)

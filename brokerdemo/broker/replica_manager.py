@@ -163,6 +163,8 @@ class ReplicaManager:
         )
         replica = self.replicas[topic, number] = Replica(topic, topic_id, number, partition, log)
         self._apply_flush_settings(replica)
+        if settings.compact:
+            self._cleaner.wake()
         return replica
 
     def _settings_of(self, topic: str) -> tuple[LogSettings, ReplicationSettings]:
@@ -312,9 +314,11 @@ class ReplicaManager:
 
     def check_followers(self) -> None:
         """Write pending ISR changes: remove lagging followers, and retry writes that failed."""
+        now_ms = monotonic_ms()
         for replica in list(self.replicas.values()):
-            replica.partition.tick(monotonic_ms())
-            self._acknowledge_and_notify(replica)
+            replica.partition.tick(now_ms)
+            if replica.partition.role is not Role.FOLLOWER:
+                self._acknowledge_and_notify(replica)
 
     def _acknowledge_and_notify(self, replica: Replica) -> None:
         """Acknowledge newly committed records, wake waiting consumers, and write any pending ISR change."""
@@ -402,9 +406,22 @@ class ReplicaManager:
             await trio.sleep(max(LAG_CHECK_MIN_S, allowed_ms / 1000 / LAG_CHECKS))
             self.check_followers()
 
+    def _end_idle_fetches(self) -> None:
+        """Keep a fetch that waits for longer than the new replica.lag.time.max.ms from counting as lag."""
+        for follower, session in self.sessions.items():
+            if session.waiting is not None:
+                self.heard_ms[follower] = monotonic_ms()
+        for fetcher in self._fetchers.values():
+            fetcher.fetch_again()
+
     async def _follow_settings(self) -> None:
+        previous_lag_ms = 0
         while True:
             changed = self._live.changed
+            if (lag_ms := self._live.present.get(REPLICA_LAG_TIME_MAX_MS)) < previous_lag_ms:
+                self._end_idle_fetches()
+            previous_lag_ms = lag_ms
+            self._cleaner.wake()
             for replica in list(self.replicas.values()):
                 replica.log.settings, replication = self._settings_of(replica.topic)
                 replica.partition.apply_settings(replication)

@@ -72,7 +72,8 @@ class Timers:
                 await self._earlier.wait()
                 continue
             now_s = trio.current_time()
-            while self._due and self._due[0].when_s <= now_s:
+            # Also drop the cancelled timers that come next, so that this task does not wake up for each of them.
+            while self._due and (self._due[0].when_s <= now_s or self._due[0].callback is None):
                 timer = heappop(self._due)
                 if timer.callback is None:
                     self._cancelled = max(0, self._cancelled - 1)

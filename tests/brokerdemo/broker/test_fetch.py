@@ -209,3 +209,21 @@ async def test_a_new_connection_ends_the_session_of_the_last_one(apis: Any) -> N
     late = before.asks({0: 0})
     assert [answer.error_code for answer in late.answers] == [ErrorCode.FETCH_SESSION_ID_NOT_FOUND]
     assert apis.replica_manager.replicas["t", 0].partition.is_level(2)
+
+
+async def test_an_idle_fetch_is_no_lag_when_the_allowed_lag_is_lowered(
+    apis: Any, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    manager, written = apis.replica_manager, list[PartitionState]()
+    manager.isr_writer.write = lambda _, change: written.append(change.state)
+    nursery.start_soon(manager._follow_settings)
+    follower = Follower(apis)
+    follower.news({0: 0, 1: 0})
+    follower.asks({}, max_wait_ms=2000)
+    await trio.sleep(1.5)
+    manager._live.put("/config/cluster", {"replica.lag.time.max.ms": 1000})
+    await trio.sleep(0.1)
+    assert written == []
+    await trio.sleep(1)
+    manager.check_followers()
+    assert [change.isr for change in written] == [(1,), (1,)]

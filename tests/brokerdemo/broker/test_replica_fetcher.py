@@ -175,3 +175,40 @@ async def test_a_leader_that_has_restarted_is_not_asked_until_it_is_elected_agai
     )
     await asked.wait()
     assert epochs[0] == 4
+
+
+@pytest.mark.parametrize(("lag_ms", "idle_wait_ms"), [(10_000, 2000), (60_000, 2000), (4000, 800), (1000, 500)])
+async def test_an_idle_follower_fetches_less_often(follow, lag_ms: int, idle_wait_ms: int) -> None:
+    waits_ms, enough = list[int](), trio.Event()
+    record = PartitionData(
+        partition_index=0, high_watermark=0, records=memoryview(build([Record(b"r")], leader_epoch=3))
+    )
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        waits_ms.append(request.max_wait_ms)
+        if len(waits_ms) == 6:
+            enough.set()
+            return None
+        topic = FetchableTopicResponse(topic_id=TOPIC_ID, partitions=[record])
+        return FetchResponse(responses=[topic] if len(waits_ms) == 4 else [])
+
+    replicas = await follow(leader, 1, [])
+    replicas.replicas["t", 0].partition.settings.replica_lag_time_max_ms = lag_ms
+    with trio.fail_after(20):
+        await enough.wait()
+    assert waits_ms[1:] == [500, idle_wait_ms, idle_wait_ms, 500, idle_wait_ms]
+
+
+async def test_a_follower_ends_its_wait_when_the_allowed_lag_is_lowered(follow, nursery: trio.Nursery) -> None:
+    send, requests = trio.open_memory_channel[FetchRequest](10)
+
+    async def leader(request: FetchRequest) -> FetchResponse | None:
+        await send.send(request)
+        return FetchResponse(responses=[]) if request.max_wait_ms == 500 and request.session_epoch < 2 else None
+
+    replicas = await follow(leader, 1, [])
+    nursery.start_soon(replicas._follow_settings)
+    with trio.fail_after(20):
+        assert [(await requests.receive()).max_wait_ms for _ in range(3)] == [500, 500, 2000]
+        replicas._live.put("/config/cluster", {"replica.lag.time.max.ms": 1000})
+        assert (await requests.receive()).max_wait_ms == 500

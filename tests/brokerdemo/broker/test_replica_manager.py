@@ -1,11 +1,13 @@
 """How the replica manager applies partition states: roles, logs on disk, and repeated or stale states."""
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import trio
 
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.log_cleaner import LogCleaner
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.replica_manager import HIGH_WATERMARKS, ReplicaManager
 from brokerdemo.broker.settings_watch import LiveSettings
@@ -126,3 +128,21 @@ async def test_records_with_old_timestamps_stay_for_one_retention_interval(
     broker.live.put("/config/cluster", {"log.retention.check.interval.ms": 1000})
     await trio.sleep(2)
     assert replica.log.log_start_offset == 2
+
+
+async def test_the_cleaner_starts_when_a_topic_becomes_compacted(
+    broker: Broker, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    nursery.start_soon(broker.replicas.run)
+    for configure_first in (False, True):
+        broker.replicas.remove("t", 0)
+        broker.live.put("/config/topics/t", {"cleanup.policy": "compact"} if configure_first else {})
+        await trio.sleep(5)
+        with mock.patch.object(LogCleaner, "_dirtiest", return_value=None) as dirtiest:
+            broker.reads(1, 0)
+            if not configure_first:
+                await trio.sleep(5)
+                assert not dirtiest.called
+                broker.live.put("/config/topics/t", {"cleanup.policy": "compact"})
+            await trio.sleep(5)
+            assert dirtiest.called
