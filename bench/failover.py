@@ -113,14 +113,17 @@ class Cluster:
     def bootstrap(self) -> str:
         return ",".join(f"{b['host']}:{b['port']}" for b in self.status()["brokers"] if b["state"] == "live")
 
+    def events(self) -> list[dict[str, Any]]:
+        """Return the events that the supervisor still has in memory."""
+        command = [*PROGRAM, "--quiet", "--cluster", self.name, "events", "--since", "0", "--json"]
+        printed = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True)
+        return [json.loads(line) for line in printed.stdout.splitlines()]
+
     def start_ms(self) -> tuple[float, float]:
         """Return the ms from the start until all partitions had a leader, and until the first acknowledged record."""
         events: dict[str, dict[str, Any]] = {}
         while "first_ack" not in events:
-            command = [*PROGRAM, "--quiet", "--cluster", self.name, "events", "--since", "0", "--json"]
-            printed = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True)
-            for line in printed.stdout.splitlines():
-                event = json.loads(line)
+            for event in self.events():
                 events.setdefault(event["event"], event)
         ready = events["cluster_ready"]
         after_ready_ns: int = events["first_ack"]["t_ns"] - ready["t_ns"]
@@ -129,7 +132,12 @@ class Cluster:
 
 @contextmanager
 def running(
-    brokers: int, *, certificates: bool = True, load_per_s: int = 0, partitions: int | None = None
+    brokers: int,
+    *,
+    certificates: bool = True,
+    load_per_s: int = 0,
+    partitions: int | None = None,
+    data: str | None = None,
 ) -> Iterator[Cluster]:
     """Start a cluster with one topic. It stops at the end of the block, or when this process exits or is killed."""
     options = UpOptions(
@@ -139,6 +147,8 @@ def running(
         topics=(TopicSpec(name=TOPIC, partitions=partitions or brokers, rf=3),),
         certificates=certificates,
         load_per_s=load_per_s,
+        data=data,
+        ready_within_ms=COMMAND_TIMEOUT_S * 1000,
     )
     with fresh_cluster(options) as name:
         yield Cluster(name)
