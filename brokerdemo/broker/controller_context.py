@@ -92,6 +92,8 @@ class ControllerContext:
         reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_next_leader_epoch]
         reads += [self.read_joined, self.read_draining, self.read_balanced]
         await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
+        if self._states_requested > SINGLE_READS_MAX:
+            await self.read_workers()  # the states took long, and brokers that start together have registered meanwhile
         await self.read_topics(self.view.deletions & self._topics.keys())
 
     async def read_after_rejection(self, operations: Sequence[Operation]) -> None:

@@ -273,7 +273,7 @@ class ControllerLoop:
         lost = LostBrokers(self._zk, version)
         self._unread, self._unread_topics = set(), set()
         await context.read_everything(urgent=True)
-        if not await self._write_plans(controller, context):
+        if not await self._write_plans(controller, context, is_watching=False):
             return
         async with trio.open_nursery() as nursery:
             # The first plan completes a failover, so it does not wait for the watches. Each watch starts by
@@ -394,8 +394,14 @@ class ControllerLoop:
                 await read()
             await context.read_topics(topics)
 
-    async def _write_plans(self, controller: Controller, context: ControllerContext) -> bool:
-        """Plan and write until nothing is left to do. Return False if this controller has been deposed."""
+    async def _write_plans(
+        self, controller: Controller, context: ControllerContext, *, is_watching: bool = True
+    ) -> bool:
+        """Plan and write until nothing is left to do. Return False if this controller has been deposed.
+
+        Until the watches are set, the brokers are read after each plan. Otherwise the controller would keep removing a
+        broker that has registered meanwhile from the ISRs to which the leaders keep adding it.
+        """
         rejections = 0
         while True:
             view = replace(context.view, settings=controller_settings(self._live.present))
@@ -419,6 +425,8 @@ class ControllerLoop:
                 # Any change in the cluster ends the backoff, so that a failing plan never delays a failover.
                 with trio.move_on_after(min(PAUSE_FIRST_S * 2 ** (rejections - REJECTIONS_AT_ONCE), PAUSE_MAX_S)):
                     await self._changed.wait()
+            if not is_watching:
+                self._unread.add(context.read_workers)
             await self._read_changes(context)
 
     async def _write(self, multi: Multi, context: ControllerContext) -> bool:

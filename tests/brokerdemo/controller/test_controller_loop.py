@@ -264,3 +264,24 @@ def test_an_epoch_of_a_later_release_is_left_alone() -> None:
         assert cluster.server.nodes[znodes.MASTER_EPOCH][0] == later
 
     simulate(story)
+
+
+def test_a_new_controller_sees_brokers_that_register_during_its_first_plans(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(cluster: Cluster) -> None:
+        topic = Topic("other", dict.fromkeys(range(30), znodes.ReplicaAssignment((2,))))
+        cluster.server.put(znodes.topic_path("u"), topic.encode())
+        await trio.sleep(SLACK_S)
+        monkeypatch.setattr("brokerdemo.controller.controller.STEPS_MAX", 1)
+        for broker in list(cluster.running):
+            await cluster.kill(broker, 0)
+        cluster.events.clear()
+        cluster.start(1)
+        while not any(event["event"] == "assignment_written" for event in cluster.events):
+            await cluster.server.changed.wait()
+        cluster.start(2)
+        await trio.sleep(SLACK_S)
+        assert not [
+            event for event in cluster.events if event["event"] == "partition_offline" and event["topic"] == "u"
+        ]
+
+    simulate(story)
