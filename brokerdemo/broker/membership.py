@@ -133,7 +133,7 @@ class Fence:
         self.now_s = now_s
         self._zk: coordination.Client | None = None
         self._checked_s = now_s()
-        self._tick_s = 0.0  # the planned time from `_checked_s` to the next tick
+        self._tick_s = 0.0  # the planned interval until the next tick
         self.fenced = False
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
@@ -160,7 +160,7 @@ class Fence:
             return
         now_s, limit_s = self.now_s(), self.limit_s
         paused_s, silent_s = now_s - self._checked_s, now_s - self._zk.last_heard()
-        timeout_ms = self._zk.session_timeout_ms
+        self._checked_s, timeout_ms = now_s, self._zk.session_timeout_ms
         # The next tick may have been planned for a longer session timeout. Waiting for it is not a pause.
         if paused_s > limit_s + (self._tick_s if self._tick_s > limit_s / TICKS_PER_SILENCE else 0):
             self._fence(f"stood still for {paused_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
@@ -188,7 +188,7 @@ class Fence:
         self._lifted.set()
 
     def tick(self) -> float:
-        """Check the fence, record that the process is running, and return the seconds until the next tick."""
+        """Check the fence, and return the seconds until the next tick."""
         self.check()
         self._checked_s = self.now_s()
         self._tick_s = min(self.limit_s / TICKS_PER_SILENCE, TICK_MAX_S)

@@ -85,3 +85,14 @@ async def test_the_cleaner_sleeps_while_no_log_is_compacted(tmp_path: Path, auto
     plain = replica(tmp_path, "plain", 20, 20)
     plain.log.settings = replace(SETTINGS, compact=False)
     assert await wakeups_in_ten_seconds(LogCleaner({plain.where: plain}, Channel(1)).run) == 0
+
+
+async def test_a_busy_broker_is_not_taken_to_be_paused(autojump_clock: MockClock) -> None:
+    fence, _ = attached(trio.current_time)
+    for _ in range(3):  # without a tick, as in one long step of the event loop
+        autojump_clock.jump(0.9)
+        fence.check()
+    assert not fence.fenced
+    autojump_clock.jump(1.1)
+    fence.check()
+    assert fence.fenced
