@@ -8,10 +8,11 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from math import inf
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.judge.expectations import Comparison, Output, Violation
+from brokerdemo.judge.expectations import Comparison, Violation
 from brokerdemo.judge.findings import Findings, records_were
 from brokerdemo.judge.history import ProgramHistory, Wait
 from brokerdemo.judge.libraries import Library
@@ -201,10 +202,10 @@ def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: b
     elif all(is_last_before([*group.rebalances_ns, *group.leaves_ns], t_ns) for t_ns in times_ns):
         why = f"{commits} came as a consumer gave up its partitions in a rebalance"
         yield Advice("", f"{why}: when partitions are revoked, finish their pending records before committing")
-    elif early := next((one for one in comparison.at_risk if one.is_certain and _is_acknowledged(one)), None):
-        yield _early_commit(early, group)
+    elif early := next(_acknowledged_late(comparison), None):
+        yield _early_commit(*early, group)
     elif not is_explained and (pending := _pending_output(comparison, history)):
-        yield _early_commit(comparison.gone[0]._replace(output=Output(inf, pending)), group)
+        yield _early_commit(comparison.gone[0], pending, group)
 
 
 def _pending_output(comparison: Comparison, history: ProgramHistory) -> SentBatch | None:
@@ -215,19 +216,19 @@ def _pending_output(comparison: Comparison, history: ProgramHistory) -> SentBatc
     return next((one for one in outputs if one.acks and not one.acked_ns and one.sent_ns[0] < history.killed_ns), None)
 
 
-def _is_acknowledged(violation: Violation) -> bool:
-    """Return False for an output with `acks=0`, which a client reports as delivered before it reaches a broker."""
-    return bool(violation.output and violation.output.batch and violation.output.batch.acks)
+def _acknowledged_late(comparison: Comparison) -> Iterator[tuple[Violation, SentBatch]]:
+    """Yield the late outputs, except those with `acks=0`, which a client reports as delivered at once."""
+    for violation in comparison.at_risk:
+        if violation.is_certain and violation.output and (batch := violation.output.batch) and batch.acks:
+            yield violation, batch
 
 
-def _early_commit(violation: Violation, group: Group) -> Advice:
-    record, committed_ns, output, _ = violation
-    assert output is not None
-    assert output.batch is not None
+def _early_commit(violation: Violation, output: SentBatch, group: Group) -> Advice:
+    record, committed_ns = violation.record, violation.committed_ns
     evidence = f"{record} was committed before its output was acknowledged"
-    if (sent_ns := output.batch.sent_ns[0]) > committed_ns:
+    if (sent_ns := output.sent_ns[0]) > committed_ns:
         evidence = f"{record} was committed {(sent_ns - committed_ns) / NS_PER_MS:.0f} ms before its output was sent"
-    if output.batch.fields.transactional and not group.producer_ids:
+    if output.fields.transactional and not group.producer_ids:
         why = f"{record} was committed outside the transaction of its output, and before it"
         return Advice("", f"{why}: send the offsets to the transaction")
     if _commits_automatically(group):
@@ -249,15 +250,11 @@ def _read_again(records: int, history: ProgramHistory) -> Iterator[Advice]:
         again, lifetime_s = f"{records_were(records)} read again", (group.last_ns - group.first_ns) / NS_PER_S
         if group.members and not group.commits_ns and not group.producer_ids and lifetime_s > 2 * AUTO_COMMIT_S:
             yield Advice("enable.auto.commit", f"{again}: {group.name} committed nothing in {lifetime_s:.0f} s")
-        elif _commits_automatically(group) and not _has_backlog(group):
-            yield Advice(
-                "auto.commit.interval.ms", f"{again}: the group {group.name} commits every {AUTO_COMMIT_S:.0f} s"
-            )
-
-
-def _has_backlog(group: Group) -> bool:
-    """Check whether a group has fetched more records again than its commit interval can explain."""
-    return any(cursor.rewound_by_ns > 2 * AUTO_COMMIT_S * NS_PER_S for cursor in group.cursors.values())
+        # The commit interval does not explain a rewind over a longer backlog.
+        has_backlog = any(cursor.rewound_by_ns > 2 * AUTO_COMMIT_S * NS_PER_S for cursor in group.cursors.values())
+        if _commits_automatically(group) and not has_backlog:
+            why = f"{again}: the group {group.name} commits every {AUTO_COMMIT_S:.0f} s"
+            yield Advice("auto.commit.interval.ms", why)
 
 
 # --- waits
@@ -300,7 +297,8 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
         return
     leader, begin_ns = elections[-1]["broker"], max(elections[-1]["t_ns"], wait.begin_ns)
     requests = [entry for entry in history.requests if entry.client_id == wait.client_id]
-    for_partition = [entry for entry in requests if _concerns(entry, wait)]
+    parts = attrgetter("batches" if wait.verb == "write" else "fetched")
+    for_partition = [entry for entry in requests if any(one[:2] == wait.partition for one in parts(entry))]
     asked_ns = (entry.arrived_ns for entry in for_partition if entry.broker == leader and entry.t_ns >= begin_ns)
     end_ns = max(begin_ns, min(next(asked_ns, wait.end_ns), wait.end_ns))
     during = [entry for entry in requests if begin_ns < entry.arrived_ns <= end_ns]
@@ -312,9 +310,7 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
     topic, number = wait.partition
     late = f"{topic}/{number} had a new leader for {(end_ns - begin_ns) / NS_PER_S:.1f} s before the program asked it"
     if fault["kind"] in ("pause", "cut"):
-        healed = (
-            event["t_ns"] for event in events if event["event"] == "fault_healed" and event["fault"] == fault["fault"]
-        )
+        healed = (one["t_ns"] for one in events if one["event"] == "fault_healed" and one["fault"] == fault["fault"])
         if min(next(healed, end_ns), end_ns) - begin_ns > SILENCE_NS:
             why = f"it waited for a response from broker {fault['broker']}, which was silent"
             yield Advice("request.timeout.ms", f"{late}: {why}")
@@ -336,21 +332,11 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
 
 def _had_one_connection(requests: Sequence[LogEntry], fault: Event, since_ns: int) -> bool:
     """Return whether a client used only the failed broker, and was then silent until it opened a new connection."""
-    before = [
-        entry for entry in requests if entry.t_ns < fault["t_ns"] and entry.api not in ("ApiVersions", "Metadata")
-    ]
+    setup = ("ApiVersions", "Metadata", "InitProducerId")
+    used = {entry.broker for entry in requests if entry.t_ns < fault["t_ns"] and entry.api not in setup}
     after = next((entry for entry in requests if entry.t_ns > fault["t_ns"] and entry.broker != fault["broker"]), None)
-    return (
-        {entry.broker for entry in before if entry.api != "InitProducerId"} == {fault["broker"]}
-        and after is not None
-        and after.api == "ApiVersions"
-        and after.t_ns - since_ns > IDLE_SCAN_NS
-    )
-
-
-def _concerns(entry: LogEntry, wait: Wait) -> bool:
-    """Return whether a request reads or writes the partition that the wait concerns."""
-    return any(one[:2] == wait.partition for one in (entry.batches if wait.verb == "write" else entry.fetched))
+    has_reconnected_late = after is not None and after.api == "ApiVersions" and after.t_ns - since_ns > IDLE_SCAN_NS
+    return used == {fault["broker"]} and has_reconnected_late
 
 
 def _were(batches: list[SentBatch]) -> str:

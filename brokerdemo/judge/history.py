@@ -7,7 +7,7 @@ records cannot: how long a record had to wait, and whether the program has resum
 from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, KeysView, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.judge.libraries import Client, Library
@@ -50,10 +50,6 @@ class Activity:
     read_twice: int = 0
     longest_wait: Wait | None = None
 
-    def note(self, wait: Wait) -> None:
-        if self.longest_wait is None or wait.ms > self.longest_wait.ms:
-            self.longest_wait = wait
-
 
 class Rhythm:
     """The times of a recurring activity, such as writing, and its longest pause before the first fault."""
@@ -84,10 +80,8 @@ class Rhythm:
 
         A single burst is not enough, because a client library may still drain its buffer while the program hangs.
         """
-        first = bisect_left(self._times_ns, since_ns)
-        return first < len(self._times_ns) and self.last_ns >= self._times_ns[first] + max(
-            self.pause_ns, RESUMED_NS_MIN
-        )
+        times_ns = self._times_ns[bisect_left(self._times_ns, since_ns) :]
+        return bool(times_ns) and times_ns[-1] - times_ns[0] >= max(self.pause_ns, RESUMED_NS_MIN)
 
 
 class ProgramHistory:
@@ -272,7 +266,7 @@ class ProgramHistory:
         """
         ends = dict(inputs)
         for batch in self.writes.batches:
-            if batch.committed_ns if batch.fields.transactional else batch.acked_ns:
+            if batch.is_delivered:
                 ends[batch.partition] = max(ends.get(batch.partition, 0), batch.offset + batch.records)
         topics = {topic for topic, _ in inputs}
         return any(topics & group.committed_topics for group in self.groups) and all(
@@ -299,9 +293,10 @@ class ProgramHistory:
         return self._writing.last_ns + self._writing.pause_ns
 
     def _note(self, wait: Wait) -> None:
-        begin_ns = max(wait.begin_ns, self.fault_ns)
-        if wait.is_over or wait.end_ns - begin_ns > RESUMED_NS_MIN:  # else it is an ordinary request in flight
-            self.activity.note(Wait(wait.verb, wait.partition, begin_ns, wait.end_ns, wait.is_over, wait.client_id))
+        wait, longest = replace(wait, begin_ns=max(wait.begin_ns, self.fault_ns)), self.activity.longest_wait
+        is_in_flight = not wait.is_over and wait.end_ns - wait.begin_ns <= RESUMED_NS_MIN  # an ordinary request
+        if not is_in_flight and (longest is None or wait.ms > longest.ms):
+            self.activity.longest_wait = wait
 
     def note_open_waits(self, given_up: Iterable[SentBatch], now_ns: int, *, runs: bool) -> None:
         """Record the waits that have not ended. An abandoned record counts as waiting until its last attempt failed."""
@@ -412,10 +407,9 @@ class ProgramHistory:
         """Yield each partition of the group with records written after `since_ns`, and the first such offset."""
         topics = group.committed_topics
         for partition, cursor in group.cursors.items():
-            if partition[0] in topics and cursor.start is not None:
-                offset = self.reads.first_written_after(partition, since_ns)
-                if offset is not None:
-                    yield partition, offset
+            offset = self.reads.first_written_after(partition, since_ns)
+            if partition[0] in topics and cursor.start is not None and offset is not None:
+                yield partition, offset
 
 
 def _has_ended(group: Group, fault_ns: int) -> bool:

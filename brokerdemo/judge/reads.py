@@ -6,10 +6,11 @@ previous offset. Because that attribution can be wrong, a record counts as skipp
 client id has fetched it.
 """
 
-from bisect import bisect_right, insort
+from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import NamedTuple
 
 from brokerdemo.durations import NS_PER_MS
@@ -29,12 +30,11 @@ class OffsetRanges:
 
     def add(self, begin: int, end: int) -> None:
         """Add the offsets in the half-open range [begin, end)."""
-        if begin >= end:
-            return
-        apart = [r for r in self._ranges if r[1] < begin or r[0] > end]
-        touching = [r for r in self._ranges if r[1] >= begin and r[0] <= end]
-        merged = (min([begin, *(r[0] for r in touching)]), max([end, *(r[1] for r in touching)]))
-        self._ranges = sorted([*apart, merged])
+        if begin < end:
+            first = bisect_left(self._ranges, begin, key=lambda one: one[1])
+            last = bisect_right(self._ranges, end, key=lambda one: one[0])
+            bounds = [begin, end, *chain(*self._ranges[first:last])]
+            self._ranges[first:last] = [(min(bounds), max(bounds))]
 
     def common(self, begin: int, end: int) -> int:
         """Count the offsets in [begin, end) that are in the set."""
@@ -125,14 +125,6 @@ class Group:
         return {topic for (topic, _), cursor in self.cursors.items() if cursor.commits}
 
 
-class Fetched(NamedTuple):
-    """The number of records in a fetch response, how many were repeats, and since when the first one was waiting."""
-
-    records: int
-    again: int
-    waited_since_ns: int
-
-
 class Reads:
     """Tracks the fetches, offset commits and group memberships of the clients under test."""
 
@@ -219,8 +211,8 @@ class Reads:
             # A commit took effect, and its coordinator died before it could log that.
             cursor.commits.append(Commit(position.offset, entry.asked_ns))
 
-    def fetched(self, entry: LogEntry, fetched: PartitionResult) -> Fetched:
-        """Record a fetch response for one partition."""
+    def fetched(self, entry: LogEntry, fetched: PartitionResult) -> tuple[int, int, int]:
+        """Record a fetch response. Return its number of records and of repeats, and since when the first one waited."""
         partition, offset, t_ns = fetched.key, fetched.offset, entry.t_ns
         end, markers = fetched.next_offset or offset, fetched.markers
         cursor = self._cursor(entry, partition, offset)
@@ -241,7 +233,7 @@ class Reads:
         if end > offset or not cursor.delivered_ns:
             cursor.delivered_ns = t_ns
         cursor.asked, cursor.end, cursor.fetched_ns = max(offset, cursor.asked), max(end, cursor.end), t_ns
-        return Fetched(end - offset - len(markers), again, waited_since_ns)
+        return end - offset - len(markers), again, waited_since_ns
 
     def _cursor(self, entry: LogEntry, partition: TopicPartition, offset: int) -> Cursor:
         """Return the cursor of the consumer group, or groupless client, that most likely sent a fetch."""
@@ -301,9 +293,9 @@ class Reads:
     # --- conclusions
 
     def unread_since_ns(self, partition: TopicPartition) -> int | None:
-        """Return since when a record has been waiting for an idle reader to fetch it, or None if no record is."""
+        """Return since when a record has been waiting for the idle readers of a partition, or None if no record is."""
         cursors = [cursor for key, cursor in self._by_connection.items() if key[2] == partition]
-        written_ns = self.waiting_since_ns(partition, max((cursor.end for cursor in cursors), default=0))
+        written_ns = self.waiting_since_ns(partition, max(cursor.end for cursor in cursors))
         return written_ns and max([written_ns, *(cursor.delivered_ns for cursor in cursors)])
 
     def skipped(self, group: Group, partition: TopicPartition) -> list[Range]:

@@ -72,6 +72,11 @@ class SentBatch:
         return (self.fields.producer_id, self.fields.producer_epoch) if self.fields.producer_id >= 0 else None
 
     @property
+    def is_delivered(self) -> bool:
+        """True if the batch was acknowledged and its transaction, if it has one, was committed."""
+        return bool(self.acked_ns and (self.committed_ns or not self.fields.transactional))
+
+    @property
     def signature(self) -> Signature:
         sent = self.fields
         return sent.producer_id, sent.producer_epoch, sent.sequence, sent.records, sent.first_timestamp_ms
@@ -126,13 +131,12 @@ class Log:
             ]
             self._segments.append((prefix + b"".join(batch.data for batch in new), batches + new))
         self._batches = [batch for _, batches in self._segments for batch in batches]
-        self._offsets = [batch.header.base_offset for batch in self._batches]
         self.end = self._batches[-1].header.last_offset + 1 if self._batches else start
 
     def header_at(self, offset: int) -> BatchHeader | None:
         """Return the header of the batch that contains this offset."""
-        index = bisect_right(self._offsets, offset) - 1
-        header = self._batches[index].header if index >= 0 else None
+        index = bisect_right(self._batches, offset, key=lambda batch: batch.header.base_offset)
+        header = self._batches[index - 1].header if index else None
         return header if header is not None and offset <= header.last_offset else None
 
     def has_lost(self, batch: SentBatch) -> bool:
@@ -183,7 +187,7 @@ class Writes:
         self.partitions: set[TopicPartition] = set()
         self._by_signature: defaultdict[tuple[TopicPartition, Signature], list[SentBatch]] = defaultdict(list)
         self._by_sequence: dict[tuple[object, ...], SentBatch] = {}
-        self._by_request: dict[tuple[int, str, int], list[SentBatch]] = {}
+        self._by_request: dict[tuple[tuple[int, str, int], TopicPartition], SentBatch] = {}
         self._by_content: defaultdict[tuple[str, int], list[SentBatch]] = defaultdict(list)
         self._accepted_by_id: defaultdict[int, list[SentBatch]] = defaultdict(list)
         self.last_sent_ns = 0
@@ -216,7 +220,7 @@ class Writes:
         batch.sent_ns.append(entry.t_ns)
         self.last_sent_ns = entry.t_ns
         if batch.acks:
-            self._by_request.setdefault(entry.request, []).append(batch)
+            self._by_request[entry.request, batch.partition] = batch
         return batch
 
     def _restamped_original(self, batch: SentBatch) -> SentBatch | None:
@@ -231,22 +235,18 @@ class Writes:
 
     def produced(self, entry: LogEntry, response: PartitionResult) -> SentBatch | None:
         """Record a Produce response for one partition. Return the batch if this is its first acknowledgement."""
-        for batch in self._by_request.get(entry.request, ())[::-1]:
-            if batch.partition != response.key:
-                continue
-            batch.error, batch.answered_ns = response.error, entry.t_ns
-            if batch.error:
-                return None
+        if (batch := self._by_request.get((entry.request, response.key))) is None:
+            return None
+        batch.error, batch.answered_ns = response.error, entry.t_ns
+        if not batch.error:
             batch.acked_to, batch.offset = entry.client, response.offset
-            if batch.acked_ns:
-                return None
-            batch.acked_ns = entry.t_ns
-            self._open.pop(batch, None)
-            self.last_acked_ns[batch.partition] = batch.acked_ns
-            for record_id in batch.fields.ids:
-                self._accepted_by_id[record_id].append(batch)
-            return batch
-        return None
+        if batch.error or batch.acked_ns:
+            return None
+        batch.acked_ns = self.last_acked_ns[batch.partition] = entry.t_ns
+        self._open.pop(batch, None)
+        for record_id in batch.fields.ids:
+            self._accepted_by_id[record_id].append(batch)
+        return batch
 
     def transaction_ended(self, producer: ProducerEpoch, committed_ns: int) -> None:
         """Record the end of a producer's transaction. `committed_ns` is the commit time, or 0 for an abort."""
@@ -260,10 +260,10 @@ class Writes:
 
     def origin(self, partition: TopicPartition, header: BatchHeader) -> SentBatch | None:
         """Return the sent batch that was stored with this header, or None if no client under test sent it."""
-        similar = [
-            one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)
-        ]
-        return max(similar, key=lambda one: one.offset == header.base_offset, default=None)
+        return max(self._stored_as(partition, header), key=lambda one: one.offset == header.base_offset, default=None)
+
+    def _stored_as(self, partition: TopicPartition, header: BatchHeader) -> list[SentBatch]:
+        return [one for one in self._by_signature.get((partition, _signature(header)), ()) if one.is_stored_as(header)]
 
     def reuses_sequence(self, batch: SentBatch) -> bool:
         """Return whether an earlier batch of the same producer had the same sequence number, but other records."""
@@ -294,10 +294,9 @@ class Writes:
         for batch in self.batches:
             if (log := logs.get(batch.partition)) is None:
                 continue
-            if batch.acks:
-                if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
-                    yield batch
-            elif batch.sent_ns[0] <= until_ns and not log.has(batch):
+            if 0 < batch.acked_ns <= until_ns and log.has_lost(batch):
+                yield batch
+            if not batch.acks and batch.sent_ns[0] <= until_ns and not log.has(batch):
                 yield batch
 
     def given_up(self, logs: Mapping[TopicPartition, Log], pending: Iterable[SentBatch]) -> Iterator[SentBatch]:
@@ -331,7 +330,7 @@ class Writes:
         before, after = set[int](), set[int]()
         for content in set(failed.fields.contents):
             for batch in self._by_content[failed.partition[0], content]:
-                if batch.committed_ns if batch.fields.transactional else batch.acked_ns:
+                if batch.is_delivered:
                     (after if batch.sent_ns[0] > failed.sent_ns[0] else before).add(content)
         return after - before
 
@@ -340,8 +339,7 @@ class Writes:
         unacknowledged, copies = Counter[int](), Counter[tuple[Signature, int]]()
         for stored, _ in log.data_batches if partition in self.partitions else ():
             header, signature = stored.header, _signature(stored.header)
-            sent = [one for one in self._by_signature.get((partition, signature), ()) if one.is_stored_as(header)]
-            if not sent:
+            if not (sent := self._stored_as(partition, header)):
                 continue
             copies[signature, header.crc] += 1
             if copies[signature, header.crc] > len(sent):

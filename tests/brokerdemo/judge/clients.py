@@ -8,7 +8,7 @@ from brokerdemo.judge.advice import advise
 from brokerdemo.judge.expectations import Expectation
 from brokerdemo.judge.findings import Judge
 from brokerdemo.judge.history import ProgramHistory
-from brokerdemo.judge.records import Log
+from brokerdemo.judge.records import OWN_CLIENT_ID, Log
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.request_log_entry import LogEntry
@@ -71,7 +71,7 @@ class Clients:
         )
 
     def feed(self, *values):
-        self.write("orders", *values, client_id="prober")
+        self.write("orders", *values, client_id=OWN_CLIENT_ID)
 
     def step(self, step, group="billing", member="m1", **fields):
         settings = {"instance": None, "session_timeout_ms": 6000} if step == "join" else {}

@@ -3,8 +3,9 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.judge.advice import advise_on_losses, portability_warnings
+from brokerdemo.judge.advice import advise, advise_on_losses, portability_warnings
 from brokerdemo.judge.findings import Findings
+from brokerdemo.judge.history import Activity, Wait
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Difference
 from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, NOT_LEADER, TRANSACTION, Clients
@@ -69,6 +70,66 @@ def test_the_attempts_at_an_abandoned_write_are_quoted(clients, software, errors
 
 
 @pytest.mark.parametrize(
+    ("attempts", "pause_ms", "setting"),
+    [
+        ([2] * 5 + [1], 0, "retries"),
+        ([2] * 4 + [1], 0, "delivery.timeout.ms"),
+        ([2] * 3, 600, "retries"),
+        ([2] * 2, 600, "delivery.timeout.ms"),
+    ],
+)
+def test_retries_are_blamed_if_enough_records_had_the_same_number_of_attempts(clients, attempts, pause_ms, setting):
+    for value, count in enumerate(attempts):
+        for _ in range(count):
+            clients.now_ms += pause_ms
+            clients.write("invoices", value, made_ms=100_000, error=NOT_LEADER)
+    assert advice(clients).startswith(f"{setting}: ")
+
+
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [([], "retries: 1 record was not retried after a lost response"), ([NOT_LEADER], "delivery.timeout.ms: 1 record")],
+)
+def test_a_producer_that_has_retried_another_record_is_not_told_that_it_never_retries(clients, errors, expected):
+    clients.write("invoices", "a", error=None)
+    for error in (*errors, 0):
+        clients.write("invoices", "b", made_ms=100_000, error=error)
+    assert advice(clients).startswith(expected)
+
+
+def test_a_reused_sequence_number_has_no_setting(clients):
+    clients.write("invoices", "aborted", header=TRANSACTION)
+    clients.write("invoices", "committed", header=TRANSACTION, stored=False)
+    assert advice(clients).startswith("1 record was sent in a batch with the sequence number 0 of an earlier one")
+
+
+@pytest.mark.parametrize(("other", "is_translated"), [("", True), ("sarama 1.6", True), ("kgo 1.6", False)])
+def test_a_setting_is_translated_only_if_the_program_has_one_known_library(clients, other, is_translated):
+    clients.ask("Metadata", client_id="other", software=other)
+    clients.write("invoices", "a", acks=1, stored=False, software="sarama 1.6")
+    assert ("(in sarama: Producer.RequiredAcks = WaitForAll)" in advice(clients)) is is_translated
+
+
+@pytest.mark.parametrize(
+    ("offsets", "expected"),
+    [
+        ([0, -1], "auto.offset.reset=earliest: the group billing had no committed offset for orders/0, and asked"),
+        ([0], "the group billing had a committed offset for orders/0, but asked"),
+        ([-1], "auto.offset.reset=earliest: 5 records were never read, beginning with orders/0 offset 0 "),
+    ],
+)
+def test_a_jump_to_the_end_of_the_log_is_explained_by_the_offset_that_the_group_had(clients, offsets, expected):
+    clients.expect()
+    clients.feed(*range(100, 106))
+    for offset in offsets:
+        clients.join(offset=offset)
+    clients.ask("ListOffsets", latest=[["orders", 0]])
+    clients.read(5, 6)
+    clients.write("invoices", *invoices([5]))
+    assert advice(clients).startswith(expected)
+
+
+@pytest.mark.parametrize(
     ("is_killed", "is_changed", "read_twice", "start"),
     [
         (True, True, 0, "the values are wrong after a restart: store"),
@@ -83,8 +144,8 @@ def test_wrong_values_are_blamed_on_state_only_after_a_restart(clients, is_kille
     findings.activity.read_twice = read_twice
     if is_killed:
         clients.history.killed(clients.now_ns)
-    found = [str(one)[: len(start or "")] for one in advise_on_losses(findings, clients.history)]
-    assert found == [start] * bool(start)
+    found = [(one.setting, one.why[: len(start or "")]) for one in advise_on_losses(findings, clients.history)]
+    assert found == [("", start)] * bool(start)
 
 
 @pytest.mark.parametrize(
@@ -125,6 +186,42 @@ def test_commits_at_a_shutdown_are_counted_unless_a_lost_write_explains_them(bil
 
 
 @pytest.mark.parametrize(
+    ("between_ms", "after_ms", "is_blamed"), [(95, 0, True), (105, 0, False), (0, 490, True), (0, 510, False)]
+)
+def test_a_rebalance_is_blamed_only_if_it_directly_follows_each_early_commit(billing, between_ms, after_ms, is_blamed):
+    billing.commit(5, took_ms=between_ms)
+    billing.commit(6, took_ms=after_ms)
+    billing.step("join")
+    assert advice(billing).startswith("all 2 early commits came as a consumer gave up its partitions") is is_blamed
+
+
+def test_offsets_belong_in_the_transaction_of_their_output(billing):
+    billing.commit(1)
+    billing.write("invoices", *invoices([0]), header=TRANSACTION)
+    assert advice(billing).startswith("orders/0 offset 0 key 'k' was committed outside the transaction of its output")
+
+
+@pytest.mark.parametrize(
+    ("backlog_ms", "begins", "settings"),
+    [(9000, [0, 2, 0], ["auto.commit.interval.ms"]), (11_000, [0, 2, 0], []), (0, [0, 0], [])],
+)
+def test_the_commit_interval_explains_neither_a_backlog_nor_a_lost_response(clients, backlog_ms, begins, settings):
+    clients.step("join", "audit")
+    clients.join()
+    clients.commit(0, took_ms=5000)
+    clients.commit(0)
+    clients.feed(0)
+    clients.now_ms += backlog_ms
+    clients.feed(1)
+    clients.now_ms += 20_000
+    clients.feed(2, 3)
+    for begin in begins:
+        clients.read(begin, 2)
+    clients.findings()
+    assert clients.settings == settings
+
+
+@pytest.mark.parametrize(
     ("pauses_ms", "settings"),
     [
         ([5000], ["auto.commit.interval.ms"]),
@@ -160,8 +257,9 @@ def test_a_group_that_never_commits_is_told_so_after_two_intervals(billing, seco
 @pytest.mark.parametrize(("locked_ms", "is_blamed"), [(6000, True), (4000, False)])
 def test_an_open_transaction_is_blamed_if_it_took_most_of_the_wait(billing, locked_ms, is_blamed):
     billing.feed(110)
-    for took_ms in (0, 0, locked_ms):
-        billing.ask("OffsetFetch", locked_groups=["billing"], took_ms=took_ms)
+    billing.ask("OffsetFetch", locked_groups=["billing"])
+    for took_ms in (0, locked_ms):
+        billing.ask("OffsetFetch", locked_groups=["audit", "billing"], took_ms=took_ms)
     billing.now_ms += 10_000 - locked_ms
     billing.read(10, 11)
     assert (f"the group billing got UNSTABLE_OFFSET_COMMIT for {locked_ms / 1000} s" in advice(billing)) is is_blamed
@@ -218,13 +316,15 @@ def test_the_backoff_is_blamed_if_the_new_leader_had_been_down_and_was_not_conta
     assert clients.settings == settings
 
 
-@pytest.mark.parametrize(("asks_ms", "settings"), [(2000, []), (3950, ["metadata.max.age.ms"])])
-def test_stale_metadata_is_blamed_only_if_the_client_did_not_ask_until_the_end(clients, asks_ms, settings):
+@pytest.mark.parametrize(
+    ("asks_ms", "end_ms", "settings"), [(2000, 4000, []), (3950, 4000, ["metadata.max.age.ms"]), (850, 900, [])]
+)
+def test_stale_metadata_is_blamed_only_if_the_client_did_not_ask_until_the_end(clients, asks_ms, end_ms, settings):
     made_ms = failover(clients, "kill")
     clients.write("invoices", "late", made_ms=made_ms, error=NOT_LEADER)
     clients.now_ms += asks_ms
     clients.ask("Metadata")
-    arrives(clients, made_ms, 4000)
+    arrives(clients, made_ms, end_ms)
     assert clients.settings == settings
 
 
@@ -247,14 +347,49 @@ def test_sparse_connections_are_blamed_if_only_the_failed_broker_was_in_use(clie
     assert ("its only connection was to broker 1" in arrives(clients, made_ms, 900)) is is_blamed
 
 
-def test_a_fault_of_a_broker_that_the_client_did_not_use_explains_no_wait(clients):
+@pytest.mark.parametrize(
+    ("event", "change"), [(0, {"broker": 3}), (1, {"topic": "audit"}), (1, {"t_ns": 100_002_500_000})]
+)
+def test_a_wait_is_explained_only_by_a_fault_of_the_broker_in_use_and_a_later_election(clients, event, change):
     made_ms = failover(clients, "pause")
-    clients.events[0]["broker"] = 3
+    clients.events[event] |= change
     assert arrives(clients, made_ms, 5000) == ""
 
 
-@pytest.mark.parametrize(("ahead_ms", "warnings"), [(3_599_000, 0), (3_601_000, 1)])
+@pytest.mark.parametrize(("kind", "settings"), [("pause", ["request.timeout.ms"]), ("kill", [])])
+def test_a_consumer_that_is_late_after_a_failover_is_advised_only_if_its_broker_was_silent(clients, kind, settings):
+    clients.read(0, 0)
+    clients.fail_over(kind)
+    clients.events[-1]["topic"] = "orders"
+    clients.feed(100)
+    clients.now_ms += 5000
+    clients.ask("Fetch", broker=2, fetched=[{"topic": "orders", "partition": 0, "offset": 0, "next_offset": 1}])
+    clients.findings()
+    assert clients.settings == settings
+
+
+@pytest.mark.parametrize(
+    ("waited_ms", "connects", "settings"),
+    [(5000, False, ["reconnect.backoff.max.ms"]), (600, True, ["enable.sparse.connections=false"]), (200, True, [])],
+)
+def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, waited_ms, connects, settings):
+    clients.software = "librdkafka 2.16"
+    begin_ns = failover(clients, "kill", {"broker": 2, "kind": "kill"}) * NS_PER_MS
+    if connects:
+        clients.ask("ApiVersions", broker=3, took_ms=500)
+    wait = Wait("write", ("invoices", 0), begin_ns, begin_ns + waited_ms * NS_PER_MS, False, "app")
+    found = advise(Findings(Activity(longest_wait=wait)), clients.history, clients.events)
+    assert [one.setting for one in found] == settings
+
+
+@pytest.mark.parametrize(("timeout_ms", "warnings"), [(1, 1), (5999, 1), (6000, 0)])
+def test_a_session_timeout_must_be_six_seconds_at_least(clients, timeout_ms, warnings):
+    clients.join(session_timeout_ms=timeout_ms)
+    assert len(portability_warnings(clients.history)) == warnings
+
+
+@pytest.mark.parametrize(("ahead_ms", "warnings"), [(3_600_000, 0), (3_600_001, 1)])
 def test_timestamps_may_be_an_hour_ahead_of_the_wall_clock(clients, ahead_ms, warnings):
     clients.history.wall_clock_ns = 10**15
-    clients.write("invoices", "a", made_ms=10**9 + clients.now_ms + ahead_ms, error=NOT_ENOUGH_REPLICAS)
+    clients.write("invoices", "a", made_ms=10**9 + clients.now_ms + 1 + ahead_ms, error=NOT_ENOUGH_REPLICAS)
     assert [one.why[:20] for one in portability_warnings(clients.history)] == ["records for invoices"] * warnings

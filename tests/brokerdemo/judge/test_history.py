@@ -74,6 +74,7 @@ def test_a_baseline_needs_three_writes_or_fetches_or_a_commit(script, must_write
         ("write 4000 write 7900", [WRITE]),
         ("write 4000 write 8100", []),
         ("write", []),
+        (f"fault start {WRITES}", [WRITE]),
         (FETCHES, [READ]),
         ("fetch 4000 fetch 7900", [READ]),
         (f"{FETCHES} 3100", []),
@@ -200,7 +201,23 @@ def test_a_missing_write_is_expected_in_the_partition_of_the_last_one():
 
 
 def test_a_program_without_requests_has_not_worked():
-    assert not Program("").history.has_worked_since(0)
+    history = Program("fault").history
+    assert (history.has_worked_since(0), history.last_read) == (False, None)
+    assert (history.advanced_ns, history.struck_ns, history.stopped_ns) == (0, 0, 0)
+    assert (history.writes.last_sent_ns, history.reads.assigned_ns) == (0, 0)
+
+
+def test_the_history_of_a_long_run_keeps_only_the_latest_requests():
+    history = Program("fetch").history
+    history.requests.extend(list(history.requests) * 100_000)
+    assert len(history.requests) == 100_000
+
+
+def test_all_partitions_that_are_no_longer_read_are_named():
+    program = Program("")
+    program.ask("Fetch", fetched=[{"topic": "orders", "partition": number, "offset": 0} for number in (1, 0)])
+    program.play("fault")
+    assert program.unfinished(program.now_ms) == ["to read orders/0, orders/1"]
 
 
 def test_a_fetch_ends_the_wait_of_its_records():
@@ -231,6 +248,22 @@ def test_a_batch_with_the_timestamp_of_the_one_just_before_it_may_have_waited_si
     program = Program("write 500")
     program.write("invoices", "a", made_ms=100_000)
     assert program.history.activity.longest_wait.ms == 504
+
+
+def test_a_retry_does_not_hide_that_the_program_repeats_its_latest_timestamp():
+    program = Program("")
+    for value, made_ms, error in (("a", 100_000, NOT_ENOUGH_REPLICAS), ("b", 100_001, 0), ("a", 100_000, 0)):
+        program.write("invoices", value, made_ms=made_ms, error=error)
+    program.play("1500")
+    program.write("invoices", "c", made_ms=100_001)
+    assert program.history.activity.longest_wait.ms < 10
+
+
+def test_a_batch_with_the_programs_own_timestamps_waits_from_its_first_attempt_although_a_part_was_delivered():
+    program = Program("")
+    program.write("invoices", "a", "b", made_ms=900_000, error=NOT_ENOUGH_REPLICAS)
+    program.write("invoices", "a", made_ms=900_000)
+    assert program.history.wanted_ns(program.history.writes.batches[0]) == 100_001 * NS_PER_MS
 
 
 def test_timestamps_are_on_the_wall_clock():
@@ -286,6 +319,22 @@ def test_the_groups_of_a_program_are_those_since_its_last_start():
     assert [group.name for group in program.history.groups] == ["audit"]
     assert program.history.group_ids == {"billing", "audit", "mail"}
     assert (program.history.has_worked_since(program.now_ns), program.history.takeover_ns) == (False, 6000 * NS_PER_MS)
+
+
+def test_a_programs_own_write_to_its_input_does_not_lower_the_offset_that_it_must_commit():
+    program = Program("")
+    program.write("orders", "again")
+    program.commit(1)
+    assert [program.history.has_committed({ORDERS: end}) for end in (1, 2)] == [True, False]
+
+
+@pytest.mark.parametrize(("error", "given_up"), [(0, 0), (NOT_ENOUGH_REPLICAS, 2)])
+def test_a_rejected_record_is_not_delivered_by_the_commit_of_its_transaction(error, given_up):
+    program = Program("")
+    for sequence, its_error in enumerate((NOT_ENOUGH_REPLICAS, error)):
+        program.write("invoices", "a", header=TRANSACTION | {"base_sequence": sequence}, error=its_error)
+        program.end_transaction(commits=True)
+    assert program.findings().lost_records == given_up
 
 
 def test_the_input_is_committed_only_in_all_partitions_and_an_aborted_write_needs_no_commit():

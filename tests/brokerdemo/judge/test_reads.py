@@ -171,3 +171,17 @@ def test_a_record_waits_only_while_its_consumer_has_nothing_else_to_do(clients, 
         actions[event]()
     clients.read(10, 11)
     assert clients.history.activity.longest_wait.ms == pytest.approx(waited_ms, abs=10)
+
+
+@pytest.mark.parametrize(("own", "other", "is_busy"), [(5, 5, True), (10, 5, False), (5, 10, False)])
+def test_a_consumer_is_busy_only_with_partitions_in_which_its_commits_lag(clients, own, other, is_busy):
+    returns = {"topic": "returns", "partition": 0}
+    clients.ask("OffsetFetch", positions=[{**returns, "group": "billing", "offset": 0}])
+    clients.ask("Fetch", fetched=[{**returns, "offset": 0, "next_offset": 10}])
+    clients.join()
+    clients.read(0, 10)
+    clients.commit(own)
+    clients.feed(110)
+    clients.now_ms += 1000
+    clients.ask("OffsetCommit", group="billing", committed=[{**returns, "offset": other}])
+    assert (clients.now_ns - clients.history.reads.unread_since_ns(ORDERS) < 10**9) is is_busy

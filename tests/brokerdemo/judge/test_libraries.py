@@ -1,0 +1,37 @@
+"""The settings that advice names for each client library."""
+
+import pytest
+
+from brokerdemo.judge.libraries import Library
+
+SETTINGS = """
+Java                       | sarama                               | franz-go                    | KafkaJS
+retries                    | Producer.Retry.Max                   | RecordRetries               | retry.retries
+delivery.timeout.ms        | Producer.Retry.Max                   | RecordDeliveryTimeout       | retry.retries
+request.timeout.ms         | Net.ReadTimeout                      | RequestTimeoutOverhead      | requestTimeout
+metadata.max.age.ms        | Metadata.RefreshFrequency            | MetadataMaxAge              | metadataMaxAge
+reconnect.backoff.max.ms   |                                      | RetryBackoffFn              |
+acks=all                   | Producer.RequiredAcks = WaitForAll   | RequiredAcks(AllISRAcks())  | acks: -1
+enable.idempotence=true    | Producer.Idempotent = true           | no DisableIdempotentWrite() | idempotent: true
+enable.auto.commit=false   | Consumer.Offsets.AutoCommit.Enable   | DisableAutoCommit()         | autoCommit: false
+auto.offset.reset=earliest | Consumer.Offsets.Initial             | ConsumeResetOffset          | fromBeginning: true
+auto.commit.interval.ms    | Consumer.Offsets.AutoCommit.Interval | AutoCommitInterval          | autoCommitInterval
+session.timeout.ms         | Consumer.Group.Session.Timeout       | SessionTimeout              | sessionTimeout
+transaction.timeout.ms     | Producer.Transaction.Timeout         | TransactionTimeout          | transactionTimeout
+
+Java                     | librdkafka                         | aiokafka            | kafka-python
+retries                  | retries                            | request_timeout_ms  | retries
+delivery.timeout.ms      | delivery.timeout.ms                | request_timeout_ms  | delivery_timeout_ms
+request.timeout.ms       | socket.timeout.ms                  | request_timeout_ms  | request_timeout_ms
+metadata.max.age.ms      | topic.metadata.refresh.interval.ms | metadata_max_age_ms | metadata_max_age_ms
+reconnect.backoff.max.ms | reconnect.backoff.max.ms           |                     | reconnect_backoff_max_ms
+acks=all                 | acks=all                           | acks='all'          | acks='all'
+"""
+
+
+@pytest.mark.parametrize("table", SETTINGS.strip().split("\n\n"), ids=["Go and JavaScript", "C and Python"])
+def test_advice_names_each_setting_as_the_library_does(table):
+    names, *rows = ([cell.strip() for cell in line.split("|")] for line in table.splitlines())
+    for row in rows:
+        settings = [(Library(name), Library(name).setting(row[0])) for name in names]
+        assert [library.spelling(setting) or setting for library, setting in settings] == row
