@@ -102,9 +102,8 @@ def compare(
             raise WrongExpectationError(f"expect {expectation}: there is no topic {topics[0]!r}")
     if expectation.inputs not in history.reads.topics:
         read = ", ".join(sorted(history.reads.topics)) or "nothing"
-        raise WrongExpectationError(
-            f"expect {expectation}: nobody read a record of {expectation.inputs} (read: {read})"
-        )
+        why = f"nobody read a record of {expectation.inputs} (read: {read})"
+        raise WrongExpectationError(f"expect {expectation}: {why}")
     inputs = [one for key, log in sorted(logs.items()) if key[0] == expectation.inputs for one in log.records]
     by_topic = {topic: outputs_in(topic, history, logs) for topic in expectation.output_topics}
     outputs = {record: output for written in by_topic.values() for record, output in written.items()}
@@ -137,8 +136,8 @@ def compare_commits(
     if best.group is not None and not matching.only_counted:
         _add_skipped_by_successor(best, history, matching, outputs)
         for record in matching.missing:
-            cursor = best.group.cursors.get((record.topic, record.partition))
-            is_new = history.reads.written_ns((record.topic, record.partition), record.offset) > history.fault_ns
+            cursor = best.group.cursors.get(record[:2])
+            is_new = history.reads.written_ns(record[:2], record.offset) > history.fault_ns
             if is_new and cursor and cursor.had_no_offset and record.offset < (cursor.start or 0):
                 best.before_start.append(record)
     return best
@@ -163,7 +162,7 @@ def _is_swapped(matching: Matching, sent: Mapping[TopicRecord, Output], history:
     def written_ns(record: TopicRecord) -> int:
         if batch := sent.get(record, Output()).batch:  # with acks=0 there is no acknowledgement to go by
             return batch.sent_ns[0]
-        return history.reads.written_ns((record.topic, record.partition), record.offset)
+        return history.reads.written_ns(record[:2], record.offset)
 
     pairs = [(inputs, outputs) for inputs, outputs in matching.matches if outputs and not matching.only_counted]
     pairs = pairs[:: 1 + len(pairs) // 200]
@@ -196,18 +195,13 @@ def _add_skipped_by_successor(
 ) -> None:
     """Add the inputs that a service skipped because it continued in a new group, as with a random `group.id`."""
     groups = history.reads.groups.values()
-    restarts = [(old, new) for old in groups for new in groups if old.last_ns < new.first_ns]
+    pairs = [(old, new) for old in groups for new in groups if comparison.group in (old, new)]
+    restarts = [(old, new) for old, new in pairs if old.last_ns < new.first_ns]
     committed = {one.record for one in comparison.gone}
     for record in _left_out(matching, outputs, inf) if restarts else ():
-        partition = record.topic, record.partition
         for old, new in restarts if record not in committed else ():
-            before, after = old.cursors.get(partition), new.cursors.get(partition)
-            if (
-                comparison.group in (old, new)
-                and before
-                and after
-                and before.committed <= record.offset < (after.start or 0)
-            ):
+            before, after = old.cursors.get(record[:2]), new.cursors.get(record[:2])
+            if before and after and before.committed <= record.offset < (after.start or 0):
                 comparison.gone.append(Violation(record, 0, None))
                 comparison.regrouped = old.name, new.name
                 break
@@ -229,7 +223,7 @@ def _compare_group(
     for inputs, its_outputs in matching.matches:
         committed = []
         for record in inputs:
-            cursor = group.cursors.get((record.topic, record.partition))
+            cursor = group.cursors.get(record[:2])
             if cursor and (commit := cursor.commit_of(record.offset)) and commit.t_ns <= until_ns:
                 committed.append((commit.t_ns, record))
         # Where inputs share an identifier, there must be as many safe outputs as commits at any time.

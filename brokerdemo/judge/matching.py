@@ -158,7 +158,7 @@ class _Place(NamedTuple):
     """
 
     part: str
-    name: str = ""
+    name: str
     unit: str = ""
     position: int = 0
 

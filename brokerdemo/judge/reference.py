@@ -48,6 +48,9 @@ class _Method:
     """True if a unit holds different records, which are only counted."""
 
 
+_NO_METHOD = _Method("", lambda _: {})
+
+
 class Reference:
     """The expected records of one topic. `inputs` are the same in every run, and `samples` are the clean runs' records.
 
@@ -67,13 +70,13 @@ class Reference:
         self._last_fields = stable_fields([{one.key: [one] for one in sample} for sample in samples])
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
         for method in self._methods(only_by_input=has_check and bool(inputs)):
-            self._method: _Method | None = method
+            self._method = method
             self._sample_units, self._clean_units = list(map(method.units, samples)), method.units(self._clean)
             self._content = exact if self._is_exact else partial(fields, only=result_fields(self._sample_units))
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
                 self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
                 return
-        self._method, self.method = None, BY_CHECK if has_check else ""
+        self._method, self.method = _NO_METHOD, BY_CHECK if has_check else ""
 
     def _methods(self, *, only_by_input: bool) -> Iterator[_Method]:
         """Yield the methods in order of their strength."""
@@ -96,7 +99,6 @@ class Reference:
 
     def _notices_a_loss(self, sample: Records) -> bool:
         """Return whether the comparison fails a clean run from which one record and its copies were removed."""
-        assert self._method is not None
         if self._method.name == BY_LAST_VALUE:
             victims = [_by_content(sample)[exact(last)] for (last,) in self._last_values(sample).values()]
         else:
@@ -109,7 +111,7 @@ class Reference:
 
     def compare(self, records: Records) -> Difference:
         difference = Difference(self.topic)
-        if (method := self._method) is None:
+        if (method := self._method) is _NO_METHOD:
             return difference
         actual, clean = method.units(records), self._sample_units
         for unit in {unit: None for units in (*clean, actual) for unit in units}:
@@ -147,7 +149,6 @@ class Reference:
 
     def _add_changed(self, difference: Difference, records: Records) -> None:
         """Add the records whose content is wrong, although they are not missing."""
-        assert self._method is not None
         if self._method.is_by_input:
             content = self._content
             for inputs, outputs in (one for one in difference.matches if len(one.outputs) >= len(one.inputs)):
@@ -181,14 +182,14 @@ class Reference:
     @property
     def shows_order(self) -> bool:
         """True if records that change places would be noticed, and nothing but a fault makes them do so."""
-        if self._method is None or self._method.name == BY_LAST_VALUE:
-            return self._method is not None
+        if self._method.name == BY_LAST_VALUE:
+            return True
         is_stable = self._method.is_by_input or not any(map(self.reordered, self._samples))
         return is_stable and any(len(lane) > 1 for lane in self._lanes(self._clean))
 
     def _lanes(self, records: Records) -> Iterable[list[TopicRecord]]:
         """Return, for each key and partition, the inputs or clean records in the order of their first copies."""
-        if self._method is None or self._method.name == BY_LAST_VALUE:
+        if self._method is _NO_METHOD or self._method.name == BY_LAST_VALUE:
             return ()
         clean, lanes = self._clean_units, defaultdict(list)
         firsts = [

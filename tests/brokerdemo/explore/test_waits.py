@@ -1,13 +1,15 @@
 """How long a run waits before it feeds more input or ends. The program has 15 s to recover, plus what it needs."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.plan import Habits
 from brokerdemo.explore.process_faults import Step
-from tests.brokerdemo.explore.test_run import DROPPED, KILLED, REJECTED, faulty, with_habits
+from brokerdemo.explore.run import Run
+from tests.brokerdemo.explore.test_run import DROPPED, KILLED, REJECTED, faulty, healthy, with_habits
 
 EXPELLED = "OffsetCommit:before:expel"
 PAUSES, SLOW = {"pause_ns": 2 * NS_PER_S}, {"pause_ns": 20 * NS_PER_S}
@@ -183,3 +185,9 @@ def test_what_one_clean_run_has_shown_is_not_forgotten():
 def test_the_logs_are_read_only_while_a_run_that_may_be_over_lacks_outputs(point, events, is_needed):
     service = after(events, point)
     assert service.run.needs_comparison(service.now_ns) is is_needed
+
+
+def test_a_new_run_has_observed_nothing():
+    run = Run(healthy().plan, Habits(), None, [])
+    assert (run.seconds, run.has_local_files, run.logs, run.directory) == (0, False, {}, Path())
+    assert (run.history.wall_clock_ns, run.second_started_ns, run.check_failure, run.last_output) == (0, 0, "", "")

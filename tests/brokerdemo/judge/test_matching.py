@@ -47,6 +47,9 @@ def noise():
         (lambda n: (f"c{n % 3}", {"id": n}), lambda n: (f"c{n % 3}", {"id": n}), "by the JSON field 'id'"),
         (lambda n: (f"k{n}", "paid"), lambda n: (f"k{n}", noise()), "by the key"),
         (str, lambda n: f" [{n}]", "the JSON field '' of the output"),
+        ("n{}".format, lambda n: "x " * 23 + f"n{n}", "word 24 in the value of the output"),
+        ("n{}".format, lambda n: "0 " * 24 + f"n{n}", "any word in the value of the output"),
+        (str, lambda n: {f"field{n % 5}": n, "state": "paid"}, "any word in the value of the output"),
         (str, "{{broken {}".format, "word 2 in the value of the output"),
         (str, lambda n: ("x " * (n % 5) + str(n), "paid"), "any word in the key"),
     ],
@@ -65,6 +68,12 @@ def test_a_counter_is_not_mistaken_for_the_identifier():
     assert [record.offset for record in match(orders, invoices).missing] == LOST
 
 
+def test_a_counter_loses_to_the_identifier_whose_records_have_other_words_in_common():
+    orders = topic("orders", ({"id": n, "by": "abcdefg"[n % 7]} for n in range(60)))
+    invoices = topic("invoices", ({"no": at, "for": n, "to": "abcdefg"[n % 7]} for at, n in enumerate(PROCESSED)))
+    assert [record.offset for record in match(orders, invoices).missing] == LOST
+
+
 def test_the_user_names_the_field():
     orders = topic("orders", ({"id": n} for n in range(60)))
     invoices = topic("invoices", ({"id": number, "ref": {"to": n}} for number, n in enumerate(PROCESSED)))
@@ -78,6 +87,7 @@ def test_one_output_may_cover_several_inputs():
         topic("orders", map(str, range(6))), topic("invoices", [{"orders": [0, 1, 2]}, {"orders": [4, 5]}])
     )
     assert [str(record) for record in matching.missing] == ["orders/0 offset 3"]
+    assert matching.method.endswith(" and the JSON field 'orders' of the output")
 
 
 def test_repeated_keys_are_counted_for_each_key():
@@ -113,6 +123,8 @@ def test_a_header_may_hold_the_identifier_and_values_need_not_be_text():
     invoices = stored("invoices", lambda _: b"\xff", lambda n: [("order", b"%d" % n)])
     assert match(orders, invoices).method.endswith("the header 'order' of the output")
     assert orders[0].as_json()["key"] is None
+    traces = stored("invoices", lambda _: b"paid", lambda n: [(f"trace{n % 5}", b"%d" % n)])
+    assert match(orders, traces).only_counted, "a header counts only at a fixed place"
 
 
 @pytest.mark.parametrize(
@@ -123,6 +135,8 @@ def test_a_header_may_hold_the_identifier_and_values_need_not_be_text():
         (str, lambda n: {"text": f"no {n}", "for": n}, "and the JSON field 'for' of the output"),
         (lambda n: {"text": f"no {n}", "id": n}, str, "by the JSON field 'id' of the input"),
         (lambda n: {"lot": min(n, 15), "id": n}, lambda n: {"lot": min(n, 15), "for": n}, "'id' of the input"),
+        (lambda n: {"lot": n // 2, "id": n}, lambda n: {"lot": n // 2, "for": n if n < 18 else "x"}, "'for' of the"),
+        (lambda n: {"lot": n // 2, "id": n}, lambda n: {"lot": n // 2, "for": n if n < 17 else "x"}, "field 'lot'"),
     ],
 )
 def test_the_most_plausible_of_several_identifiers_is_chosen(order, invoice, chosen):
@@ -142,6 +156,8 @@ def test_the_most_plausible_of_several_identifiers_is_chosen(order, invoice, cho
         ([str(n % 3) for n in range(12)], [{"of": n % 3} for n in range(12)], True),
         ([(str(n % 3), "x") for n in range(12)], [{"of": n % 3} for n in range(12)], True),
         ([f"x {n % 3}" for n in range(12)], [f"y {n % 3}" for n in range(12)], False),
+        ([{"id": "a"}, {"id": "b"}, *[{}] * 4], [{"id": "a"}, {"id": "b"}], True),
+        ([{"id": "a"}, {"id": "b"}, *[{}] * 5], [{"id": "a"}, {"id": "b"}], False),
         (list("ab"), list("ab" * 20), True),
         (list("ab"), list("ab" * 21), False),
         (list("abcd"), list("ax"), True),
@@ -157,6 +173,11 @@ def test_the_most_plausible_of_several_identifiers_is_chosen(order, invoice, cho
 )
 def test_values_that_may_agree_by_chance_are_no_identifier(orders, invoices, is_tied):
     assert match(topic("orders", orders), topic("invoices", invoices)).only_counted is not is_tied
+
+
+def test_an_identifier_that_is_nearly_unique_is_as_good_as_a_unique_one():
+    rows = [{"no": f"n{n}", "order": min(n, 23)} for n in range(25)]
+    assert match(topic("orders", rows), topic("invoices", rows)).method == "by the JSON field 'order'"
 
 
 def test_an_input_without_the_identifier_gets_the_outputs_that_match_no_other():
