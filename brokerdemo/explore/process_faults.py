@@ -110,6 +110,8 @@ def _scale_out_and_in(run: Progress) -> Steps:
     released_ns = run.now_ns
     yield from _wait(run, run.pause_ns_max, lambda: run.skipped or run.history.reads.assigned_ns > released_ns)
     yield from _wait(run, run.pause_ns_max, lambda: run.skipped or run.has_settled)
+    yield Step.FEED  # the first instance gets its partitions back after the second has worked on them
+    yield from _wait(run, run.pause_ns_max, lambda: run.skipped or run.has_settled)
     yield Step.STOP_SECOND
 
 

@@ -6,6 +6,7 @@ to show that it still works. How long to wait for anything is learned from the c
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from math import ceil
 from pathlib import Path
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
@@ -255,7 +256,10 @@ class Run:
     def next_instalment(self) -> range:
         """The indexes of the records to feed next. Once the fault is over, these are all that are left."""
         if self._is_in_steps:
-            return range(self._fed, (self._fed + len(self.plan.inputs)) // 2)
+            # A second instance gets a share of its own, after the one that is in flight when it joins.
+            shares = 4 if self.point and self.point.action is Action.SECOND_INSTANCE else 2
+            size = ceil((len(self.plan.inputs) - self.plan.half) / shares)
+            return range(self._fed, max(self._fed, min(self._fed + size, len(self.plan.inputs) - 1)))
         left = [size for size in self.instalments if size > self._fed]
         return range(self._fed, left[-1 if self.is_triggered else 0]) if left else range(0)
 

@@ -49,7 +49,7 @@ def with_second_instance(point):
         ("Produce:before:MESSAGE_TOO_LARGE", True, "FEED 7.6"),
         ("Produce:before:drop", True, "FEED 7.6"),
         ("Heartbeat:before:NOT_COORDINATOR", True, "FEED 7.6"),
-        (JOINED, False, "START_SECOND, FEED 60, RELEASE 1.1, STOP_SECOND"),
+        (JOINED, False, "START_SECOND, FEED 60, RELEASE 1.1, FEED, STOP_SECOND"),
     ],
 )
 def test_no_step_waits_for_ever_for_a_silent_program(point, ordered, expected):
@@ -100,7 +100,7 @@ def test_any_exit_after_sigterm_is_allowed_but_a_dropped_buffer_is_not(skip, ver
     assert [note for _, note in service.run.notes] == ["gets SIGTERM", ending, "started again"]
 
 
-@pytest.mark.parametrize(("commits", "expected"), [(True, "STOP_SECOND"), (False, "STOP_SECOND 3.5")])
+@pytest.mark.parametrize(("commits", "expected"), [(True, "FEED"), (False, "FEED 3.5")])
 def test_a_second_instance_is_stopped_once_the_group_has_rebalanced_and_worked(commits, expected):
     service = with_second_instance(JOINED)
     service.run.habits = replace(service.run.habits, pause_ns=2 * NS_PER_S)
@@ -111,14 +111,16 @@ def test_a_second_instance_is_stopped_once_the_group_has_rebalanced_and_worked(c
     service.now_ms += 1
     service.step("assigned", member="m2")
     assert (steps(service, 1), list(service.run.second_members)) == (expected, ["m2"])
+    service.bill(8)
+    assert (steps(service, 1), service.fed) == ("STOP_SECOND", 10)
     service.work()
     assert service.failures() == "passed"
 
 
 def test_a_second_instance_that_gets_no_partitions_is_stopped_in_the_end():
     service = with_second_instance(JOINED)
-    service.bill(0, 9, commits=False)
-    assert steps(service, 3) == "FEED, RELEASE 0.1, STOP_SECOND 30.2"
+    service.bill(0, 8, commits=False)
+    assert steps(service, 4) == "FEED, RELEASE 0.1, FEED 30.2, STOP_SECOND 15.1"
 
 
 def test_a_join_that_waits_for_the_held_member_shows_that_the_second_instance_has_started():
@@ -192,6 +194,6 @@ def test_a_program_with_a_fixed_transactional_id_gets_no_second_instance_and_no_
 
 def test_a_second_instance_that_never_joins_proves_nothing():
     service = faulty(JOINED)
-    steps(service, 4)
+    steps(service, 5)
     service.work()
     assert service.failures() == "not judged"
