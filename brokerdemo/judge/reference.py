@@ -162,6 +162,10 @@ class Reference:
             return
         # Where each record is compared as well, an earlier value at the end of a key only means a different order.
         allowed = set(map(self._last_content, expected.values() if self._method.name == BY_LAST_VALUE else self._clean))
+        if self._method.is_counted and not difference.missing:  # but then the final value must have been written
+            written = set(map(self._last_content, records))
+            done = {key for key, last in expected.items() if self._last_content(last) in written}
+            allowed = {self._last_content(one) for one in self._clean if one.key in done}
         wrong = [
             last for unit, (last,) in self._last_values(records).items() if unit not in allowed and last.key in expected
         ]

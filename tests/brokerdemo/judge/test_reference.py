@@ -307,3 +307,11 @@ def test_a_duplicate_casts_doubt_on_outputs_that_share_only_a_key_with_their_inp
     clean = reference(outputs(inputs), outputs(inputs), inputs=inputs)
     assert not clean.compare(outputs(inputs)).doubt
     assert "could hide a loss" in clean.compare(outputs([*inputs, inputs[0]])).doubt
+
+
+@pytest.mark.parametrize(("written", "changed"), [("a1 b1 a1 b2", 1), ("a2 b1 a1 b2", 0), ("a1 b1 b2", 0)])
+def test_a_total_that_falls_back_to_an_earlier_value_is_wrong_although_its_key_has_enough_records(written, changed):
+    inputs = [one._replace(key=key) for one, key in zip(INPUTS, [b"a", b"b"] * 2, strict=False)]
+    clean = reference(*(counts("a1", "b1", "a2", "b2", stamped=True) for _ in range(2)), inputs=inputs)
+    assert clean.method.startswith("by the key")
+    assert len(clean.compare(counts(*written.split(), stamped=True)).changed) == changed
