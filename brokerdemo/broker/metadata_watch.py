@@ -5,8 +5,8 @@ with a local replica, the state also tells the broker to lead or follow. Only th
 intermediate one is harmless.
 
 One watch per partition is the fastest way to learn of an election, but costs a task. Beyond `OWN_WATCHES_MAX`
-partitions, a topic gets one recursive watch instead, and a single task reads the changes. ZooKeeper before 3.6 has no
-recursive watches, so there every partition keeps its own.
+partitions, a topic gets one recursive watch instead, and a single task reads the changes in batches. ZooKeeper before
+3.6 has no recursive watches, so there every partition keeps its own.
 
 Kafka counterpart: KafkaApis.handleLeaderAndIsrRequest and handleUpdateMetadataRequest. Kafka's controller pushes this
 state to the brokers; here they read it themselves.

@@ -1,0 +1,27 @@
+"""The benchmarks of many partitions and of an idle cluster run and print their results. The figures do not matter."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from bench import idle, many_partitions
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+
+
+@pytest.fixture(autouse=True)
+def own_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
+
+
+def test_many_partitions(capsys: pytest.CaptureFixture[str]) -> None:
+    assert many_partitions.main(["--partitions", "20", "--runs", "1", "--records", "--json"]) == 0
+    lines = json.loads(capsys.readouterr().out)["lines"]
+    assert [line["partitions"] for line in lines] == [6] * 4 + [20] * 4
+    assert all(line["ratio"] > 0 for line in lines)
+
+
+def test_idle(capsys: pytest.CaptureFixture[str]) -> None:
+    assert idle.main(["--seconds", "0.5", "--json"]) == 0
+    assert [line["wakeups_per_s"] > 0 for line in json.loads(capsys.readouterr().out)["lines"]] == [True, True]
