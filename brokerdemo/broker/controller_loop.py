@@ -399,8 +399,8 @@ class ControllerLoop:
     ) -> bool:
         """Plan and write until nothing is left to do. Return False if this controller has been deposed.
 
-        Until the watches are set, the brokers are read after each plan. Otherwise the controller would keep removing a
-        broker that has registered meanwhile from the ISRs to which the leaders keep adding it.
+        Until the watches are set, the brokers are read after each large plan. Otherwise the controller would keep
+        removing a broker that has registered meanwhile from the ISRs to which the leaders keep adding it.
         """
         rejections = 0
         while True:
@@ -425,7 +425,7 @@ class ControllerLoop:
                 # Any change in the cluster ends the backoff, so that a failing plan never delays a failover.
                 with trio.move_on_after(min(PAUSE_FIRST_S * 2 ** (rejections - REJECTIONS_AT_ONCE), PAUSE_MAX_S)):
                     await self._changed.wait()
-            if not is_watching:
+            if not is_watching and sum(len(multi.operations) for multi in plan.multis) > FEW_PARTITIONS:
                 self._unread.add(context.read_workers)
             await self._read_changes(context)
 
