@@ -76,6 +76,14 @@ def test_a_chosen_point_that_races_with_the_program_gets_several_runs(point, are
 
 
 @pytest.mark.parametrize(
+    ("nth", "ms", "races"), [(3, 0, True), (2, 0, False), (1, 1, True), (1, 249, True), (1, 250, False)]
+)
+def test_a_late_request_and_a_quick_kill_race_with_the_program(nth, ms, races):
+    results, point = Results(are_chosen=True), replace(CRASH, nth=nth, ms=ms)
+    assert results.needs_another_run(point, outcome(results, point, "ok").evidence, 1) is races
+
+
+@pytest.mark.parametrize(
     ("pattern", "status"),
     [
         ("Produce#1:before:kill_client", "accepted"),

@@ -26,7 +26,7 @@ def test_a_producer_with_acks_1_first_meets_the_fault_that_loses_its_records(cli
 
 @pytest.mark.parametrize(
     ("interval_ms", "holds_ms"),
-    [(100, [6000]), (200, [1000, 6000]), (4500, [6000]), (5000, [6500]), (30_000, [10_000])],
+    [(100, [6000]), (200, [1000, 6000]), (417, [1500, 6000]), (4500, [6000]), (5000, [6500]), (30_000, [10_000])],
 )
 def test_a_write_is_held_until_a_periodic_commit_or_a_timeout_has_overtaken_it(clients, interval_ms, holds_ms):
     clients.write("invoices", "a")
@@ -96,7 +96,7 @@ AT_EVERY_WRITE = "before:kill_client after:kill_client before:drop after:drop af
         ({}, "OffsetCommit#2", "before:COORDINATOR_LOAD_IN_PROGRESS=4s", "before:UNKNOWN_TOPIC_OR_PARTITION"),
         ({}, "OffsetCommit#2", "before:REBALANCE_IN_PROGRESS", ""),
         ({"join": "ConsumerGroupHeartbeat"}, "OffsetCommit#2", "before:NOT_COORDINATOR", "before:ILLEGAL_GENERATION"),
-        ({}, "OffsetCommit#1", "after:kill_client", "before:kill_client"),
+        ({}, "OffsetCommit#1", "after:kill_client after:kill_client=1ms", "before:kill_client"),
         (TRANSACTIONAL, "TxnOffsetCommit#2", f"{AT_EVERY_WRITE} before:expel", "before:delay=2500ms after:disconnect"),
         (TRANSACTIONAL, "TxnOffsetCommit#2", "before:NOT_COORDINATOR", "before:ILLEGAL_GENERATION"),
         ({**TRANSACTIONAL, "member": "m1"}, "TxnOffsetCommit#2", "before:ILLEGAL_GENERATION", ""),
@@ -139,6 +139,21 @@ def test_a_crash_and_a_lost_response_are_tried_first_and_heartbeats_need_not_hav
     found = points(clients, is_service=True)
     assert found[:2] == ["Produce#1:before:kill_client", "Produce#1:after:drop"]
     assert "Heartbeat#1:before:REBALANCE_IN_PROGRESS" in found
+
+
+@pytest.mark.parametrize(
+    ("by_topic", "first"), [(True, "Produce#2:before:kill_client@invoices"), (False, "Produce#3:before:kill_client")]
+)
+def test_the_crash_at_the_latest_output_counts_the_requests_of_its_topic(clients, by_topic, first):
+    clients.expect()
+    clients.feed(100, 101, 102)
+    clients.join()
+    clients.read(0, 3)
+    clients.write("audit", "a")
+    for number, late_ms in enumerate((60, 90, 60)):
+        clients.commit(number + 1, took_ms=late_ms)
+        clients.write("invoices", f"invoice {100 + number}")
+    assert points(clients, by_topic=by_topic, comparisons=clients.findings().comparisons)[0] == first
 
 
 def test_each_topic_counts_its_own_requests_and_commits_have_no_topic(clients):

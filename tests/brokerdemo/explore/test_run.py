@@ -12,8 +12,9 @@ from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surpl
 from brokerdemo.explore.plan import Habits, Plan, instalments
 from brokerdemo.explore.process_faults import Step
 from brokerdemo.explore.run import Run
+from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
-from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT
+from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT, Difference
 from brokerdemo.kafka.request_faults import Point
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, Clients
 
@@ -142,6 +143,12 @@ def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
     sorted_by_key = [order._replace(key=b"%d" % (order.offset // 3)) for order in ORDERS]
     assert sizes([order._replace(key=b"%d" % max(1, order.offset)) for order in ORDERS[:6]])[0] == 1
     assert sizes(sorted_by_key)[0] == 5, "a key must occur in both instalments"
+
+
+@pytest.mark.parametrize(("records", "repeated_at", "half"), [(40, 15, 15), (40, 25, 20), (11, 10, 10)])
+def test_the_input_is_split_at_a_repeated_key_only_near_its_middle(records, repeated_at, half):
+    inputs = [TopicRecord("orders", 0, at, b"%d" % (at - (at == repeated_at))) for at in range(records)]
+    assert Plan(inputs=inputs, within_ns=0).half == half
 
 
 def test_the_last_record_is_held_back_until_the_fault_was_triggered():
@@ -450,6 +457,35 @@ def test_an_internal_topic_is_no_substitute_for_an_output(topic, has_check, doub
     assert clean_runs(work, has_check=has_check).doubt == doubt
 
 
+@pytest.mark.parametrize(
+    ("outputs", "declared", "doubt"),
+    [
+        ([dict.fromkeys("ab", ORDERS[:1]), {}], [], "the clean runs disagree on the records of a, b"),
+        ([{}], ["b", "a"], "no clean run wrote to a, b"),
+        (
+            [{"a-changelog": ORDERS, "b-changelog": ORDERS}],
+            [],
+            "it wrote only to topics of its own: a-changelog, b-changelog",
+        ),
+    ],
+)
+def test_a_doubt_names_all_of_its_topics(outputs, declared, doubt):
+    clean = CleanRuns(Plan(topics=declared, within_ns=0))
+    clean.add(*(Run(clean.plan, Habits(), None, [], findings=Findings(outputs=one)) for one in outputs))
+    assert clean.doubt == doubt
+
+
+@pytest.mark.parametrize(
+    ("has_local_files", "outside_files", "is_isolated"), [(True, [], True), (True, ["/a"], False), (False, [], False)]
+)
+def test_a_program_is_isolated_if_it_has_files_only_in_its_working_directory(
+    has_local_files, outside_files, is_isolated
+):
+    clean = CleanRuns(Plan(within_ns=0))
+    clean.add(Run(clean.plan, Habits(), None, [], has_local_files=has_local_files, outside_files=outside_files))
+    assert clean.is_isolated is is_isolated
+
+
 def test_declared_dead_letter_and_internal_topics_are_no_required_outputs():
     topics = ["invoices", "invoices.DLQ", "retry-1", "count-changelog", "count-repartition"]
     assert Plan(topics=topics, within_ns=0).outputs == {"invoices"}
@@ -473,6 +509,15 @@ def test_a_program_without_input_may_read_its_own_output():
     assert not clean_runs(work, inputs=()).doubt
 
 
+def test_a_topic_that_lacks_the_id_field_is_left_to_the_check():
+    def work(service):
+        service.write("receipts", *(f'{{"order": {100_001 + offset}}}' for offset in range(12)))
+        service.write("totals", "all")
+        service.work()
+
+    assert replace(clean_runs(work, has_check=True), id_field="order").references_for(ORDERS)[-1].method == BY_CHECK
+
+
 def test_an_id_field_must_fit_one_of_the_output_topics():
     def work(service):
         service.write("a-changelog", *(f'{{"order": {100_001 + offset}}}' for offset in range(12)))
@@ -482,7 +527,7 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
     other, fitting = clean.references_for(ORDERS)
     assert (other.topic, other.method, "'order'" in fitting.method) == ("invoices", BY_CONTENT, True)
     with pytest.raises(ClusterError, match="--id-field: no JSON field 'odrer'") as error:
-        replace(clean, id_field="odrer").references_for(ORDERS)
+        replace(healthy(), id_field="odrer").references_for(ORDERS)
     assert (error.value.code, error.value.why, error.value.do) == (Code.USAGE, "", "leave it out")
 
 
@@ -491,7 +536,7 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
     [
         (ORDERS, "join exit", "the program ended with exit code 3", "empty directory"),
         (ORDERS, "wait", "the program sent no request", "{bootstrap}"),
-        (ORDERS, "join wait", "the program did not read all of orders", "--topic"),
+        (ORDERS[:1], "join wait", "the program did not read all of orders", "--topic"),
         ((), "join wait", "the program did not end", "--feed"),
         (ORDERS, "join work check", "the check failed", "exit with 0"),
     ],
@@ -583,6 +628,12 @@ def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
     restart(service, 0)
     service.work()
     assert (service.failures(), twice(service.run)) == (["twice"], [*ORDERS[:6]])
+
+
+def test_duplicates_are_listed_by_offset_whether_or_not_they_have_a_key():
+    run, records = faulty(DROPPED, once=True).run, [ORDERS[1], ORDERS[0], ORDERS[0]._replace(key=None)]
+    run.findings.differences = [Difference("invoices", twice=records)]
+    assert [record.offset for record in twice(run)] == [0, 0, 1]
 
 
 def test_a_dead_letter_is_no_additional_record():

@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.plan import Habits
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.plan import Habits, Plan
 from brokerdemo.explore.process_faults import Step
 from brokerdemo.explore.run import Run
-from tests.brokerdemo.explore.test_run import DROPPED, KILLED, REJECTED, faulty, healthy, with_habits
+from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, healthy, with_habits
 
 EXPELLED = "OffsetCommit:before:expel"
 PAUSES, SLOW = {"pause_ns": 2 * NS_PER_S}, {"pause_ns": 20 * NS_PER_S}
@@ -23,6 +24,7 @@ EVENTS = {
     "commit": lambda service: service.commit(service.fed),
     "commit-some": lambda service: service.commit(3),
     "strike": lambda service: service.strike(str(service.run.point), group=service.group),
+    "restart": lambda service: (service.exit(1), service.start()),
     "1s": lambda service: setattr(service, "now_ms", service.now_ms + 1000),
     "compare": lambda service: service.compare(),
     "poll": lambda service: service.run.next_step(service.now_ns),
@@ -55,6 +57,7 @@ def after(events, point=None, **habits):
         ("Produce:after:disconnect=1s", {}, "write commit", 0),
         ("Produce:after:disconnect=1s", {}, "strike write commit", 1.4),
         ("Produce:before:NOT_ENOUGH_REPLICAS=4s", {}, "strike 1s write", 3.4),
+        ("Produce:before:NOT_ENOUGH_REPLICAS=4s", {}, "strike restart write", 0.4),
     ],
 )
 def test_the_wait_before_more_input(point, habits, events, seconds):
@@ -68,12 +71,17 @@ def test_the_wait_before_more_input(point, habits, events, seconds):
         (None, {}, "feed write commit", 0.4, False),
         (None, {}, "feed read commit 1s write", 2, False),
         (None, {}, "feed read commit", 35, False),
+        (None, {"startup_ns": 40 * NS_PER_S}, "feed read commit", 35, False),
         (None, {}, "feed write", 35, False),
         (None, NO_COMMITS, "feed write", 6, False),
         (None, {}, "", 60, True),
         (DROPPED, {}, "write", 15, True),
         (DROPPED, {}, "feed", 15, True),
         (DROPPED, {"startup_ns": 4 * NS_PER_S}, "strike feed", 21, True),
+        ("Produce:before:NOT_ENOUGH_REPLICAS=4s", {}, "strike feed", 15, True),
+        ("Produce:before:delay=3s", {}, "strike feed write commit", 3.4, False),
+        ("Produce:after:delay=3s", {}, "strike feed write commit", 0, False),
+        (DROPPED, {}, "strike feed write commit", 0, False),
         (DROPPED, {}, "strike feed omit commit", 2, False),
         (DROPPED, {}, "strike feed omit retry commit poll 1s retry", 2, False),
         (DROPPED, {}, "strike feed read alter commit", 2, False),
@@ -185,6 +193,31 @@ def test_what_one_clean_run_has_shown_is_not_forgotten():
 def test_the_logs_are_read_only_while_a_run_that_may_be_over_lacks_outputs(point, events, is_needed):
     service = after(events, point)
     assert service.run.needs_comparison(service.now_ns) is is_needed
+
+
+def test_the_first_part_of_the_input_is_done_with_the_last_progress_before_the_second():
+    service = after("write commit poll", DROPPED)
+    committed_ns = service.history.advanced_ns
+    assert service.run.first_part_done_ns is None
+    for event in ("1s", "feed", "strike"):
+        EVENTS[event](service)
+    assert service.run.next_instalment == range(11, 12)
+    service.feed_next()
+    assert committed_ns < service.run.first_part_done_ns < committed_ns + NS_PER_MS
+
+
+@pytest.mark.parametrize(("begin", "step"), [(None, Step.WAIT), (0, Step.WAIT), (1, Step.END)])
+def test_a_single_input_record_may_be_unread_read_or_skipped(begin, step):
+    service = Service(CleanRuns(Plan(inputs=ORDERS[:1], partitions=1, within_ns=NS_PER_S)), sample=0)
+    if begin is not None:
+        service.read(begin, 1)
+    assert (service.run.next_step(service.now_ns), service.run.has_read_everything) == (step, begin is not None)
+
+
+def test_the_order_of_a_topic_that_has_no_records_yet_is_not_wrong():
+    service = faulty(DROPPED, ordered=True)
+    service.compare()
+    assert (service.run.reordered, service.run.compared_ns) == ([], service.now_ns)
 
 
 def test_a_new_run_has_observed_nothing():

@@ -12,6 +12,7 @@ from brokerdemo.explore.process_faults import Step
 from brokerdemo.explore.zookeeper.run import FIRST, Crash, ZooKeeperHabits
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode
 from tests.brokerdemo.explore.test_run import DROPPED, Service, clean_runs, faulty, healthy, produce
+from tests.brokerdemo.explore.test_zookeeper import tree
 
 KNOWN = ZooKeeperHabits(is_known=True)
 CONFIG = Znode("/config", "on")
@@ -82,6 +83,19 @@ def test_the_time_of_a_zookeeper_fault_is_not_idle_time(is_injecting, seconds):
     assert (service.wait(), service.waited_s, service.run.is_stuck) == (Step.END, seconds, True)
 
 
+@pytest.mark.parametrize(
+    ("point", "has_input", "may_have_settled"),
+    [(DROPPED, False, True), (DROPPED, True, False), ("Produce:after:delay=3s", False, False)],
+)
+def test_the_zookeeper_side_does_not_settle_while_the_kafka_side_has_work_or_a_fault(
+    point, has_input, may_have_settled
+):
+    service = faulty(point, healthy() if has_input else clean_runs(produce, inputs=()))
+    zookeeper = using_zookeeper(service)
+    service.run.next_step(now_ns := service.now_ns + 2 * NS_PER_S)
+    assert zookeeper.may_have_settled(now_ns) is may_have_settled
+
+
 def test_a_record_is_progress_and_without_input_the_zookeeper_side_decides_when_to_end():
     service = faulty(DROPPED, clean_runs(produce, inputs=()))
     assert service.run.next_step(service.now_ns) is Step.WAIT
@@ -99,6 +113,10 @@ def test_a_record_is_progress_and_without_input_the_zookeeper_side_decides_when_
     [
         ([[CONFIG], [CONFIG]], ""),
         ([[CONFIG], []], "the clean runs disagree on the znodes /config; judge them with --check"),
+        (
+            [tree("/a", "/b", "/c", "/d"), []],
+            "the clean runs disagree on the znodes /a, /b, /c and 1 more; judge them with --check",
+        ),
         ([[], []], "it left no znode and wrote no record; judge its effects with --check"),
     ],
 )
@@ -106,11 +124,20 @@ def test_a_program_without_records_is_judged_by_its_tree_and_gets_no_second_inst
     clean = CleanRuns(Plan(within_ns=NS_PER_S))
     assert clean.uses_kafka
     clean.zookeeper.habits = KNOWN
-    for tree in trees:
+    for znodes in trees:
         service = Service(clean, sample=0)
-        service.run.zookeeper.tree = tree
+        service.run.zookeeper.tree = znodes
         clean.add(service.run)
+    assert clean.is_isolated
     assert (clean.doubt, clean.uses_kafka, "--instances" in clean.habits.runs_alone) == (doubt, False, True)
+
+
+def test_a_service_whose_check_fails_in_the_first_clean_run_is_run_again_for_longer():
+    clean = CleanRuns(Plan(within_ns=NS_PER_S))
+    service = Service(clean, sample=0)
+    using_zookeeper(service)
+    service.run.check_failure = "it is incomplete"
+    assert (clean.learn(service.run), clean.zookeeper.habits.is_checked_late) == (False, True)
 
 
 def test_two_instances_get_no_third_and_the_crash_of_either_spoils_a_clean_run():

@@ -68,9 +68,10 @@ def test_a_counter_is_not_mistaken_for_the_identifier():
     assert [record.offset for record in match(orders, invoices).missing] == LOST
 
 
-def test_a_counter_loses_to_the_identifier_whose_records_have_other_words_in_common():
-    orders = topic("orders", ({"id": n, "by": "abcdefg"[n % 7]} for n in range(60)))
-    invoices = topic("invoices", ({"no": at, "for": n, "to": "abcdefg"[n % 7]} for at, n in enumerate(PROCESSED)))
+@pytest.mark.parametrize("note", [lambda n: "abcdefg"[n % 7], lambda n: "x " * 30 + "abcdefg"[n % 7] * (n % 3 == 0)])
+def test_a_counter_loses_to_the_identifier_whose_records_have_other_words_in_common(note):
+    orders = topic("orders", ({"id": n, "by": note(n)} for n in range(60)))
+    invoices = topic("invoices", ({"no": at, "for": n, "to": note(n)} for at, n in enumerate(PROCESSED)))
     assert [record.offset for record in match(orders, invoices).missing] == LOST
 
 
@@ -79,7 +80,7 @@ def test_the_user_names_the_field():
     invoices = topic("invoices", ({"id": number, "ref": {"to": n}} for number, n in enumerate(PROCESSED)))
     assert [record.offset for record in match(orders, invoices, "ref.to").missing] == LOST
     with pytest.raises(UnknownFieldError, match=r"no JSON field 'reff' .* orders and invoices"):
-        match(orders, invoices, "reff")
+        match(orders[:1], invoices[:1], "reff")
 
 
 def test_one_output_may_cover_several_inputs():
@@ -131,7 +132,7 @@ def test_a_header_may_hold_the_identifier_and_values_need_not_be_text():
     ("order", "invoice", "chosen"),
     [
         (str, lambda n: {"count": n, "order_no": n}, "'order_no' of the output"),
-        (lambda n: {"ref": n}, lambda n: {"count": n, "ref": n}, "by the JSON field 'ref'"),
+        (lambda n: {"ref": n}, lambda n: {"count": n, "ref": n}, "by the JSON field 'ref'."),
         (str, lambda n: {"text": f"no {n}", "for": n}, "and the JSON field 'for' of the output"),
         (lambda n: {"text": f"no {n}", "id": n}, str, "by the JSON field 'id' of the input"),
         (lambda n: {"lot": min(n, 15), "id": n}, lambda n: {"lot": min(n, 15), "for": n}, "'id' of the input"),
@@ -140,8 +141,8 @@ def test_a_header_may_hold_the_identifier_and_values_need_not_be_text():
     ],
 )
 def test_the_most_plausible_of_several_identifiers_is_chosen(order, invoice, chosen):
-    matching = match(topic("orders-3f2a", map(order, range(20))), topic("invoices", map(invoice, range(20))))
-    assert chosen in matching.method
+    matching = match(topic("_Orders-3f2a", map(order, range(20))), topic("invoices", map(invoice, range(20))))
+    assert chosen in f"{matching.method}."
 
 
 @pytest.mark.parametrize(
@@ -175,9 +176,10 @@ def test_values_that_may_agree_by_chance_are_no_identifier(orders, invoices, is_
     assert match(topic("orders", orders), topic("invoices", invoices)).only_counted is not is_tied
 
 
-def test_an_identifier_that_is_nearly_unique_is_as_good_as_a_unique_one():
-    rows = [{"no": f"n{n}", "order": min(n, 23)} for n in range(25)]
-    assert match(topic("orders", rows), topic("invoices", rows)).method == "by the JSON field 'order'"
+@pytest.mark.parametrize(("distinct", "chosen"), [(24, "order"), (20, "no")])
+def test_a_field_with_the_name_of_the_topic_is_preferred_if_it_is_nearly_unique(distinct, chosen):
+    rows = [{"no": f"n{n}", "order": n % distinct} for n in range(25)]
+    assert match(topic("orders", rows), topic("invoices", rows)).method == f"by the JSON field {chosen!r}"
 
 
 def test_an_input_without_the_identifier_gets_the_outputs_that_match_no_other():
