@@ -239,6 +239,16 @@ def test_a_dead_letter_excuses_nothing_if_no_write_failed():
     assert service.failures() == ["lost"]
 
 
+@pytest.mark.parametrize("values", [[], ["sorry"] * 12])
+def test_another_record_in_the_output_topic_itself_is_no_dead_letter(values):
+    service = faulty(REJECTED)
+    if values:
+        service.write("invoices", "invoice 100002", error=MESSAGE_TOO_LARGE)
+        service.write("invoices", *values, key=None)
+    service.work(skip=range(12))
+    assert service.failures() == ["lost"]
+
+
 def test_a_dead_letter_that_names_no_record_is_not_judged():
     service = faulty(REJECTED)
     service.write("invoices", "invoice 100002", error=MESSAGE_TOO_LARGE)

@@ -167,7 +167,12 @@ def test_a_cause_is_named_only_if_the_requests_show_it(point, requests, evidence
 
 @pytest.mark.parametrize(
     ("fault", "found", "is_harmless"),
-    [("kill_client", ["/n=7"], True), ("kill_client", [], False), ("drop", ["/n=7"], False)],
+    [
+        ("kill_client", ["/n=7"], True),
+        ("expire", ["/n=7"], True),
+        ("kill_client", [], False),
+        ("drop", ["/n=7"], False),
+    ],
 )
 def test_another_value_after_a_crash_is_only_a_warning(fault, found, is_harmless):
     run = ZooKeeperRun(reference=TreeReference([tree("/n=6")], instances=1), tree=tree(*found))

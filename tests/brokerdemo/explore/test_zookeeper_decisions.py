@@ -274,6 +274,7 @@ def test_the_reads_of_a_program_without_writes_get_every_fault():
     [
         (["create /a", "create /a ephemeral", "create /a"], [1, 2]),
         (["get /a", "get /a -> NoNode", "get /a watch"], [1, 3]),
+        (["create /a -> NoNode", "create /a -> NodeExists", "create /a"], [1, 3]),
         (["get /a"] * 3 + ["get /a watch"], [1]),
         (["get /zookeeper/config", "get /a", "get /b"], [1, 1]),
     ],

@@ -4,9 +4,10 @@ import pytest
 
 from brokerdemo.durations import NS_PER_MS
 from brokerdemo.judge.expectations import Expectation, WrongExpectationError
-from brokerdemo.judge.findings import Judge
+from brokerdemo.judge.findings import Findings, Judge
+from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.records import Log
-from brokerdemo.judge.reference import Reference
+from brokerdemo.judge.reference import Difference, Reference
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
@@ -451,3 +452,8 @@ def test_a_dropped_batch_with_acks_0_is_no_loss_if_its_input_is_processed_again(
     billing.write("invoices", *invoices([0]), acks=acks, stored=False)
     billing.write("invoices", *invoices(range(not is_redone, 10)))
     assert len(billing.findings().lost) == lost
+
+
+def test_missing_records_are_listed_by_offset_whether_or_not_they_have_a_key():
+    records = [TopicRecord("out", 0, offset, key) for offset, key in ((1, None), (0, b"k"), (0, None))]
+    assert offsets(Findings(differences=[Difference("out", missing=records)], is_complete=True).gone) == [0, 0, 1]

@@ -112,6 +112,7 @@ def dead_coordinator(clients, point="EndTxn:after:kill_broker", transactional_id
 
 def unsent_offsets(clients, point="Produce:after:kill_broker", error=0, then=("FindCoordinator",)):
     clients.ask("TxnOffsetCommit")
+    clients.ask("FindCoordinator")
     clients.strike(point)
     clients.ask("AddOffsetsToTxn", error=error)
     for api in then:
@@ -119,6 +120,7 @@ def unsent_offsets(clients, point="Produce:after:kill_broker", error=0, then=("F
 
 
 def split_batch(clients, batches=("abc", "a"), transactional_id="billing", then="Metadata"):
+    clients.ask("EndTxn")
     clients.strike("Produce:before:MESSAGE_TOO_LARGE=4s", transactional_id=transactional_id)
     for values in batches:
         clients.write("invoices", *values, error=MESSAGE_TOO_LARGE)
@@ -126,6 +128,7 @@ def split_batch(clients, batches=("abc", "a"), transactional_id="billing", then=
 
 
 def lost_rejoin(clients, point="SyncGroup#2:after:drop", then="Metadata"):
+    clients.ask("SyncGroup")
     clients.strike(point)
     clients.now_ms += 1
     clients.ask(then)

@@ -165,6 +165,7 @@ def test_the_most_plausible_of_several_identifiers_is_chosen(order, invoice, cho
         (list("abcd"), list("abxyz"), False),
         (list("abcd"), list("abcwxyz"), True),
         (list("abcdef"), list("fedcba"), True),
+        (list("abcdef"), [list("abcdef")], True),
         (list("abcdef"), [{"of": one} for one in "fedcba"], False),
         (list("abcde"), [{"of": one} for one in "edcba"], True),
         (list("abcdef"), [{"of": one} for one in "cbadef"], True),
@@ -180,6 +181,12 @@ def test_values_that_may_agree_by_chance_are_no_identifier(orders, invoices, is_
 def test_a_field_with_the_name_of_the_topic_is_preferred_if_it_is_nearly_unique(distinct, chosen):
     rows = [{"no": f"n{n}", "order": n % distinct} for n in range(25)]
     assert match(topic("orders", rows), topic("invoices", rows)).method == f"by the JSON field {chosen!r}"
+
+
+@pytest.mark.parametrize(("distinct", "chosen"), [(6, "order"), (5, "no")])
+def test_a_field_is_no_identifier_if_another_one_names_more_than_twice_as_many_inputs(distinct, chosen):
+    invoices = topic("invoices", ({"no": n, "order": n % distinct} for n in range(12)))
+    assert match(topic("orders", map(str, range(12))), invoices).method.endswith(f"{chosen!r} of the output")
 
 
 def test_an_input_without_the_identifier_gets_the_outputs_that_match_no_other():

@@ -6,6 +6,7 @@ import uuid
 
 import pytest
 
+from brokerdemo.judge.content import fields
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT, BY_COUNTING, BY_LAST_VALUE, Reference
 
@@ -315,3 +316,41 @@ def test_a_total_that_falls_back_to_an_earlier_value_is_wrong_although_its_key_h
     clean = reference(*(counts("a1", "b1", "a2", "b2", stamped=True) for _ in range(2)), inputs=inputs)
     assert clean.method.startswith("by the key")
     assert len(clean.compare(counts(*written.split(), stamped=True)).changed) == changed
+
+
+def test_only_the_value_has_fields_and_it_need_not_be_valid_unicode():
+    record = TopicRecord("out", 0, 0, b"key", b'{"name": "\\ud800"}', (("trace", b"1"),))
+    assert {(name, text) for (name, _), text in fields(record)} == {("name", b"?")}
+
+
+def test_a_single_clean_run_without_input_is_a_reference_whose_records_are_no_inputs():
+    clean = reference(invoices(NUMBERS, random=True), inputs=[], id_field="order")
+    found = clean.compare(invoices(NUMBERS[1:], random=True))
+    assert (offsets(found.missing), found.matches) == ([0], [])
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "written", "is_doubtful"),
+    [
+        ("wxyz", "wxyz", "wxyzw", False),
+        ("wxyz", "wxyz", "wxvwz", True),
+        ("wxyy", "wxyy", "wxyyw", True),
+        ("wxyz", "wxyv", "wxyzw", True),
+    ],
+)
+def test_duplicates_among_counted_outputs_hide_no_loss_if_each_has_its_own_content(first, second, written, is_doubtful):
+    def outputs(names):
+        return topic((f"{name} {uuid.uuid4()}" for name in names), lambda _: b"anna")
+
+    inputs = [one._replace(key=b"anna") for one in INPUTS[:4]]
+    clean = reference(outputs(first), outputs(second), inputs=inputs)
+    assert bool(clean.compare(outputs(written)).doubt) is is_doubtful
+
+
+def test_clean_runs_with_different_numbers_of_unrelated_records_cannot_be_counted():
+    assert reference(topic("zyx"), topic("abcd"), inputs=[]).method == ""
+
+
+def test_an_output_that_belongs_to_no_input_has_no_place_in_the_order_of_the_inputs():
+    written = invoices([7, *NUMBERS])
+    assert reference(written, written).reordered(written) == []
