@@ -333,16 +333,16 @@ def test_a_single_clean_run_without_input_is_a_reference_whose_records_are_no_in
     ("first", "second", "written", "is_doubtful"),
     [
         ("wxyz", "wxyz", "wxyzw", False),
-        ("wxyz", "wxyz", "wxvwz", True),
-        ("wxyy", "wxyy", "wxyyw", True),
+        ("wxyz", "wxyz", "wxwwz", True),
+        ("wxyx", "wxyx", "wxyxw", True),
         ("wxyz", "wxyv", "wxyzw", True),
     ],
 )
 def test_duplicates_among_counted_outputs_hide_no_loss_if_each_has_its_own_content(first, second, written, is_doubtful):
     def outputs(names):
-        return topic((f"{name} {uuid.uuid4()}" for name in names), lambda _: b"anna")
+        return topic((f"{name} {uuid.uuid4()}" for name in names), lambda text: b"anna" if text[0] in "wy" else b"bert")
 
-    inputs = [one._replace(key=b"anna") for one in INPUTS[:4]]
+    inputs = [one._replace(key=key) for one, key in zip(INPUTS, [b"anna", b"bert"] * 2, strict=False)]
     clean = reference(outputs(first), outputs(second), inputs=inputs)
     assert bool(clean.compare(outputs(written)).doubt) is is_doubtful
 
