@@ -457,3 +457,9 @@ def test_a_dropped_batch_with_acks_0_is_no_loss_if_its_input_is_processed_again(
 def test_missing_records_are_listed_by_offset_whether_or_not_they_have_a_key():
     records = [TopicRecord("out", 0, offset, key) for offset, key in ((1, None), (0, b"k"), (0, None))]
     assert offsets(Findings(differences=[Difference("out", missing=records)], is_complete=True).gone) == [0, 0, 1]
+
+
+def test_an_equal_record_that_was_sent_at_the_same_moment_is_no_second_attempt(clients):
+    for made_ms, error in ((1, NOT_ENOUGH_REPLICAS), (2, 0)):
+        clients.write("invoices", "a", made_ms=made_ms, error=error, t_ns=5 * NS_PER_MS)
+    assert len(clients.findings().given_up) == 1

@@ -179,7 +179,7 @@ def test_values_that_may_agree_by_chance_are_no_identifier(orders, invoices, is_
 
 @pytest.mark.parametrize(("distinct", "chosen"), [(24, "order"), (20, "no")])
 def test_a_field_with_the_name_of_the_topic_is_preferred_if_it_is_nearly_unique(distinct, chosen):
-    rows = [{"no": f"n{n}", "order": n % distinct} for n in range(25)]
+    rows = [{"no": 100 + n, "order": n % distinct} for n in range(25)]
     assert match(topic("orders", rows), topic("invoices", rows)).method == f"by the JSON field {chosen!r}"
 
 
