@@ -28,7 +28,7 @@ from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
 from brokerdemo.explore.zookeeper.points import zookeeper_points
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.fresh_cluster import fresh_cluster
-from brokerdemo.judge.known_bugs import known_bug
+from brokerdemo.judge.known_bugs import hangs_by_chance, known_bug
 from brokerdemo.judge.reference import Reference
 from brokerdemo.kafka.request_faults import INPUT, ODD_INPUTS, Point
 
@@ -145,6 +145,14 @@ class _Explorer:
         return runner
 
     async def _run(self, runner: Runner, point: Point | None, sample: int | None = None) -> Run:
+        """Run the program, and again if a bug of its library has stopped it whatever the fault."""
+        for _ in range(ATTEMPTS_TO_REACH):
+            run = await self._run_once(runner, point, sample)
+            if not (run.is_stuck and hangs_by_chance(run.history)):
+                break
+        return run
+
+    async def _run_once(self, runner: Runner, point: Point | None, sample: int | None) -> Run:
         self._exploration.runs += 1
         directory, habits = self._exploration.directory / f"run-{self._exploration.runs}", self._clean.habits
         plan = self._clean.plan.with_odd_input(point)

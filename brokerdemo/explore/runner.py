@@ -42,8 +42,11 @@ from brokerdemo.kafka.request_faults import INPUT, Point, Rule
 STOP_WITHIN_S = 5.0
 INSPECT_EVERY_S = 1.0
 CLUSTER_WITHIN = "60s"
-SETTINGS = {"group.initial.rebalance.delay.ms": "50", "auto.leader.rebalance.enable": "false"}
-"""Cluster settings that let groups form quickly, and keep preferred leader elections from disturbing later runs."""
+SETTINGS = {"group.initial.rebalance.delay.ms": "100", "auto.leader.rebalance.enable": "false"}
+"""Cluster settings that let groups form quickly, and keep preferred leader elections from disturbing later runs.
+
+kafka-python needs 100 ms to learn of the subscribed topics. In a group that forms sooner, it would have to rejoin.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -72,6 +72,18 @@ def _rejoin_is_never_finished(point: Point, strike: LogEntry, history: ProgramHi
     return strike.client_id if is_rejoin and not history.sent("SyncGroup", strike.t_ns) else None
 
 
+def hangs_by_chance(history: ProgramHistory) -> bool:
+    """Return whether kafka-python 3.0 has stopped in a rejoin that new metadata had caused, and not a fault.
+
+    It never completes that rejoin if `poll()` times out during it, so the run says nothing about the program.
+    """
+    if len(syncs := history.sent("SyncGroup")) < 2 or history.library(syncs[-1].client_id) != ("kafka-python", (3, 0)):
+        return False
+    first, second = syncs[-2:]
+    is_silent = not any(history.sent(api, first.arrived_ns) for api in ("OffsetFetch", "Heartbeat"))
+    return is_silent and first.member == second.member and not (history.strike and history.strike.api == "SyncGroup")
+
+
 _TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
 KNOWN_BUGS: Final = (
     KnownBug(

@@ -4,7 +4,9 @@ import pytest
 
 from brokerdemo.explore.points import points_of
 from brokerdemo.explore.process_faults import Step
+from brokerdemo.judge.known_bugs import hangs_by_chance
 from tests.brokerdemo.explore.test_run import Service, faulty, healthy
+from tests.brokerdemo.judge.clients import Clients
 
 
 def test_a_run_lasts_until_its_late_request_has_taken_effect():
@@ -40,3 +42,24 @@ def test_the_first_point_is_the_write_that_came_longest_after_its_commit(late_ms
         service.write("invoices", f"invoice {order}", key=None)
     service.compare()
     assert str(points_of(service.history, comparisons=service.run.findings.comparisons)[0]) == first
+
+
+@pytest.mark.parametrize(
+    ("software", "requests", "is_chance"),
+    [
+        ("kafka-python 3.0.12", "SyncGroup=a SyncGroup=a", True),
+        ("kafka-python 3.0.12", "SyncGroup=a OffsetFetch Produce:after:drop SyncGroup=b SyncGroup=b", True),
+        ("kafka-python 2.2.0", "SyncGroup=a SyncGroup=a", False),
+        ("kafka-python 3.0.12", "SyncGroup=a", False),
+        ("kafka-python 3.0.12", "SyncGroup=a SyncGroup=b", False),
+        ("kafka-python 3.0.12", "SyncGroup=a OffsetFetch SyncGroup=a", False),
+        ("kafka-python 3.0.12", "SyncGroup=a SyncGroup=a Heartbeat", False),
+        ("kafka-python 3.0.12", "SyncGroup=a SyncGroup:after:drop SyncGroup=a", False),
+    ],
+)
+def test_only_a_silent_rejoin_of_kafka_python_is_a_hang_by_chance(software, requests, is_chance):
+    clients = Clients()
+    clients.software = software
+    for api, _, member in (request.partition("=") for request in requests.split()):
+        clients.strike(api) if ":" in api else clients.ask(api, member=member)
+    assert hangs_by_chance(clients.history) is is_chance
