@@ -45,7 +45,7 @@ _SPELLED_BY: Final = _LIBRARIES[2:]
 class Library(NamedTuple):
     """A client library. The name is empty if it is not known, and so is the version."""
 
-    name: str = ""
+    name: str
     version: tuple[int, ...] = ()
 
     def setting(self, name: str) -> str:

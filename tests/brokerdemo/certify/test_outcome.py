@@ -12,6 +12,7 @@ OUTCOMES = {
     "skipped": Outcome("skipped", skipped="it has no group"),
     "stuck": Outcome("stuck", missing=["to read"], not_judged="it was idle"),
     "crashed": Outcome("crashed", ended="it exited", last_output="KeyError"),
+    "silent": Outcome("silent", ended="it exited"),
     "check": Outcome("check"),
     "wrong": Outcome("check", check_failure="one is missing"),
 }
@@ -25,6 +26,7 @@ OUTCOMES = {
         ("skipped", "not judged", "skipped", ["it has no group"]),
         ("stuck", "failed", "failure", ["it did not go on to read"]),
         ("crashed", "failed", "failure", ["it exited", "  | KeyError"]),
+        ("silent", "failed", "failure", ["it exited"]),
         ("wrong", "failed", "failure", ["the check failed: one is missing"]),
     ],
 )

@@ -140,6 +140,7 @@ def test_the_rows_are_aligned_and_a_failure_stands_out():
     assert results.row(failed) == ("Produce#2:before:kill_client=6s", "FAILED")
     assert results.row(accepted) == ("Produce#1:after:drop           ", "accepted")
     assert (failed.run, failed.known_bug, accepted.known_bug) == ("bug", "a bug of the library", "")
+    assert (failed.cause, Results().verdict) == ("", "not judged")
 
 
 def test_the_doubt_counts_the_points_that_were_not_judged():

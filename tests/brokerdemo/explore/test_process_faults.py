@@ -6,6 +6,7 @@ import pytest
 
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.process_faults import Step
+from brokerdemo.judge.matching import TopicRecord
 from tests.brokerdemo.explore.test_run import clean_runs, faulty, restart, with_habits
 
 STOPPED, PAUSED, JOINED = (
@@ -197,3 +198,11 @@ def test_a_second_instance_that_never_joins_proves_nothing():
     steps(service, 5)
     service.work()
     assert service.failures() == "not judged"
+
+
+@pytest.mark.parametrize(("records", "fed", "share"), [(40, 20, range(20, 25)), (12, 10, range(10, 11))])
+def test_a_second_instance_gets_a_quarter_of_the_later_input_but_never_the_last_record(records, fed, share):
+    service = faulty(JOINED)
+    service.run.plan = replace(service.run.plan, inputs=[TopicRecord("orders", 0, at) for at in range(records)])
+    service.run.fed(range(fed), service.now_ns)
+    assert (service.wait(), service.run.next_instalment) == (Step.START_SECOND, share)

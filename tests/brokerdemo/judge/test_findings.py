@@ -463,3 +463,9 @@ def test_an_equal_record_that_was_sent_at_the_same_moment_is_no_second_attempt(c
     for made_ms, error in ((1, NOT_ENOUGH_REPLICAS), (2, 0)):
         clients.write("invoices", "a", made_ms=made_ms, error=error, t_ns=5 * NS_PER_MS)
     assert len(clients.findings().given_up) == 1
+
+
+def test_a_fault_that_was_never_tried_has_no_findings():
+    findings = Findings(differences=[Difference("out", missing=[TopicRecord("out", 0, 0)])])
+    counts = [findings.as_json()[name] for name in ("written", "read", "gone", "stored_twice")]
+    assert (counts, findings.stored_twice_by_retries) == ([0, 0, 0, 0], 0)

@@ -35,3 +35,7 @@ def test_advice_names_each_setting_as_the_library_does(table):
     for row in rows:
         settings = [(Library(name), Library(name).setting(row[0])) for name in names]
         assert [library.spelling(setting) or setting for library, setting in settings] == row
+
+
+def test_the_version_of_a_library_may_be_unknown():
+    assert Library("sarama").version < (0, 1)

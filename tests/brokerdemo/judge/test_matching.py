@@ -71,7 +71,7 @@ def test_a_counter_is_not_mistaken_for_the_identifier():
 @pytest.mark.parametrize("note", [lambda n: "abcdefg"[n % 7], lambda n: "x " * 30 + "abcdefg"[n % 7] * (n % 3 == 0)])
 def test_a_counter_loses_to_the_identifier_whose_records_have_other_words_in_common(note):
     orders = topic("orders", ({"id": n, "by": note(n)} for n in range(60)))
-    invoices = topic("invoices", ({"no": at, "for": n, "to": note(n)} for at, n in enumerate(PROCESSED)))
+    invoices = topic("invoices", ({"no": at, "for": n, "to": f"x {note(n)}"} for at, n in enumerate(PROCESSED)))
     assert [record.offset for record in match(orders, invoices).missing] == LOST
 
 
@@ -196,7 +196,7 @@ def test_an_input_without_the_identifier_gets_the_outputs_that_match_no_other():
 
 
 def test_a_long_key_is_cut_when_a_record_is_named():
-    assert str(TopicRecord("orders", 0, 1)) == "orders/0 offset 1"
+    assert (str(record := TopicRecord("orders", 0, 1)), record.value) == ("orders/0 offset 1", None)
     assert str(TopicRecord("orders", 0, 1, b"k" * 99)).endswith(f" '{'k' * 40}'")
 
 

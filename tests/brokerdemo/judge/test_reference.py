@@ -99,7 +99,7 @@ def test_counting_proves_nothing_once_there_are_duplicates():
 def test_an_aggregate_is_compared_by_the_last_value_of_each_key(written, missing, changed, stamped):
     clean = reference(counts("a3", "b3", "a6", "b6", stamped=stamped), counts("b5", "a6", "b6", stamped=stamped))
     found = clean.compare(counts(*written.split(), stamped=stamped))
-    assert clean.method == BY_LAST_VALUE
+    assert clean.method == BY_LAST_VALUE == "by the last value of each key"
     assert (len(found.missing), len(found.changed), found.unexpected, found.doubt) == (missing, changed, [], "")
 
 
@@ -259,7 +259,7 @@ def test_a_topic_without_a_method_shows_no_difference():
 def test_all_records_that_no_clean_run_wrote_are_unexpected_and_each_copy_counts_once():
     clean = reference(topic("aab"), topic("aab"), inputs=[])
     found = clean.compare(topic("aaabxy"))
-    assert (offsets(found.twice), offsets(found.unexpected)) == ([0], [4, 5])
+    assert (offsets(found.twice), offsets(found.unexpected), found.doubt) == ([0], [4, 5], "")
 
 
 @pytest.mark.parametrize(
