@@ -206,3 +206,17 @@ def test_a_second_instance_gets_a_quarter_of_the_later_input_but_never_the_last_
     service.run.plan = replace(service.run.plan, inputs=[TopicRecord("orders", 0, at) for at in range(records)])
     service.run.fed(range(fed), service.now_ns)
     assert (service.wait(), service.run.next_instalment) == (Step.START_SECOND, share)
+
+
+def test_a_held_request_waits_until_the_program_has_been_handed_the_new_input():
+    service = faulty("Heartbeat:before:REBALANCE_IN_PROGRESS")
+    assert service.wait() is Step.FEED
+    service.read(0, 12)
+    steps_at = [service.run.next_step(service.now_ns + ms * NS_PER_S // 1000) for ms in (0, 90, 110)]
+    assert steps_at == [Step.WAIT, Step.WAIT, Step.RELEASE]
+
+
+@pytest.mark.parametrize(("pause_ms", "step"), [(9_500, Step.FEED), (10_500, Step.TERMINATE)])
+def test_a_rejected_write_stops_a_program_that_commits_less_often_than_every_ten_seconds(pause_ms, step):
+    service = with_habits("Produce:before:MESSAGE_TOO_LARGE", pause_ns=pause_ms * NS_PER_S // 1000)
+    assert service.wait() is step

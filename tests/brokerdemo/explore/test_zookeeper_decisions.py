@@ -372,3 +372,16 @@ def test_only_the_number_of_an_instance_may_differ_between_clean_runs(value, unj
 
 def test_a_uuid_is_shown_by_its_first_digits():
     assert shortened(f"/lock/{UUID}__lock__0000000003") == "/lock/0f8f..__lock__0000000003"
+
+
+def test_a_new_run_is_a_clean_one_of_a_single_instance_that_has_shown_nothing():
+    run = ZooKeeperRun()
+    assert (run.names, run.is_clean, run.has_check, run.is_first_slow, run.is_stuck) == (
+        [FIRST],
+        True,
+        False,
+        False,
+        False,
+    )
+    assert (run.reference, run.point, run.struck, run.crash, ZooKeeperCleanRuns().tree) == (None,) * 5
+    assert (run.tree, run.ephemerals, run.fault_ns, run.stopped_ns, run.habits.has_ephemerals) == ([], [], 0, 0, True)
