@@ -9,7 +9,7 @@ from brokerdemo.explore.zookeeper.causes import classic_cause
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.explore.zookeeper.points import lead_for, zookeeper_points
 from brokerdemo.explore.zookeeper.run import FIRST, Crash, ZooKeeperHabits, ZooKeeperRun
-from brokerdemo.explore.zookeeper.tree import TreeReference, shortened
+from brokerdemo.explore.zookeeper.tree import TreeReference, Znode, pattern, shortened
 from brokerdemo.harness.zookeeper_history import Call, Operation, Session
 from brokerdemo.harness.zookeeper_points import parse_point
 from tests.brokerdemo.explore.test_zookeeper import CHANGED, MS, STUCK, UUID, S, run_of, tree
@@ -385,3 +385,21 @@ def test_a_new_run_is_a_clean_one_of_a_single_instance_that_has_shown_nothing():
     )
     assert (run.reference, run.point, run.struck, run.crash, ZooKeeperCleanRuns().tree) == (None,) * 5
     assert (run.tree, run.ephemerals, run.fault_ns, run.stopped_ns, run.habits.has_ephemerals) == ([], [], 0, 0, True)
+
+
+@pytest.mark.parametrize(
+    ("clean", "found", "differs"),
+    [
+        ("at 2020-01-01T10:00", "at 2021-02-02T11:00", False),
+        ("a1111111111", "a2222222222", True),
+        ("1111111111a", "2222222222a", True),
+    ],
+)
+def test_a_timestamp_is_ignored_but_not_the_digits_of_a_hash(clean, found, differs):
+    reference = TreeReference([[Znode("/n", clean), Znode("/empty")]], instances=1)
+    assert any(reference.differences(tree(f"/n={found}", "/empty"))) is differs
+
+
+def test_a_uuid_may_be_in_upper_case_and_a_run_without_a_reference_has_no_differences():
+    assert pattern("/w/0F8FAD5B-D9CB-469F-A165-70867728950E") == "/w/*"
+    assert ZooKeeperRun().differences == ((), (), ())
