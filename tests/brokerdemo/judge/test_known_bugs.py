@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.judge.known_bugs import known_bug
+from brokerdemo.judge.known_bugs import hangs_by_chance, known_bug
 from brokerdemo.judge.libraries import Library
 from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
 
@@ -247,3 +247,11 @@ def test_a_library_with_names_of_its_own_has_one_for_each_common_setting(name):
     settings = ["enable.idempotence=true", "enable.auto.commit=false", "auto.offset.reset=earliest"]
     settings += ["auto.commit.interval.ms", "session.timeout.ms", "transaction.timeout.ms"]
     assert all(map(Library(name).spelling, settings))
+
+
+def test_only_the_client_of_the_last_rejoin_can_hang_by_chance(clients):
+    for client_id in ("other", "other", "app"):
+        clients.ask(
+            "SyncGroup", client_id=client_id, software="kafka-python 3.0" if client_id == "other" else "kgo 1.6"
+        )
+    assert not hangs_by_chance(clients.history)

@@ -135,6 +135,7 @@ def test_the_membership_of_a_group(clients):
     (group,) = clients.history.groups
     member = group.members["m1"]
     assert (list(group.members), group.coordinator, member.has_committed, member.has_left) == (["m1"], 2, False, False)
+    assert member.assigned_ns == 0
     clients.step("revoked")
     clients.commit(1, broker=3)
     assert (group.coordinator, member.has_committed, len(group.rebalances_ns)) == (3, True, 2)
