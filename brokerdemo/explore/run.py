@@ -288,7 +288,7 @@ class Run:
     @property
     def has_settled(self) -> bool:
         """True if the input so far is committed, or has been read and the program has been idle since."""
-        is_idle = self.idle_ns(self.now_ns) > QUIET_NS + self.habits.pause_ns * 3 // 2
+        is_idle = self.idle_ns(self.now_ns) > self._settling_ns
         return self._is_committed or (
             self.has_read_everything and is_idle and self.history.reads.assigned_ns > self.second_started_ns
         )
@@ -303,10 +303,15 @@ class Run:
             return False
         return any(self._input_positions) and self.plan.inputs[0].topic not in self.history.reads.topics
 
+    @property
+    def _settling_ns(self) -> int:
+        """How long a program with known habits must be idle before it counts as having processed what it has read."""
+        return QUIET_NS + self.habits.pause_ns * 3 // 2
+
     def _patience_ns(self, *, expects_commit: bool) -> int:
-        """Return how long a program that has read its input must be idle before it counts as having processed it."""
+        """Return `_settling_ns`, or the longer time that a clean run needs to learn the habits."""
         if self.point is not None:
-            return QUIET_NS + self.habits.pause_ns * 3 // 2
+            return self._settling_ns
         # A program that has not asked for its committed offsets stores them elsewhere.
         expects_commit &= any(group.cursors for group in self.history.reads.groups.values())
         return max(COMMIT_NS, self.plan.within_ns) if expects_commit else FLUSH_NS
@@ -352,12 +357,12 @@ class Run:
             return idle_ns > self._patience_ns(expects_commit=expects_commit)
         if not habits.commits_everything:
             is_overdue = not habits.commits and idle_ns > self.pause_ns_max - QUIET_NS
-            return is_overdue or (self._has_outputs and idle_ns > RETRY_NS + self._patience_ns(expects_commit=False))
+            return is_overdue or (self._has_outputs and idle_ns > RETRY_NS + self._settling_ns)
         if habits.pause_ns > self.plan.within_ns and self.findings.differences and self._strikes_no_commit:
             return self._has_outputs and idle_ns > RETRY_NS  # every output is there, and the commit is far off
         # A program may ignore a failed commit, provided that it goes on to commit newer input.
         has_resumed = max(history.reads.committed_ns, history.struck_ns) > self.feeds_ns[-1]
-        return self._has_outputs and has_resumed and idle_ns > RETRY_NS + self._patience_ns(expects_commit=True)
+        return self._has_outputs and has_resumed and idle_ns > RETRY_NS + self._settling_ns
 
     @property
     def _has_written(self) -> bool:

@@ -109,7 +109,7 @@ def portability_warnings(history: ProgramHistory) -> list[Advice]:
 
 def _lost(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
     if weak := [batch for batch in lost if batch.acks != ACKS_ALL]:
-        yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, and only their leader had them")
+        yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, which does not wait for replication")
     if reused := [batch for batch in lost if batch.acks == ACKS_ALL and history.writes.reuses_sequence(batch)]:
         yield Advice(
             "",

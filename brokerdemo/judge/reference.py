@@ -67,6 +67,9 @@ class Reference:
         """True for a filter or an aggregate."""
         self._id_field = id_field
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
+        contents = [_by_content(sample, masked) for sample in samples]
+        self._are_distinct = _agree(contents) and len(contents[0]) == len(self._clean)
+        """True if, without timestamps and random ids, the clean runs agree and no two of their records do."""
         self._last_fields = stable_fields([{one.key: [one] for one in sample} for sample in samples])
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
         for method in self._methods(only_by_input=has_check and bool(inputs)):
@@ -90,6 +93,8 @@ class Reference:
         if by_input and not self._is_reduced:
             yield by_input
         if self._has_last_values:
+            if self._are_distinct and not self._is_reduced:  # a key's earlier records may be events in their own right
+                yield _Method(f"{BY_CONTENT}, without timestamps and random ids", partial(_by_content, content=masked))
             yield _Method(BY_LAST_VALUE, self._last_values)
         if not self._is_reduced:
             other = next((sample for sample in self._samples if sample is not self._clean), self._clean)
@@ -136,10 +141,7 @@ class Reference:
         return difference
 
     def _has_every_content(self, records: Records) -> bool:
-        """Return whether the records of the clean runs all differ from each other, and each is among `records`."""
-        contents = set(map(masked, self._clean))
-        is_stable = _agree(_by_content(sample, masked) for sample in self._samples)
-        return is_stable and len(contents) == len(self._clean) and contents <= set(map(masked, records))
+        return self._are_distinct and set(map(masked, self._clean)) <= set(map(masked, records))
 
     def _last_content(self, record: TopicRecord) -> Hashable:
         return masked(record), fields(record, self._last_fields)

@@ -66,7 +66,7 @@ def test_aiokafka_is_recognised_by_its_requests(clients, is_aiokafka, commits):
 @pytest.mark.parametrize(
     ("software", "setting", "spelling"),
     [
-        ("librdkafka 2.16.0", "retries", "acks=1, and only their leader had them\n"),
+        ("librdkafka 2.16.0", "retries", "acks=1, which does not wait for replication\n"),
         ("sarama 1.62.0", "Producer.Retry.Max", "(in sarama: Producer.RequiredAcks = WaitForAll)"),
         ("kafka-python 3.0.12", "retries", "(in kafka-python: acks='all')"),
         ("", "request_timeout_ms", "(in aiokafka: acks='all')"),

@@ -354,3 +354,11 @@ def test_clean_runs_with_different_numbers_of_unrelated_records_cannot_be_counte
 def test_an_output_that_belongs_to_no_input_has_no_place_in_the_order_of_the_inputs():
     written = invoices([7, *NUMBERS])
     assert reference(written, written).reordered(written) == []
+
+
+def test_one_output_for_each_input_is_no_aggregate_although_all_have_one_key():
+    def events(names):
+        return topic(({"event": name, "id": str(uuid.uuid4())} for name in names), lambda _: b"shop")
+
+    clean = reference(events("ghijklmnopqr"), events("ghijklmnopqr"))
+    assert offsets(clean.compare(events("ghhjklmnopqr")).missing) == [2]
