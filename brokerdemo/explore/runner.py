@@ -8,7 +8,7 @@ import signal
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -37,7 +37,7 @@ from brokerdemo.harness.request_log_reader import RequestLogs
 from brokerdemo.harness.waiting import NotRecovered
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.judge.reference import Reference
-from brokerdemo.kafka.request_faults import INPUT, Point, Rule
+from brokerdemo.kafka.request_faults import INPUT, Action, Point, Rule
 
 STOP_WITHIN_S = 5.0
 INSPECT_EVERY_S = 1.0
@@ -183,6 +183,9 @@ class _Execution:
         )  # fmt: skip
 
     async def _arm(self, point: Point, stack: AsyncExitStack) -> None:
+        if point.action is Action.KILL_CLIENT and self.run.plan.instances > 1:
+            # The request may be that of another instance, which survives and needs it. The restart releases it.
+            point = replace(point, action=Action.HOLD, ms=0)
         fault = await stack.enter_async_context(RequestFault(Rule(point), None, self.cluster, must_strike=False))
         assert fault.tally is not None
         self._tally = fault.tally

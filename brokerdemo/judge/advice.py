@@ -31,6 +31,8 @@ SILENCE_NS = NS_PER_S
 """Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
 TIMEOUT_NS_MIN = 500 * NS_PER_MS
 """A record that is given up sooner than this has run out of retries, not of time."""
+RECORDS_FOR_A_PATTERN = 20
+"""Fewer records may have had equally many attempts only because they were written at about the same time."""
 IDLE_SCAN_NS = 300 * NS_PER_MS
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
@@ -143,12 +145,14 @@ def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Adv
     why = f"{_were(batches)} given up after up to {plural(max(attempts), 'attempt')}, with {response}"
     # A limit on retries gives each record the same number of attempts. A timeout leaves fewer to those that queued.
     is_limited = attempts[max(attempts)] > 0.8 * attempts.total()
-    if error and is_limited and (len(batches) > 2 or failed_ns - history.wanted_ns(most) < TIMEOUT_NS_MIN):
-        yield Advice("retries", why)
-        return
-    retries, timeout = map(history.library(most.client_id).setting, ("retries", "delivery.timeout.ms"))
-    is_ambiguous = error and is_limited and retries != timeout
-    yield Advice("delivery.timeout.ms", f"{why}; a low value of {retries} has the same effect" if is_ambiguous else why)
+    is_quick = failed_ns - history.wanted_ns(most) < TIMEOUT_NS_MIN
+    names = ["delivery.timeout.ms", "retries"]
+    if error and is_limited and (len(batches) > 2 or is_quick):
+        names.reverse()
+    likely, other = map(history.library(most.client_id).setting, names)
+    is_certain = is_quick or (len(batches) > 2 and attempts.total() >= RECORDS_FOR_A_PATTERN)
+    is_ambiguous = error and is_limited and not is_certain and likely != other
+    yield Advice(names[0], f"{why}; a low value of {other} has the same effect" if is_ambiguous else why)
 
 
 def _attempts(batches: list[SentBatch], history: ProgramHistory) -> Counter[int]:

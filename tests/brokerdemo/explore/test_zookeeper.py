@@ -259,7 +259,14 @@ producer = Producer({"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"],
 producer.produce("jobs", os.environ["BROKERDEMO_INSTANCE"])
 producer.flush()
 """
+SECOND_FIRST = f"""
+import os, time
+while os.environ["BROKERDEMO_INSTANCE"] == "1" and not os.path.exists("sent"):
+    time.sleep(0.05)
+{PRODUCER.replace("producer.flush()", "producer.flush(2); open('sent', 'w'); producer.flush()")}
+"""
 PAUSE = ["--topic", "jobs:1", "--at", "exists:after:pause_client@/sent/a"]
+KILL = ["--topic", "jobs:1", "--at", "Produce:after:kill_client"]
 UNREACHED = ["--at", "delete:after:drop", "--within", "6s"]
 ABANDONS = f"{sys.executable} -c 'from kazoo.client import KazooClient; KazooClient(\"{{zookeeper}}\").start()'"
 
@@ -272,7 +279,8 @@ ABANDONS = f"{sys.executable} -c 'from kazoo.client import KazooClient; KazooCli
         pytest.param(MASTER.replace("return False", FIX), [], 0, id="fixed master"),
         pytest.param(SERVICE.replace("PERIOD", "0.2"), [], 0, id="service that registers again"),
         pytest.param(SERVICE.replace("PERIOD", "3600"), ["--first"], 10, id="service that registers once"),
-        pytest.param(PRODUCER, ["--topic", "jobs:1", "--at", "Produce:after:kill_client"], 0, id="only Kafka"),
+        pytest.param(PRODUCER, KILL, 0, id="only Kafka"),
+        pytest.param(SECOND_FIRST, KILL, 0, id="only Kafka, and the request of the instance that is not killed"),
         pytest.param(SERVICE.replace("PERIOD", "0.2"), [*UNREACHED, "--check", ABANDONS], 11, id="check without close"),
         pytest.param(SCHEDULER, PAUSE, 0, id="scheduler that may repeat"),
         pytest.param(SCHEDULER, [*PAUSE, "--once"], 10, id="scheduler that must not repeat"),

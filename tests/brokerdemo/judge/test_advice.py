@@ -75,6 +75,8 @@ def test_the_attempts_at_an_abandoned_write_are_quoted(clients, software, errors
         ([2] * 5 + [1], 0, "retries"),
         ([2] * 4 + [1], 0, "delivery.timeout.ms"),
         ([2] * 3, 600, "retries"),
+        ([2] * 19, 600, "retries"),
+        ([2] * 20, 600, "retries"),
         ([2] * 2, 600, "delivery.timeout.ms"),
     ],
 )
@@ -83,7 +85,8 @@ def test_retries_are_blamed_if_enough_records_had_the_same_number_of_attempts(cl
         for _ in range(count):
             clients.now_ms += pause_ms
             clients.write("invoices", value, made_ms=100_000, error=NOT_LEADER)
-    assert advice(clients).startswith(f"{setting}: ")
+    text = advice(clients)
+    assert (text.startswith(f"{setting}: "), "same effect" in text) == (True, pause_ms > 0 and len(attempts) < 20)
 
 
 @pytest.mark.parametrize(
