@@ -79,7 +79,7 @@ def explore(
         str, typer.Option("--within", metavar="DURATION", help="Time without progress that counts as stuck.")
     ] = "15s",
     jobs: Annotated[
-        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (4 per core; 1 if they share state).")
+        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (4 per core; 1 with --check).")
     ] = "",
     host: program_options.Host = "",
     advertise: program_options.Advertise = "",
@@ -122,15 +122,14 @@ def explore(
         program_options.listeners(host, advertise, tls, sasl),
         brokers=BROKERS, topics=(), base_port=0, certifies=True, session_timeout_ms=SESSION_TIMEOUT_MS,
     )  # fmt: skip
-    most_jobs = min(JOBS_MAX, JOBS_PER_CORE * _cores())
     exploration = Exploration(
         subject=Subject(command=command, plan=plan, topics=topics, feed=templates, check=check),
         clean=CleanRuns(plan, id_field or None), cluster=cluster,
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
         points=points, are_chosen=bool(at), needs_crash=not at,
         accept=tuple(map(_pattern, accept or ())), first=first, strict=strict,
-        jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else most_jobs),
-        isolated_jobs=1 if jobs or re.search(r"\bcd ", f"{command} {check}") else most_jobs,
+        jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else min(JOBS_MAX, JOBS_PER_CORE * _cores())),
+        zookeeper_jobs=1 if jobs or re.search(r"\bcd ", command) else min(JOBS_MAX, JOBS_PER_CORE * _cores()),
         cores=_cores(), odd_input=odd_input,
     )  # fmt: skip
     if os.environ.get("ZOOKEEPER_CONNECT"):

@@ -92,11 +92,6 @@ class CleanRuns:
         return not self.zookeeper.tree or any(run.history.requests for run in self._runs)
 
     @property
-    def is_isolated(self) -> bool:
-        """True if the program keeps its state in ZooKeeper or its working directory, which no two runs share."""
-        return bool(self.zookeeper.tree) or all(run.has_local_files and not run.outside_files for run in self._runs)
-
-    @property
     def methods(self) -> dict[str, str]:
         """The method by which each output topic is compared, or an empty string if there is none."""
         return {reference.topic: reference.method for reference in self.references}

@@ -54,8 +54,8 @@ class Exploration(Results[Run]):
     odd_input: bool = False
     jobs: int = 1
     """The most runs at once. Each has its own cluster, unless the program uses only ZooKeeper."""
-    isolated_jobs: int = 1
-    """`jobs` for a program whose state belongs to its run, if its clean runs also pass in parallel."""
+    zookeeper_jobs: int = 1
+    """`jobs` for a program that uses ZooKeeper, if its clean runs also pass in parallel."""
     cores: int = 1
     notes: list[str] = field(default_factory=list)
     runs: int = 0
@@ -104,7 +104,8 @@ class _Explorer:
 
     async def _explore(self) -> None:
         exploration, clean = self._exploration, await self._clean_runs()
-        if self._clean.is_isolated and exploration.isolated_jobs > exploration.jobs and len(exploration.points) != 1:
+        may_gain = exploration.zookeeper_jobs > exploration.jobs and len(exploration.points) != 1
+        if self._clean.zookeeper.tree and may_gain:
             await self._try_parallel_runs()
         exploration.points = exploration.points or self._points(clean)
         self._remaining.extend(exploration.points)
@@ -145,7 +146,7 @@ class _Explorer:
         return runner
 
     async def _run(self, runner: Runner, point: Point | None, sample: int | None = None) -> Run:
-        """Run the program, and again if a bug of its library has stopped it whatever the fault."""
+        """Run the program. Repeat a run in which its library hangs for a reason unrelated to the fault."""
         for _ in range(ATTEMPTS_TO_REACH):
             run = await self._run_once(runner, point, sample)
             if not (run.is_stuck and hangs_by_chance(run.history)):
@@ -181,7 +182,7 @@ class _Explorer:
         if len(runs) > 1 and any(run.has_crashed for run in runs.values()):
             del self._runners[1:]
             runs.clear()
-            self._exploration.jobs = self._exploration.isolated_jobs = 1
+            self._exploration.jobs = self._exploration.zookeeper_jobs = 1
             self._clean.zookeeper.needs_first_ahead = False
             self._clean.habits = replace(self._clean.habits, runs_alone="two instances cannot run at once")
             self._exploration.notes.append("two instances of the program cannot run at once, so the runs take turns")
@@ -215,7 +216,7 @@ class _Explorer:
             del self._runners[1:]
             self._exploration.notes.append("two runs of the program disturb each other, so the runs take turns")
         else:
-            self._exploration.jobs = self._exploration.isolated_jobs
+            self._exploration.jobs = self._exploration.zookeeper_jobs
 
     async def _clean_run(self, runner: Runner, sample: int) -> Run:
         while not self._clean.learn(run := await self._run(runner, None, sample)):

@@ -148,7 +148,7 @@ class Results(Generic[R]):
 
 
 def _is_timed(point: Point) -> bool:
-    """Return whether the request is periodic, so that its number selects a moment and not a step of the program."""
+    """Return whether the request is periodic, so that what the program has done by the nth one depends on timing."""
     return point.request in ("Fetch", "Heartbeat", "ConsumerGroupHeartbeat")
 
 

@@ -77,8 +77,6 @@ class Run:
     seconds: float = 0
     outside_files: list[str] = field(default_factory=list)
     """The files outside its working directory that the program had open for writing in a clean run."""
-    has_local_files: bool = False
-    """True if the program has left files other than logs in its working directory."""
     second_started_ns: int = 0
     second_exit_code: int | None = None
     """Set if a second instance has exited without being told to."""

@@ -23,7 +23,7 @@ from brokerdemo.explore.odd_input import write_odd_input
 from brokerdemo.explore.plan import Plan
 from brokerdemo.explore.process_faults import Step, is_held
 from brokerdemo.explore.run import Run
-from brokerdemo.explore.working_directory import environment_for, files_open_outside, has_state, with_absolute_paths
+from brokerdemo.explore.working_directory import environment_for, files_open_outside, with_absolute_paths
 from brokerdemo.explore.zookeeper.instances import Instances
 from brokerdemo.explore.zookeeper.run import FIRST
 from brokerdemo.explore.zookeeper.server import Server
@@ -168,7 +168,6 @@ class _Execution:
             self._release_core()
             for one in filter(None, (*instances.programs.values(), self._second)):
                 await one.kill()
-        run.has_local_files = has_state(run.directory / "work")
         await self._compare()
         if not (self._is_checked or zookeeper.crash or zookeeper.is_stuck):
             run.check_failure = await self._check()

@@ -50,10 +50,6 @@ def environment_for(command: str, origin: Path) -> dict[str, str]:
     return {"PYTHONPATH": os.pathsep.join(filter(None, [os.fspath(origin), os.environ.get("PYTHONPATH")]))}
 
 
-def has_state(directory: Path) -> bool:
-    return any(one.is_file() and not _NOT_STATE.search(one.name) for one in directory.rglob("*"))
-
-
 def files_open_outside(process_group: int, directory: Path) -> list[str]:
     """Return the files outside `directory` that a process group has open for writing. This needs Linux's /proc."""
     files = set()

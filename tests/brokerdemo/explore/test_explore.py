@@ -139,12 +139,10 @@ def test_the_marker_kills_a_service_and_starts_it_again(tmp_path, is_fixed, poin
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("directory", "is_parallel"), [(".", True), ("{shared}", False)])
-def test_runs_with_a_check_take_turns_unless_their_files_are_their_own(tmp_path, directory, is_parallel):
-    state = f"{directory.format(shared=tmp_path)}/state"
-    Path("billing.py").write_text(f"open({state!r}, 'w').close()\n{FIXED}")
+def test_runs_with_a_check_take_turns(tmp_path):
+    Path("billing.py").write_text(f"open('state', 'w').close()\n{FIXED}")
     command = [word for word in COMMAND if word not in ("--jobs", "1")]
-    check = f"test -f {state} && echo $KAFKA_BOOTSTRAP_SERVERS >> {tmp_path}/clusters"
+    check = f"echo $KAFKA_BOOTSTRAP_SERVERS >> {tmp_path}/clusters"
     options = ["--check", check, "--at", "Produce:after:drop", "--at", "OffsetCommit:after:drop"]
     assert subprocess.run([*command, *options], capture_output=True, check=False).returncode == 0
-    assert (len(set(Path("clusters").read_text().split())) > 1) is is_parallel
+    assert len(set(Path("clusters").read_text().split())) == 1

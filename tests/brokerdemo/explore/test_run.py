@@ -485,17 +485,6 @@ def test_a_doubt_names_all_of_its_topics(outputs, declared, doubt):
     assert clean.doubt == doubt
 
 
-@pytest.mark.parametrize(
-    ("has_local_files", "outside_files", "is_isolated"), [(True, [], True), (True, ["/a"], False), (False, [], False)]
-)
-def test_a_program_is_isolated_if_it_has_files_only_in_its_working_directory(
-    has_local_files, outside_files, is_isolated
-):
-    clean = CleanRuns(Plan(within_ns=0))
-    clean.add(Run(clean.plan, Habits(), None, [], has_local_files=has_local_files, outside_files=outside_files))
-    assert clean.is_isolated is is_isolated
-
-
 def test_declared_dead_letter_and_internal_topics_are_no_required_outputs():
     topics = ["invoices", "invoices.DLQ", "retry-1", "count-changelog", "count-repartition"]
     assert Plan(topics=topics, within_ns=0).outputs == {"invoices"}

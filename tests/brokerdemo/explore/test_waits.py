@@ -222,6 +222,6 @@ def test_the_order_of_a_topic_that_has_no_records_yet_is_not_wrong():
 
 def test_a_new_run_has_observed_nothing():
     run = Run(healthy().plan, Habits(), None, [])
-    assert (run.seconds, run.has_local_files, run.logs, run.directory) == (0, False, {}, Path())
+    assert (run.seconds, run.logs, run.directory) == (0, {}, Path())
     assert (run.history.wall_clock_ns, run.second_started_ns, run.check_failure, run.last_output) == (0, 0, "", "")
     assert (run.second_exit_code, run.is_complete, run.plan.strict) == (None, False, False)

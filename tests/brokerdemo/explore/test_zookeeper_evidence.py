@@ -128,7 +128,6 @@ def test_a_program_without_records_is_judged_by_its_tree_and_gets_no_second_inst
         service = Service(clean, sample=0)
         service.run.zookeeper.tree = znodes
         clean.add(service.run)
-    assert clean.is_isolated
     assert (clean.doubt, clean.uses_kafka, "--instances" in clean.habits.runs_alone) == (doubt, False, True)
 
 
