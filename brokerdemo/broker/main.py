@@ -387,6 +387,7 @@ class Broker:
         if new.get(LOG_LEVEL) != old.get(LOG_LEVEL):
             logs.set_level(new.get(LOG_LEVEL))
         if new.get(SESSION_TIMEOUT_MS) != old.get(SESSION_TIMEOUT_MS):
+            self._fence.expect_session_timeout(new.get(SESSION_TIMEOUT_MS))
             try:
                 await zk.set_session_timeout(new.get(SESSION_TIMEOUT_MS))
                 # The server may grant a different timeout than the one requested.

@@ -23,8 +23,7 @@ from brokerdemo.znodes import Worker, ZnodeValueError
 # The fraction of the session timeout that may pass without hearing from the coordination service. ZooKeeper's clients
 # use the same fraction for their read timeout.
 SILENCE = 2 / 3
-# The clock is checked this many times per allowed silence, and at least every TICK_MAX_S, so that a new session or a
-# shorter session timeout is soon taken into account.
+# The clock is checked this many times per allowed silence, and at least every TICK_MAX_S.
 TICKS_PER_SILENCE = 4
 TICK_MAX_S = 0.25
 
@@ -133,7 +132,9 @@ class Fence:
         self.now_s = now_s
         self._zk: coordination.Client | None = None
         self._checked_s = now_s()
-        self._tick_s = 0.0  # the planned interval until the next tick
+        self._expected_limit_s = float("inf")
+        self.until_tick = trio.CancelScope()
+        """The wait of `watch_clock`. It ends early if the next tick may be too late for a shorter session timeout."""
         self.fenced = False
         self._lifted = trio.Event()
         self._became_fenced = trio.Event()
@@ -142,6 +143,13 @@ class Fence:
         """Start tracking the session of a new registration, and lift the fence."""
         self._zk = zk
         self.lift()
+        self.until_tick.cancel()
+
+    def expect_session_timeout(self, timeout_ms: int) -> None:
+        """Tick often enough for a timeout that is about to apply, so that the wait for a tick is no pause."""
+        self._expected_limit_s = SILENCE * timeout_ms / 1000
+        self.check()
+        self.until_tick.cancel()
 
     def detach(self) -> None:
         self._zk = None
@@ -161,8 +169,7 @@ class Fence:
         now_s, limit_s = self.now_s(), self.limit_s
         paused_s, silent_s = now_s - self._checked_s, now_s - self._zk.last_heard()
         self._checked_s, timeout_ms = now_s, self._zk.session_timeout_ms
-        # The next tick may have been planned for a longer session timeout. Waiting for it is not a pause.
-        if paused_s > limit_s + (self._tick_s if self._tick_s > limit_s / TICKS_PER_SILENCE else 0):
+        if paused_s > limit_s:
             self._fence(f"stood still for {paused_s * 1000:.0f} ms (paused?), session timeout {timeout_ms} ms")
         elif self._zk.state is coordination.ConnectionState.LOST:
             self._fence("the session expired")
@@ -191,10 +198,10 @@ class Fence:
         """Check the fence, and return the seconds until the next tick."""
         self.check()
         self._checked_s = self.now_s()
-        self._tick_s = min(self.limit_s / TICKS_PER_SILENCE, TICK_MAX_S)
+        tick_s = min(min(self.limit_s, self._expected_limit_s) / TICKS_PER_SILENCE, TICK_MAX_S)
         if self._zk is None or self.fenced or self._is_off:
-            return self._tick_s
-        return max(0.0, min(self._tick_s, self._zk.last_heard() + self.limit_s - self._checked_s))
+            return tick_s
+        return max(0.0, min(tick_s, self._zk.last_heard() + self.limit_s - self._checked_s))
 
     async def until_lifted(self) -> None:
         """Wait until the broker is not fenced."""
@@ -210,8 +217,8 @@ class Fence:
 async def watch_clock(fence: Fence) -> None:
     """Check the fence at short intervals, so that a pause of the process is detected. Run until cancelled."""
     while True:
-        next_tick_s = fence.tick()
-        await trio.sleep(next_tick_s)
+        with trio.CancelScope() as fence.until_tick:
+            await trio.sleep(fence.tick())
 
 
 async def watch_registration(

@@ -67,9 +67,19 @@ async def test_a_shorter_session_timeout_is_not_mistaken_for_a_pause(
     fence, session = attached(trio.current_time)
     nursery.start_soon(watch_clock, fence)
     await trio.sleep(0.01)
+    fence.expect_session_timeout(200)
     session.session_timeout_ms = 200
     await trio.sleep(1)
     assert not fence.fenced
+
+
+async def test_a_pause_just_after_the_session_timeout_has_shrunk_is_noticed(autojump_clock: MockClock) -> None:
+    fence, session = attached(trio.current_time)
+    fence.tick()
+    session.session_timeout_ms = 1000
+    autojump_clock.jump(0.7)
+    fence.check()
+    assert fence.fenced
 
 
 async def test_cancelled_timers_cause_no_wakeups(autojump_clock: MockClock) -> None:
