@@ -249,7 +249,7 @@ class _Explorer:
             run = await self._run(runner, point)
             evidence = evidence_of(run, is_compared=True)
             has_missed = run.zookeeper.has_missed_point and not evidence.failures and runs < ATTEMPTS_TO_REACH
-            if not has_missed and not self._exploration.needs_another_run(point, evidence, runs):
+            if not has_missed and not self._exploration.needs_another_run(point, evidence, runs, run.seconds):
                 break
             shutil.rmtree(run.directory, ignore_errors=True)
         # The clean runs may have agreed by accident, as on a coarse timestamp, so take another sample.

@@ -11,10 +11,11 @@ from fnmatch import fnmatchcase
 from typing import Generic, TypeVar
 
 from brokerdemo.judge.verdict import Evidence, Verdict
-from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action, Point
+from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, SIGNALS_CLIENT, Action, Point
 from brokerdemo.plurals import plural
 
 RACING_RUNS = 5
+SHORT_RUN_S = 10
 R = TypeVar("R")
 """The record of one run."""
 
@@ -75,9 +76,14 @@ class Results(Generic[R]):
             status = Status.KNOWN_BUG if known_bug else Status.FAILED
         return Outcome(point, point, status, evidence, run, known_bug if status is Status.KNOWN_BUG else "")
 
-    def needs_another_run(self, point: Point, evidence: Evidence, runs: int) -> bool:
-        """Return whether a run at a point that the user has named may have missed a failure because of a race."""
+    def needs_another_run(self, point: Point, evidence: Evidence, runs: int, seconds: float) -> bool:
+        """Return whether a run at a point that the user has named may have missed a failure because of a race.
+
+        What the program has done when a signal arrives depends on how its records were batched. That race is rarely
+        decisive, so it is worth another run only if the last one took few `seconds`.
+        """
         is_racing = _is_timed(point) or point.nth > 2 or 0 < point.ms < KILL_CLIENT_AFTER_MS
+        is_racing |= point.action in SIGNALS_CLIENT and seconds < SHORT_RUN_S
         may_differ = is_racing or (point.nth > 1 and not evidence.is_triggered)
         return self.are_chosen and may_differ and not evidence.failures and runs < RACING_RUNS
 

@@ -63,6 +63,10 @@ class _Run:
     def failure(self) -> pytest.TestReport | None:
         return next((report for report in (*self.subtests, *self.reports) if report.failed), None)
 
+    @property
+    def seconds(self) -> float:
+        return sum(report.duration for report in self.reports)
+
 
 _RUN = pytest.StashKey[_Run]()
 
@@ -158,11 +162,11 @@ def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, 
     for point in results.points:
         for tries in count(1):
             runs = [_attempt(item, point, options.client, results)]
-            if not results.needs_another_run(point, runs[0].evidence, tries):
+            if not results.needs_another_run(point, runs[0].evidence, tries, runs[0].run.seconds):
                 break
         while not options.strict and (again := results.to_repeat(runs)) is not None:
             runs.append(_attempt(item, again, options.client, results))
-        call.duration += sum(report.duration for one in runs for report in one.run.reports)
+        call.duration += sum(one.run.seconds for one in runs)
         results.outcomes.append(results.confirmed(runs))
         if results.failures and options.first:
             break

@@ -71,7 +71,7 @@ def test_a_point_that_the_user_chose_or_that_selects_a_moment_is_repeated_as_it_
 def test_a_chosen_point_that_races_with_the_program_gets_several_runs(point, are_chosen, runs):
     results, point = Results(are_chosen=are_chosen), Point.parse(f"{point}:before:kill_client")
     evidence = [outcome(results, point, run).evidence for run in runs.split()]
-    *earlier, last = (results.needs_another_run(point, one, count) for count, one in enumerate(evidence, 1))
+    *earlier, last = (results.needs_another_run(point, one, count, 10) for count, one in enumerate(evidence, 1))
     assert (all(earlier), last) == (True, False)
 
 
@@ -80,7 +80,16 @@ def test_a_chosen_point_that_races_with_the_program_gets_several_runs(point, are
 )
 def test_a_late_request_and_a_quick_kill_race_with_the_program(nth, ms, races):
     results, point = Results(are_chosen=True), replace(CRASH, nth=nth, ms=ms)
-    assert results.needs_another_run(point, outcome(results, point, "ok").evidence, 1) is races
+    assert results.needs_another_run(point, outcome(results, point, "ok").evidence, 1, 10) is races
+
+
+@pytest.mark.parametrize(
+    ("action", "seconds", "races"),
+    [("kill_client", 9.9, True), ("stop_client", 1, True), ("kill_client", 10, False), ("drop", 1, False)],
+)
+def test_a_signal_races_with_the_program_if_its_runs_are_short(action, seconds, races):
+    results, point = Results(are_chosen=True), Point.parse(f"Produce#1:before:{action}")
+    assert results.needs_another_run(point, outcome(results, point, "ok").evidence, 1, seconds) is races
 
 
 @pytest.mark.parametrize(
