@@ -6,7 +6,7 @@
 A program with a bug is explored until its first failure. The reported fault point is then rerun `--repeat` times, and
 must fail each time. A healthy program is explored completely.
 
-With `--against`, a healthy program and one with a bug are explored by that commit and by this checkout in turn.
+With `--against`, a few of the programs are explored by that commit and by this checkout in turn.
 """
 
 import argparse
@@ -77,6 +77,13 @@ CORPUS = (
     Program("services.with_kafka_python", "commit_first"),
     Program("services.with_kafka_python", "ignores_timeouts"),
 )
+TIMED: tuple[tuple[Program, *tuple[str, ...]], ...] = (
+    (Program("programs.billing", "healthy"),),
+    (Program("programs.billing", "commit_first"), "--first"),
+    (Program("programs.ledger", "healthy"),),
+    (Program("programs.ledger", "healthy"), "--jobs", "8"),
+)
+"""The explorations that `--against` compares, with their options. The ledger has a `--check`."""
 
 
 def explore(program: Program, *more: str, checkout: Path = ROOT) -> dict[str, Any]:
@@ -128,11 +135,11 @@ def compare_with(commit: str) -> None:
         subprocess.run(
             [sys.executable, "-m", "compileall", "-q", "brokerdemo", "coordination"], cwd=earlier, check=True
         )
-        for variant, options in (("healthy", ()), ("commit_first", ("--first",))):
-            program = Program("programs.billing", variant)
+        for program, *options in TIMED:
             before, now = (explore(program, *options, checkout=checkout) for checkout in (Path(earlier), ROOT))
             results = [f"{len(one['points'])} points in {one['seconds']:.0f} s" for one in (now, before)]
-            print(f"{program}: {results[0]}; {commit}: {results[1]}; ratio {now['seconds'] / before['seconds']:.2f}")
+            ratio = now["seconds"] / before["seconds"]
+            print(f"{' '.join([str(program), *options])}: {results[0]}; {commit}: {results[1]}; ratio {ratio:.2f}")
 
 
 def summary(rows: Sequence[dict[str, Any]]) -> str:

@@ -107,6 +107,9 @@ class _Explorer:
         may_gain = exploration.zookeeper_jobs > exploration.jobs and len(exploration.points) != 1
         if self._clean.zookeeper.tree and may_gain:
             await self._try_parallel_runs()
+        elif may_gain:
+            hint = f"if all state is in the working directory, --jobs {exploration.zookeeper_jobs} is faster"
+            exploration.notes.append(f"the runs take turns because of --check; {hint}")
         exploration.points = exploration.points or self._points(clean)
         self._remaining.extend(exploration.points)
         self._notify(None)

@@ -225,3 +225,15 @@ def test_a_new_run_has_observed_nothing():
     assert (run.seconds, run.logs, run.directory) == (0, {}, Path())
     assert (run.history.wall_clock_ns, run.second_started_ns, run.check_failure, run.last_output) == (0, 0, "", "")
     assert (run.second_exit_code, run.is_complete, run.plan.strict) == (None, False, False)
+
+
+def test_a_write_after_the_logs_were_read_is_not_lost_in_a_later_comparison():
+    service = faulty(DROPPED)
+    service.compare()
+    read_ns = service.run.compared_ns
+    service.now_ms += 100
+    service.bill(0)
+    service.run.compare(service.clean.references, service.now_ns)
+    assert service.run.findings.lost  # the logs are out of date
+    service.run.compare(service.clean.references, read_ns)
+    assert not service.run.findings.gone
