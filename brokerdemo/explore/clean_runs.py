@@ -1,5 +1,6 @@
 """What the clean (fault-free) runs of a program have shown: its habits, and the records that every run must write."""
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
@@ -7,6 +8,7 @@ from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.plan import INTERNAL, Habits, Plan
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
+from brokerdemo.judge.content import masked
 from brokerdemo.judge.matching import TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import Reference
 from brokerdemo.observe.events import some
@@ -104,10 +106,9 @@ class CleanRuns:
             return f"the clean runs disagree on the records of {', '.join(unjudged)}"
         if self.plan.ordered and not any(one.shows_order for one in self.references if one.topic in outputs):
             return "the order cannot be checked: no key has two outputs that can be told apart in one partition"
-        # A topic that the program reads as well, such as one between two stages, is no substitute for an output.
-        read = {topic for run in self._runs for topic in run.history.reads.topics if self.plan.inputs}
-        declared = self.plan.outputs - {topic for run in self._runs for topic, _ in run.history.positions} - read
-        if self.plan.has_check or (declared or outputs.keys() - read) & outputs.keys():
+        own = {topic for run in self._runs for topic in _own_topics(run) if self.plan.inputs}
+        declared = self.plan.outputs - {topic for run in self._runs for topic, _ in run.history.positions} - own
+        if self.plan.has_check or (declared or outputs.keys() - own) & outputs.keys():
             return ""
         if declared:
             return f"no clean run wrote to {', '.join(sorted(declared))}"
@@ -133,3 +134,20 @@ class CleanRuns:
                 "relative path (Kafka Streams: state.dir=state)"
             ] = True
         return [note for note, applies in notes.items() if applies] + self.zookeeper.notes
+
+
+def _own_topics(run: Run) -> set[str]:
+    """Return the topics that are no substitute for an output.
+
+    The program reads some of them itself, as between two stages. In the others it only repeats what it wrote before it
+    had read any input, such as a status.
+    """
+    history, early = run.history, Counter[str]()
+    reads_ns = (entry.t_ns for entry in history.requests if any(one.next_offset for one in entry.fetched))
+    first_read_ns = next(reads_ns, 0)
+    for batch in history.writes.batches:
+        early[batch.partition[0]] += batch.records if batch.sent_ns[0] < first_read_ns else 0
+    outputs = run.findings.outputs.items()
+    return history.reads.topics | {
+        topic for topic, records in outputs if 0 < len(set(map(masked, records))) <= early[topic]
+    }

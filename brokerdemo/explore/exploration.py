@@ -199,7 +199,8 @@ class _Explorer:
             and not self._exploration.subject.check
             and not self._clean.zookeeper.tree
         ):
-            do = "judge its effects with --check COMMAND, or give it input with --topic orders --feed 12"
+            do = "judge its effects with --check COMMAND"
+            do += "" if self._clean.plan.inputs else ", or give it input with --topic orders --feed 12"
             what = "a loss could not be noticed in this program's output"
             raise ClusterError(Code.SCENARIO_BROKEN, what, "\n".join([self._clean.doubt, *self._clean.notes]), do)
         return runs[0]

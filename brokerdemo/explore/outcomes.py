@@ -33,6 +33,9 @@ class Status(StrEnum):
     NOT_JUDGED = "not judged"
 
 
+WARNINGS = (Status.KNOWN_BUG, Status.NOT_REPEATED, Status.TREE_DIFFERS)
+
+
 @dataclass(frozen=True, slots=True)
 class Outcome(Generic[R]):
     """The result of one fault point. `run` was made at `smallest`, the earliest request that reproduces a failure."""
@@ -117,8 +120,7 @@ class Results(Generic[R]):
         return replace(first, status=Status.NOT_REPEATED)
 
     def is_failure(self, outcome: Outcome[R]) -> bool:
-        is_doubtful = outcome.status in (Status.KNOWN_BUG, Status.NOT_REPEATED, Status.TREE_DIFFERS)
-        return outcome.status is Status.FAILED or (self.strict and is_doubtful)
+        return outcome.status is Status.FAILED or (self.strict and outcome.status in WARNINGS)
 
     @property
     def failures(self) -> list[Outcome[R]]:
@@ -134,7 +136,7 @@ class Results(Generic[R]):
         if len(self.outcomes) < len(self.points):
             return "not all points were tried"
         if not reached or (self.are_chosen and len(reached) < len(self.points)):
-            return "the program never sent the request that the fault targets"
+            return "the program never sent a request to which the fault applies"
         if unjudged := self.with_status(Status.NOT_JUDGED):
             return f"a loss could have gone unnoticed at {plural(len(unjudged), 'point')}"
         if once := [one.point for one in self.outcomes if one.status is Status.NOT_REPEATED and one.evidence.lost]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from brokerdemo.explore.evidence import doubts, surplus, twice
 from brokerdemo.explore.exploration import Exploration
-from brokerdemo.explore.outcomes import Outcome, Status
+from brokerdemo.explore.outcomes import WARNINGS, Outcome, Status
 from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.run import FIRST
 from brokerdemo.explore.zookeeper.tree import shortened
@@ -85,6 +85,8 @@ def details(outcome: Outcome[Run]) -> list[str]:
     if outcome.repeats:
         return [f"cause:     the same as at {visible_line(str(outcome.repeats))}"]
     lines = [(name, _named(records)) for name, records in _affected(outcome)]
+    counted = [one.topic for one in run.findings.differences if one.is_counted and one.missing and "lost" in failures]
+    lines += [("note", f"{topic} is only counted, so the lost records may be others than these") for topic in counted]
     lines += [("tree", text) for text in run.wrong_znodes[:RECORDS_NAMED]]
     changed = [pair for one in run.findings.differences for pair in one.changed if "changed" in failures]
     lines += [
@@ -180,6 +182,8 @@ def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
     compared += _tree_comparison(exploration)
     compared += ["the effects that --check verifies"] * bool(exploration.subject.check)
     label = "FAILED" if exploration.failures else exploration.verdict.value
+    warnings = sum(one.status in WARNINGS for one in exploration.outcomes if exploration.verdict is Verdict.PASSED)
+    remark = f", with {plural(warnings, 'warning')}" if warnings else _doubt(exploration) and f": {_doubt(exploration)}"
     causes = Counter(one.cause for one in exploration.failures if one.cause)
     return [
         *(
@@ -189,7 +193,7 @@ def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
         ),
         *(f"compared   {visible_line(text)}" for text in compared),
         f"not tried  {', '.join(_not_tried(exploration))}",
-        f"verdict    {paint(label, _ROLES.get(label, 'warn'))}{': ' * bool(_doubt(exploration))}{_doubt(exploration)}",
+        f"verdict    {paint(label, _ROLES.get(label, 'warn'))}{remark}",
     ]
 
 

@@ -111,7 +111,8 @@ def portability_warnings(history: ProgramHistory) -> list[Advice]:
 
 def _lost(lost: list[SentBatch], history: ProgramHistory) -> Iterator[Advice]:
     if weak := [batch for batch in lost if batch.acks != ACKS_ALL]:
-        yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, which does not wait for replication")
+        awaited = "replication" if weak[0].acks else "an acknowledgement"
+        yield Advice("acks=all", f"{_were(weak)} sent with acks={weak[0].acks}, which does not wait for {awaited}")
     if reused := [batch for batch in lost if batch.acks == ACKS_ALL and history.writes.reuses_sequence(batch)]:
         yield Advice(
             "",
@@ -126,7 +127,8 @@ def _given_up(batches: list[SentBatch], history: ProgramHistory) -> Iterator[Adv
     most = max(batches, key=lambda batch: len(batch.sent_ns))
     error = ErrorCode(most.error)  # type: ignore[call-arg]
     if error and not error.retriable:
-        yield Advice("", f"{_were(batches)} rejected with {error.name}, which no retry fixes: handle delivery errors")
+        rejected = [batch for batch in batches if batch.error == error]
+        yield Advice("", f"{_were(rejected)} rejected with {error.name}, which no retry fixes: handle delivery errors")
         return
     if history.stopped_ns:
         return  # after SIGTERM, the program may have exited before its retries or its timeout ran out

@@ -9,12 +9,13 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import pairwise
+from itertools import cycle, pairwise
 
 from brokerdemo.judge.content import Units, exact, fields, masked, result_fields, stable_fields
 from brokerdemo.judge.matching import Match, Matcher, TopicRecord, match
 
 Records = Sequence[TopicRecord]
+Content = Callable[[TopicRecord], Hashable]
 BY_CONTENT, BY_COUNTING, BY_CHECK = "by key and value", "only by counting", "only by --check"
 BY_LAST_VALUE = "by the last value of each key"
 
@@ -24,6 +25,8 @@ class Difference:
     """How one topic differs from the clean runs. A record is named by its input where that is known."""
 
     topic: str
+    is_counted: bool = False
+    """True if the records cannot be told apart, so that only the number of missing ones is certain."""
     matches: list[Match] = field(default_factory=list)
     """The outputs of each input, which is listed once for each output that it must have."""
     missing: list[TopicRecord] = field(default_factory=list)
@@ -67,15 +70,12 @@ class Reference:
         """True for a filter or an aggregate."""
         self._id_field = id_field
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
-        contents = [_by_content(sample, masked) for sample in samples]
-        self._are_distinct = _agree(contents) and len(contents[0]) == len(self._clean)
-        """True if, without timestamps and random ids, the clean runs agree and no two of their records do."""
         self._last_fields = stable_fields([{one.key: [one] for one in sample} for sample in samples])
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
         for method in self._methods(only_by_input=has_check and bool(inputs)):
             self._method = method
             self._sample_units, self._clean_units = list(map(method.units, samples)), method.units(self._clean)
-            self._content = exact if self._is_exact else partial(fields, only=result_fields(self._sample_units))
+            self._results = partial(fields, only=result_fields(self._sample_units))
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
                 self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
                 return
@@ -92,9 +92,11 @@ class Reference:
             yield _Method(BY_CONTENT, _by_content)
         if by_input and not self._is_reduced:
             yield by_input
-        if self._has_last_values:
-            if self._are_distinct and not self._is_reduced:  # a key's earlier records may be events in their own right
-                yield _Method(f"{BY_CONTENT}, without timestamps and random ids", partial(_by_content, content=masked))
+        # A field that differs between the clean runs may be the result itself, as the sum of a batch is.
+        if self._has_last_values and _agree(_by_content(_last_of_each_key(one), masked) for one in self._samples):
+            by_masked_content = partial(_by_content, content=masked)
+            if _agree(map(by_masked_content, self._samples)):  # a key's earlier records may be events of their own
+                yield _Method(f"{BY_CONTENT}, without timestamps and random ids", by_masked_content)
             yield _Method(BY_LAST_VALUE, self._last_values)
         if not self._is_reduced:
             other = next((sample for sample in self._samples if sample is not self._clean), self._clean)
@@ -105,7 +107,7 @@ class Reference:
     def _notices_a_loss(self, sample: Records) -> bool:
         """Return whether the comparison fails a clean run from which one record and its copies were removed."""
         if self._method.name == BY_LAST_VALUE:
-            victims = [_by_content(sample)[exact(last)] for (last,) in self._last_values(sample).values()]
+            victims = [_by_content(sample)[exact(last)] for last in _last_of_each_key(sample)]
         else:
             units = [(unit, records) for unit, records in self._method.units(sample).items() if records]
             # The number of copies of an input's output may vary, as long as there is one.
@@ -115,7 +117,7 @@ class Reference:
         return bool(victims) and all(one.missing or one.changed for one in differences)
 
     def compare(self, records: Records) -> Difference:
-        difference = Difference(self.topic)
+        difference = Difference(self.topic, self._method.is_counted)
         if (method := self._method) is _NO_METHOD:
             return difference
         actual, clean = method.units(records), self._sample_units
@@ -128,9 +130,15 @@ class Reference:
             difference.missing += names[len(found) :]
             difference.twice += names[:1] * (len(found) - max(counts))
             difference.unexpected += [] if names else found
-        self._add_changed(difference, records)
-        if method.is_counted and difference.twice and not self._has_every_content(records):
+            is_tied = method.is_counted or (method.is_by_input and unit is not None)
+            if is_tied and self._clean_units.get(unit) and len(found) >= len(names):
+                difference.changed += self._wrong_contents(unit, found)
+        if self._has_last_values and not difference.changed:
+            self._compare_last_values(difference, records)
+        if method.is_counted and difference.twice and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
+        elif method.name == BY_COUNTING and len(self._clean) % (len(self._inputs) or 1) and not self._are_distinct:
+            difference.doubt = f"{self.topic} is only counted, and has records for no input that could hide a loss"
         elif self._is_reduced and difference.missing and difference.unexpected:
             difference.doubt = f"{self.topic} has other records than in the clean runs, as if its input was regrouped"
             difference.missing, difference.matches = [], []
@@ -140,27 +148,40 @@ class Reference:
         )
         return difference
 
-    def _has_every_content(self, records: Records) -> bool:
-        return self._are_distinct and set(map(masked, self._clean)) <= set(map(masked, records))
+    @property
+    def _are_distinct(self) -> bool:
+        """True if the content tells the records of each unit apart, so that no copy can stand in for another record."""
+        return all(len(self._needed(unit, self._results)) == len(one) for unit, one in self._clean_units.items())
+
+    def _needed(self, unit: Hashable, content: Content) -> dict[Hashable, TopicRecord]:
+        """Return the records of a unit that every clean run wrote, by their content."""
+        common = set.intersection(*(set(map(content, units.get(unit, ()))) for units in self._sample_units))
+        return {content(one): one for one in self._clean_units[unit] if content(one) in common}
+
+    def _wrong_contents(self, unit: Hashable, found: Records) -> list[tuple[TopicRecord, TopicRecord]]:
+        """Return the records of a unit whose content is wrong, each with the record that should have been written."""
+        content = exact if self._is_exact else self._results
+        written, needed = set(map(content, found)), self._needed(unit, content)
+        # With an id field, only a copy of one output in place of another is certain to be wrong.
+        if self._id_field and not written <= needed.keys():
+            return []
+        wrong = [one for one in found if content(one) not in needed] or [found[-1]]
+        if lacking := [one for key, one in needed.items() if key not in written]:
+            return list(zip(cycle(wrong), lacking, strict=False))
+        # A copy may repeat a later result, but a result that no clean run has shows that its input was applied twice.
+        known = {pair for one in self._clean for pair in self._results(one)}
+        return [(one, self._clean_units[unit][0]) for one in found if not self._results(one) <= known]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
-        return masked(record), fields(record, self._last_fields)
+        return record.key, record.value is None, fields(record, self._last_fields)
 
     def _last_values(self, records: Records) -> Units:
-        return {self._last_content(last): [last] for last in {record.key: record for record in records}.values()}
+        return {self._last_content(last): [last] for last in _last_of_each_key(records)}
 
-    def _add_changed(self, difference: Difference, records: Records) -> None:
-        """Add the records whose content is wrong, although they are not missing."""
-        if self._method.is_by_input:
-            content = self._content
-            for inputs, outputs in (one for one in difference.matches if len(one.outputs) >= len(one.inputs)):
-                written, needed = set(map(content, outputs)), self._clean_units[inputs[0]]
-                # With an id field, only a copy of one output in place of another is certain to be wrong.
-                if self._id_field is None or written <= set(map(content, needed)):
-                    difference.changed += [(outputs[-1], one) for one in needed if content(one) not in written]
-        expected = {last.key: last for (last,) in self._last_values(self._clean).values()}
-        is_aggregate = self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE
-        if difference.changed or not (self._has_last_values and is_aggregate):
+    def _compare_last_values(self, difference: Difference, records: Records) -> None:
+        """Add the keys of an aggregate whose last value is wrong."""
+        expected = {record.key: record for record in self._clean}
+        if not (self._is_reduced or len(expected) < len(self._clean) or self._method.name == BY_LAST_VALUE):
             return
         # Where each record is compared as well, an earlier value at the end of a key only means a different order.
         allowed = set(map(self._last_content, expected.values() if self._method.name == BY_LAST_VALUE else self._clean))
@@ -239,11 +260,15 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
     return _Method(matching.method, units, is_by_input=is_unique, is_counted=not is_unique)
 
 
-def _by_content(records: Records, content: Callable[[TopicRecord], Hashable] = exact) -> Units:
+def _by_content(records: Records, content: Content = exact) -> Units:
     units: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
     for record in records:
         units[content(record)].append(record)
     return dict(units)
+
+
+def _last_of_each_key(records: Records) -> Records:
+    return list({record.key: record for record in records}.values())
 
 
 def _agree(samples: Iterable[Units]) -> bool:

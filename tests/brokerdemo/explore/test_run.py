@@ -500,6 +500,17 @@ def test_a_program_that_writes_nothing_is_not_judged():
     assert clean_runs(lambda service: service.work(skip=range(12))).doubt == "it wrote no record"
 
 
+@pytest.mark.parametrize(("later", "is_judged"), [((), False), (["started"], False), (["12 orders"], True)])
+def test_what_a_program_writes_before_it_has_read_anything_is_no_output(later, is_judged):
+    def work(service):
+        service.write("status", "started", key=None)
+        service.work(skip=range(12))
+        for value in later:
+            service.write("status", value, key=None)
+
+    assert clean_runs(work).doubt == ("" if is_judged else "it wrote only to topics of its own: status")
+
+
 def test_a_program_without_input_may_read_its_own_output():
     def work(service):
         service.ask("Fetch", fetched=[{"topic": "payments", "partition": 0, "offset": 0, "next_offset": 1}])

@@ -8,7 +8,7 @@ from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.history import Activity, Wait
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import Difference
-from tests.brokerdemo.judge.clients import NOT_ENOUGH_REPLICAS, NOT_LEADER, TRANSACTION, Clients
+from tests.brokerdemo.judge.clients import MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, NOT_LEADER, TRANSACTION, Clients
 from tests.brokerdemo.judge.test_judge import invoices
 
 IDEMPOTENT = TRANSACTION | {"is_transactional": False}
@@ -396,3 +396,16 @@ def test_timestamps_may_be_an_hour_ahead_of_the_wall_clock(clients, ahead_ms, wa
     clients.history.wall_clock_ns = 10**15
     clients.write("invoices", "a", made_ms=10**9 + clients.now_ms + 1 + ahead_ms, error=NOT_ENOUGH_REPLICAS)
     assert [one.why[:20] for one in portability_warnings(clients.history)] == ["records for invoices"] * warnings
+
+
+def test_only_the_records_with_an_error_are_said_to_be_rejected_with_it(clients):
+    clients.write("invoices", "a", error=MESSAGE_TOO_LARGE)
+    clients.write("invoices", "b", "c", error=NOT_ENOUGH_REPLICAS)
+    clients.findings()
+    assert clients.advice.startswith("1 record was rejected with MESSAGE_TOO_LARGE")
+
+
+def test_a_write_without_acks_is_lost_because_nothing_was_awaited(clients):
+    clients.write("invoices", "a", acks=0, stored=False)
+    clients.findings()
+    assert clients.advice.endswith("acks=0, which does not wait for an acknowledgement")
