@@ -485,6 +485,12 @@ def test_a_doubt_names_all_of_its_topics(outputs, declared, doubt):
     assert clean.doubt == doubt
 
 
+def test_a_declared_output_whose_records_were_all_aborted_is_missing():
+    clean = CleanRuns(Plan(inputs=ORDERS, topics=["invoices"], within_ns=0))
+    clean.add(Run(clean.plan, Habits(), None, [], findings=Findings(outputs={"invoices": [], "audit": ORDERS})))
+    assert clean.doubt == "no clean run wrote to invoices"
+
+
 def test_declared_dead_letter_and_internal_topics_are_no_required_outputs():
     topics = ["invoices", "invoices.DLQ", "retry-1", "count-changelog", "count-repartition"]
     assert Plan(topics=topics, within_ns=0).outputs == {"invoices"}

@@ -88,6 +88,7 @@ def test_sums_of_regrouped_input_are_neither_lost_nor_judged():
 def test_counting_proves_nothing_once_there_are_duplicates():
     clean = reference(opaque(12), opaque(12))
     assert (clean.method, len(clean.compare(opaque(11)).missing)) == (BY_COUNTING, 1)
+    assert clean.compare(opaque(11)).is_counted
     assert (bool(clean.compare(opaque(12)).doubt), bool(clean.compare(opaque(13)).doubt)) == (False, True)
 
 
@@ -118,13 +119,13 @@ def test_last_values_that_hide_what_changes_are_no_comparison():
 
 @pytest.mark.parametrize("stamped", [False, True])
 def test_a_running_total_that_starts_again_is_wrong_although_each_input_has_an_output(stamped):
-    def totals(restart_at):
+    def running(restart_at):
         rows = ({"order": n, "total": at % restart_at, "at": stamped and time.time()} for at, n in enumerate(NUMBERS))
         return topic(rows, lambda _: b"anna")
 
-    clean = reference(totals(99), totals(99))
-    assert (clean.compare(totals(99)).changed, clean.compare(totals(6)).missing) == ([], [])
-    assert len(clean.compare(totals(6)).changed) == (1 if stamped else 6)
+    clean = reference(running(99), running(99))
+    assert (clean.compare(running(99)).changed, clean.compare(running(6)).missing) == ([], [])
+    assert len(clean.compare(running(6)).changed) == (1 if stamped else 6)
 
 
 @pytest.mark.parametrize("inputs", [INPUTS, []])
@@ -370,3 +371,43 @@ def test_one_output_for_each_input_is_no_aggregate_although_all_have_one_key():
 
     clean = reference(events("ghijklmnopqr"), events("ghijklmnopqr"))
     assert offsets(clean.compare(events("ghhjklmnopqr")).missing) == [2]
+
+
+def totals(*rows):
+    """Return the outputs for the orders with these indexes, each with a total and a field that always differs."""
+    return topic({"order": NUMBERS[index], "total": total, "host": noise()} for index, total in rows)
+
+
+@pytest.mark.parametrize(("copy", "changed"), [(70, []), (90, []), (140, [(2, 0)])])
+def test_a_copy_may_repeat_any_result_of_the_clean_runs_but_no_other(copy, changed):
+    clean = reference(totals((0, 70), (1, 90)), totals((0, 70), (1, 90)), inputs=INPUTS[:2])
+    found = clean.compare(totals((0, 70), (1, 90), (0, copy)))
+    assert [tuple(offsets(pair)) for pair in found.changed] == changed
+
+
+def test_the_wrong_one_of_several_outputs_is_named():
+    rows = [(0, 10), (0, 30), (1, 50), (1, 70)]
+    found = reference(totals(*rows), totals(*rows), inputs=INPUTS[:2]).compare(totals((0, 11), *rows[1:]))
+    assert ([tuple(offsets(pair)) for pair in found.changed], found.is_counted) == ([(0, 0)], False)
+
+
+def test_the_content_of_an_output_that_belongs_to_no_input_is_not_compared():
+    def outputs(version):
+        return invoices(NUMBERS) + topic([{"started": version}])
+
+    assert reference(outputs("v1"), outputs("v1")).compare(outputs("v2")).changed == []
+
+
+@pytest.mark.parametrize("separator", ",; |")
+def test_a_word_that_always_differs_does_not_hide_the_other_words(separator):
+    def lines(price):
+        texts = (separator.join([str(number), noise(), str(price * number), "EUR"]) for number in NUMBERS)
+        return [TopicRecord("out", 0, at, None, text.encode()) for at, text in enumerate(texts)]
+
+    assert len(reference(lines(3), lines(3)).compare(lines(4)).changed) == 12
+
+
+def test_a_filter_whose_outputs_have_no_identifier_is_not_taken_for_an_aggregate():
+    clean = reference(counts("a1", "a2", "a3", stamped=True), counts("a1", "a2", "a3", stamped=True))
+    assert clean.method == "by key and value, without timestamps and random ids"
+    assert offsets(clean.compare(counts("a1", "a3", stamped=True)).missing) == [1]
