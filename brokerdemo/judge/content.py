@@ -9,7 +9,7 @@ from brokerdemo.judge.matching import TopicRecord, texts_of
 Units = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
 Field = tuple[str, bool]
-"""A JSON field or the number of a word in other text, and whether its timestamps and random ids are removed."""
+"""A header, a JSON field or a word of other text, and whether its timestamps and random ids are removed."""
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _VOLATILE = re.compile(rb"(?i)\d{4}-\d\d-\d\d[T ][\d:.]+|\d{10,}(\.\d+)?|([\da-f]{8}(-[\da-f]{4}){3}-)?[\da-f]{12,}")
 
@@ -24,13 +24,13 @@ def masked(record: TopicRecord) -> Hashable:
 
 
 def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozenset[tuple[Field, bytes]]:
-    """Return the fields of a record's value, each both as it is and masked."""
+    """Return the fields of a record's value and its headers, each both as it is and masked."""
     found: list[tuple[Field, bytes]] = []
-    for part, name, text in texts_of(record._replace(key=None, headers=())):
+    for part, name, text in texts_of(record._replace(key=None)):
         data = text.encode(errors="replace")
         for is_masked, piece in ((False, data), (True, _VOLATILE.sub(b"", data))):
             words = enumerate(_SEPARATORS.split(piece)) if part == "value" else [(name, piece)]
-            found += [((str(place), is_masked), word) for place, word in words]
+            found += [((f"{part} {place}", is_masked), word) for place, word in words]
     return frozenset(one for one in found if only is None or one[0] in only)
 
 

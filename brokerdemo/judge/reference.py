@@ -70,7 +70,9 @@ class Reference:
         """True for a filter or an aggregate."""
         self._id_field = id_field
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
-        self._last_fields = stable_fields([{one.key: [one] for one in sample} for sample in samples])
+        self._last_fields = stable_fields(
+            [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
+        )
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
         for method in self._methods(only_by_input=has_check and bool(inputs)):
             self._method = method
@@ -93,10 +95,13 @@ class Reference:
         if by_input and not self._is_reduced:
             yield by_input
         # A field that differs between the clean runs may be the result itself, as the sum of a batch is.
-        if self._has_last_values and _agree(_by_content(_last_of_each_key(one), masked) for one in self._samples):
-            by_masked_content = partial(_by_content, content=masked)
-            if _agree(map(by_masked_content, self._samples)):  # a key's earlier records may be events of their own
-                yield _Method(f"{BY_CONTENT}, without timestamps and random ids", by_masked_content)
+        by_masked_content = partial(_by_content, content=masked)
+        lasts = map(_last_of_each_key, self._samples)
+        may_be_aggregate = self._has_last_values and _agree(map(by_masked_content, lasts))
+        is_filter = self._is_reduced and len(by_masked_content(self._clean)) == len(self._clean)
+        if (may_be_aggregate or is_filter) and _agree(map(by_masked_content, self._samples)):
+            yield _Method(f"{BY_CONTENT}, without timestamps and random ids", by_masked_content)
+        if may_be_aggregate:
             yield _Method(BY_LAST_VALUE, self._last_values)
         if not self._is_reduced:
             other = next((sample for sample in self._samples if sample is not self._clean), self._clean)

@@ -319,9 +319,9 @@ def test_a_total_that_falls_back_to_an_earlier_value_is_wrong_although_its_key_h
     assert len(clean.compare(counts(*written.split(), stamped=True)).changed) == changed
 
 
-def test_only_the_value_has_fields_and_it_need_not_be_valid_unicode():
+def test_the_value_and_the_headers_have_fields_and_need_not_be_valid_unicode():
     record = TopicRecord("out", 0, 0, b"key", b'{"name": "\\ud800"}', (("trace", b"1"),))
-    assert {(name, text) for (name, _), text in fields(record)} == {("name", b"?")}
+    assert {(name, text) for (name, _), text in fields(record)} == {("field name", b"?"), ("header trace", b"1")}
 
 
 def test_a_single_clean_run_without_input_is_a_reference_whose_records_are_no_inputs():
@@ -411,3 +411,20 @@ def test_a_filter_whose_outputs_have_no_identifier_is_not_taken_for_an_aggregate
     clean = reference(counts("a1", "a2", "a3", stamped=True), counts("a1", "a2", "a3", stamped=True))
     assert clean.method == "by key and value, without timestamps and random ids"
     assert offsets(clean.compare(counts("a1", "a3", stamped=True)).missing) == [1]
+
+
+@pytest.mark.parametrize(("events", "missing"), [("xyz", [1]), ("xxz", [])])
+def test_outputs_without_a_key_are_compared_if_their_content_tells_them_apart(events, missing):
+    def outputs(names):
+        return topic({"event": name, "at": time.time()} for name in names)
+
+    assert offsets(reference(outputs(events), outputs(events)).compare(outputs("xz")).missing) == missing
+
+
+def test_a_header_is_compared_if_it_depends_on_the_input():
+    def outputs(price, attempt):
+        headers = [(("total", b"%d" % (price * number)), ("attempt", b"%d" % attempt)) for number in NUMBERS]
+        return [one._replace(key=b"k", headers=its) for one, its in zip(invoices(NUMBERS), headers, strict=True)]
+
+    clean = reference(outputs(3, 1), outputs(3, 1))
+    assert [len(clean.compare(one).changed) for one in (outputs(3, 2), outputs(4, 1))] == [0, 12]
