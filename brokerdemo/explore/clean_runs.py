@@ -13,6 +13,8 @@ from brokerdemo.judge.matching import TopicRecord, UnknownFieldError
 from brokerdemo.judge.reference import Reference
 from brokerdemo.observe.events import some
 
+_EMPTY_DIRECTORY = "it runs in an empty directory: name its files by path, or begin the command with 'cd . && '"
+
 
 @dataclass(slots=True)
 class CleanRuns:
@@ -43,10 +45,11 @@ class CleanRuns:
         if run.has_crashed:
             crash = run.zookeeper.crash
             what = f"the program ended with exit code {crash.code if crash else run.exit_codes[0]} without any fault"
-            do = "it runs in an empty directory: name its files by path, or begin the command with 'cd . && '"
+            do = _EMPTY_DIRECTORY
         elif not run.history.requests and not run.zookeeper.is_used:
             what = "the program sent no request"
             do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
+            do = _EMPTY_DIRECTORY if "No such file" in output else do
         elif run.is_stuck and self.plan.inputs:
             what = f"the program did not read all of {self.plan.inputs[0].topic} without any fault"
             do = "name its input in the first --topic, or allow more time with --within"

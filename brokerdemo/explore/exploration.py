@@ -16,6 +16,7 @@ import trio
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import UpOptions
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.errors import ClusterError, Code, cause
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import doubts, evidence_of, may_depend_on_timing
@@ -95,6 +96,7 @@ class _Explorer:
         self._samples = count(2)
         self._extra_clean_runs = 0
         self._sampling = trio.Lock()
+        self._has_lingered = False
         self._confirming = 0
         """With `first`, the number of failures that are being reproduced. No new point competes with them."""
 
@@ -156,12 +158,12 @@ class _Explorer:
                 break
         return run
 
-    async def _run_once(self, runner: Runner, point: Point | None, sample: int | None) -> Run:
+    async def _run_once(self, runner: Runner, point: Point | None, sample: int | None, linger_ns: int = 0) -> Run:
         self._exploration.runs += 1
         directory, habits = self._exploration.directory / f"run-{self._exploration.runs}", self._clean.habits
         plan = self._clean.plan.with_odd_input(point)
         zookeeper = self._clean.zookeeper.new_run(plan, point, sample)
-        run = Run(plan, habits, point, instalments(plan, habits, sample), directory, zookeeper)
+        run = Run(plan, habits, point, instalments(plan, habits, sample), directory, zookeeper, linger_ns)
         await runner.run(run, self._references(run), uses_kafka=self._clean.uses_kafka)
         return run
 
@@ -253,7 +255,8 @@ class _Explorer:
             run = await self._run(runner, point)
             evidence = evidence_of(run, is_compared=True)
             has_missed = run.zookeeper.has_missed_point and not evidence.failures and runs < ATTEMPTS_TO_REACH
-            if not has_missed and not self._exploration.needs_another_run(point, evidence, runs, run.seconds):
+            is_void = has_missed or (evidence.has_crashed and await self._is_batch_job(runner, run))
+            if not is_void and not self._exploration.needs_another_run(point, evidence, runs, run.seconds):
                 break
             shutil.rmtree(run.directory, ignore_errors=True)
         # The clean runs may have agreed by accident, as on a coarse timestamp, so take another sample.
@@ -277,6 +280,18 @@ class _Explorer:
         if may_be_harmless(point, run.zookeeper, evidence):
             return replace(outcome, status=Status.TREE_DIFFERS)
         return replace(outcome, cause=classic_cause(run.zookeeper, evidence))
+
+    async def _is_batch_job(self, runner: Runner, run: Run) -> bool:
+        """Return whether a program that was fed as a service also exits without a fault, once it has been idle."""
+        if not run.may_be_batch_job:
+            return False
+        async with self._sampling:
+            if not self._has_lingered:
+                self._has_lingered = True
+                linger_ns = min(round(run.seconds * NS_PER_S), run.pause_ns_max)
+                self._clean.learn(await self._run_once(runner, None, 0, linger_ns))
+                self._clean.add()
+        return self._clean.habits.is_finite
 
     def _compare(self, run: Run) -> None:
         run.zookeeper.reference = self._clean.zookeeper.tree

@@ -1,5 +1,6 @@
 """Formats the result of an exploration as text, JSON, JUnit XML and HTML."""
 
+import re
 import shlex
 from collections import Counter
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.run import FIRST
 from brokerdemo.explore.zookeeper.tree import shortened
 from brokerdemo.judge.advice import Advice, advise_on_losses
+from brokerdemo.judge.content import masked
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.kafka.request_faults import INPUT, Action
@@ -29,6 +31,7 @@ from brokerdemo.plurals import plural
 SCHEMA = "brokerdemo.exploration/1"
 RECORDS_NAMED = 3
 RECORDS_IN_JSON = 20
+VALUE_WIDTH = 60
 ZOOKEEPER_STEPS_SHOWN = 22
 TRANSACTIONS_V2 = {"Java": (4, 0), "franz-go": (1, 19)}
 """The libraries that use version 2 of the transaction protocol (KIP-890) on Kafka 4, and since which version."""
@@ -89,9 +92,9 @@ def details(outcome: Outcome[Run]) -> list[str]:
     lines += [("note", f"{topic} is only counted, so the lost records may be others than these") for topic in counted]
     lines += [("tree", text) for text in run.wrong_znodes[:RECORDS_NAMED]]
     changed = [pair for one in run.findings.differences for pair in one.changed if "changed" in failures]
-    lines += [
-        ("wrong", f"{record} is {_value(record)}, not {_value(clean)}") for record, clean in changed[:RECORDS_NAMED]
-    ]
+    lines += [("wrong", _change(record, clean)) for record, clean in changed[:RECORDS_NAMED]]
+    if changed and any(one.matches and one.changed for one in run.findings.differences):
+        lines.append(("note", "if this difference is correct, compare only an identifier with --id-field NAME"))
     lines += [("surplus", _named(surplus(run)))] if "changed" in failures else []
     lines += [("order", f"{late} came before {early}") for late, early in run.reordered[:RECORDS_NAMED]]
     if crash := run.zookeeper.crash:
@@ -145,12 +148,26 @@ def _affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
     return [(name, records) for name, records in named if records]
 
 
-def _value(record: TopicRecord, width: int = 60) -> str:
-    return cut((record.value or b"").decode(errors="backslashreplace"), width, unicode=False)
+def _change(record: TopicRecord, clean: TopicRecord) -> str:
+    """Describe how a record differs from that of the clean runs. A long value begins at the first differing field."""
+    if record.key != clean.key:
+        return f"{record} should have {'no key' if clean.key is None else f'the key {_text(clean.key)!r}'}"
+    if masked(record) == masked(clean) and record.headers != clean.headers:
+        return f"{record} has the headers {dict(record.headers)}, not {dict(clean.headers)}"
+    new, old = (re.split(b"(?<=,)", one.value or b"") for one in (record, clean))
+    pairs = [(record._replace(value=one), record._replace(value=other)) for one, other in zip(new, old, strict=False)]
+    first = next((at for at, (one, other) in enumerate(pairs) if masked(one) != masked(other)), 0)
+    first *= len(record.value or b"") > VALUE_WIDTH
+    shown, expected = (_text(b"..." * bool(first) + b"".join(parts[first:])) for parts in (new, old))
+    return f"{record} is {shown}, not {expected}"
+
+
+def _text(data: bytes, width: int = VALUE_WIDTH) -> str:
+    return cut(data.decode(errors="backslashreplace"), width, unicode=False)
 
 
 def _named(records: Sequence[TopicRecord]) -> str:
-    names = (f"{one} ({_value(one, 24)})" if one.key is None and one.value else str(one) for one in records)
+    names = (f"{one} ({_text(one.value, 24)})" if one.key is None and one.value else str(one) for one in records)
     return some(dict.fromkeys(names), RECORDS_NAMED)
 
 

@@ -55,6 +55,8 @@ class Run:
     instalments: list[int]
     directory: Path = Path()
     zookeeper: ZooKeeperRun = field(default_factory=ZooKeeperRun)
+    linger_ns: int = 0
+    """How long to leave the program idle after it has finished, to see whether it exits by itself."""
     history: ProgramHistory = field(default_factory=lambda: ProgramHistory(0))
     findings: Findings = field(default_factory=Findings)
     logs: Mapping[TopicPartition, Log] = field(default_factory=dict)
@@ -336,6 +338,8 @@ class Run:
 
     def _has_finished(self, idle_ns: int, now_ns: int) -> bool:
         habits, history = self.habits, self.history
+        if self.linger_ns and idle_ns < self.linger_ns:
+            return False
         is_late = self.point and self.point.action is Action.DELAY and not self.point.after
         if is_late and now_ns < self._fault_end_ns + QUIET_NS:
             return False  # a client that has timed out and retried still has to meet the effect of its late request
@@ -419,6 +423,12 @@ class Run:
     @property
     def gave_up(self) -> bool:
         return any(self.crashes) or bool(self.zookeeper.crash)  # only the first process is restarted after a crash
+
+    @property
+    def may_be_batch_job(self) -> bool:
+        """True if a presumed service has exited with 0, which a batch job does if a fault makes it wait for input."""
+        is_service = bool(self.plan.inputs) and not self.habits.is_finite
+        return is_service and any(self.exit_codes[index] == 0 for index in self.crashes)
 
     @property
     def has_crashed(self) -> bool:

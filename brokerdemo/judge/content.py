@@ -2,14 +2,15 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Container, Hashable, Mapping, Sequence
+from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
+from typing import Literal
 
 from brokerdemo.judge.matching import TopicRecord, texts_of
 
 Units = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
-Field = tuple[str, bool]
-"""A header, a JSON field or a word of other text, and whether its timestamps and random ids are removed."""
+Field = tuple[str, Literal["exact", "masked", "present"]]
+"""The key, a header, a JSON field or a word of other text, and how much of it is compared."""
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _VOLATILE = re.compile(rb"(?i)\d{4}-\d\d-\d\d[T ][\d:.]+|\d{10,}(\.\d+)?|([\da-f]{8}(-[\da-f]{4}){3}-)?[\da-f]{12,}")
 
@@ -24,14 +25,18 @@ def masked(record: TopicRecord) -> Hashable:
 
 
 def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozenset[tuple[Field, bytes]]:
-    """Return the fields of a record's value and its headers, each both as it is and masked."""
+    """Return the fields of a record, each both as it is and masked. A JSON field that is null is not present."""
     found: list[tuple[Field, bytes]] = []
-    for part, name, text in texts_of(record._replace(key=None)):
+    for part, name, text in texts_of(record):
         data = text.encode(errors="replace")
-        for is_masked, piece in ((False, data), (True, _VOLATILE.sub(b"", data))):
-            words = enumerate(_SEPARATORS.split(piece)) if part == "value" else [(name, piece)]
-            found += [((f"{part} {place}", is_masked), word) for place, word in words]
+        found += [((f"{part} {place}", "exact"), word) for place, word in _words(part, name, data)]
+        found += [((f"{part} {place}", "masked"), word) for place, word in _words(part, name, _VOLATILE.sub(b"", data))]
+        found += [((f"{part} {name}", "present"), b"")] if part == "field" else []
     return frozenset(one for one in found if only is None or one[0] in only)
+
+
+def _words(part: str, name: str, data: bytes) -> Iterable[tuple[object, bytes]]:
+    return enumerate(_SEPARATORS.split(data)) if part == "value" else [(name, data)]
 
 
 def stable_fields(samples: Sequence[Units]) -> set[Field]:
@@ -41,13 +46,14 @@ def stable_fields(samples: Sequence[Units]) -> set[Field]:
 
 
 def result_fields(samples: Sequence[Units]) -> set[Field]:
-    """Return the stable fields that depend on the input.
+    """Return the stable fields that depend on the input, and the presence of the others.
 
     A fault may rightly change the others: a constant such as an attempt number, or a counter that restarts at 1.
     """
     records = sum(map(len, samples[0].values()))
     columns = {name: {text for _, text in column} for name, column in _columns(samples[0]).items()}
-    return {name for name in stable_fields(samples) if len(columns[name]) > 1 and not _counts(columns[name], records)}
+    results = {name for name, texts in columns.items() if len(texts) > 1 and not _counts(texts, records)}
+    return {name for name in stable_fields(samples) if name in results or name[1] == "present"}
 
 
 def _columns(units: Units) -> Mapping[Field, set[tuple[Hashable, bytes]]]:

@@ -138,7 +138,7 @@ class Reference:
             is_tied = method.is_counted or (method.is_by_input and unit is not None)
             if is_tied and self._clean_units.get(unit) and len(found) >= len(names):
                 difference.changed += self._wrong_contents(unit, found)
-        if self._has_last_values and not difference.changed:
+        if self._has_last_values and not difference.changed and not (self._id_field and method.is_by_input):
             self._compare_last_values(difference, records)
         if method.is_counted and difference.twice and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"

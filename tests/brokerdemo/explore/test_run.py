@@ -182,6 +182,20 @@ def test_a_batch_job_is_run_again_with_all_input_at_once():
     assert "exits" in clean.habits.runs_alone
 
 
+@pytest.mark.parametrize(("code", "is_finite", "is_possible"), [(0, False, True), (1, False, False), (0, True, False)])
+def test_a_service_that_exits_with_0_at_a_fault_may_be_a_batch_job(code, is_finite, is_possible):
+    service = with_habits(DROPPED, is_finite=is_finite)
+    service.exit(code)
+    assert service.run.may_be_batch_job is is_possible
+
+
+def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
+    service = Service(healthy(), sample=2)
+    service.run.linger_ns = 3 * NS_PER_S
+    service.work()
+    assert service.waited_ms == 3000
+
+
 @pytest.mark.parametrize(("committed", "step"), [(12, Step.END), (6, Step.RESTART)])
 def test_a_batch_job_that_leaves_input_after_a_fault_gets_a_second_run(committed, step):
     service = with_habits(DROPPED, is_finite=True)
@@ -552,6 +566,7 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
     [
         (ORDERS, "join exit", "the program ended with exit code 3", "empty directory"),
         (ORDERS, "wait", "the program sent no request", "{bootstrap}"),
+        (ORDERS, "wait misses", "the program sent no request", "empty directory"),
         (ORDERS[:1], "join wait", "the program did not read all of orders", "--topic"),
         ((), "join wait", "the program did not end", "--feed"),
         (ORDERS, "join work check", "the check failed", "exit with 0"),
@@ -561,7 +576,9 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
     clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=NS_PER_S), habits=Habits(commits=False))
     service = Service(clean, sample=0)
     for event in events.split():
-        if event == "check":
+        if event == "misses":
+            service.run.last_output = "python: can't open file 'app.py': [Errno 2] No such file or directory"
+        elif event == "check":
             assert clean.problem(service.run) is None
             service.run.check_failure = "one is missing"
         else:
@@ -570,7 +587,7 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
     assert clean.habits.commits is ("work" in events), "nothing is learned from a crash or a hang"
     error = clean.problem(service.run)
     assert (error.code, error.what.startswith(what), advice in error.do) == (Code.SCENARIO_BROKEN, True, True)
-    assert error.why.startswith(service.run.check_failure or "it printed nothing")
+    assert error.why.startswith(service.run.check_failure or service.run.last_output or "it printed nothing")
 
 
 def test_the_user_is_told_what_weakens_the_comparison():

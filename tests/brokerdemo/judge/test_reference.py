@@ -319,9 +319,10 @@ def test_a_total_that_falls_back_to_an_earlier_value_is_wrong_although_its_key_h
     assert len(clean.compare(counts(*written.split(), stamped=True)).changed) == changed
 
 
-def test_the_value_and_the_headers_have_fields_and_need_not_be_valid_unicode():
+def test_each_part_of_a_record_has_fields_and_need_not_be_valid_unicode():
     record = TopicRecord("out", 0, 0, b"key", b'{"name": "\\ud800"}', (("trace", b"1"),))
-    assert {(name, text) for (name, _), text in fields(record)} == {("field name", b"?"), ("header trace", b"1")}
+    expected = {"key ": b"key", "field name": b"?", "header trace": b"1"}
+    assert {name: text for (name, how), text in fields(record) if how == "exact"} == expected
 
 
 def test_a_single_clean_run_without_input_is_a_reference_whose_records_are_no_inputs():
@@ -428,3 +429,20 @@ def test_a_header_is_compared_if_it_depends_on_the_input():
 
     clean = reference(outputs(3, 1), outputs(3, 1))
     assert [len(clean.compare(one).changed) for one in (outputs(3, 2), outputs(4, 1))] == [0, 12]
+
+
+@pytest.mark.parametrize(("key", "rate", "changed"), [(b"a", 2, []), (b"a", None, [0]), (None, 1, [0])])
+def test_a_constant_may_change_but_not_vanish_and_a_key_must_stay(key, rate, changed):
+    def outputs(key=b"a", rate=1):
+        rows = topic({"order": n, "rate": rate if n == NUMBERS[0] else 1, "at": noise()} for n in NUMBERS)
+        return [one._replace(key=its) for one, its in zip(rows, [key, *[b"a", b"b"] * 6], strict=False)]
+
+    assert [new.offset for new, _ in reference(outputs(), outputs()).compare(outputs(key, rate)).changed] == changed
+
+
+@pytest.mark.parametrize(("id_field", "changed"), [(None, 1), ("order", 0)])
+def test_the_last_value_of_a_key_is_not_compared_if_the_user_names_an_identifier(id_field, changed):
+    def outputs(resumed):
+        return topic(({"order": n, "resumed": resumed, "at": noise()} for n in NUMBERS), lambda _: b"anna")
+
+    assert len(reference(outputs(0), outputs(0), id_field=id_field).compare(outputs(1)).changed) == changed
