@@ -8,7 +8,7 @@ must fail once one record is removed from it. A topic without such a method is n
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import lru_cache, partial
 from itertools import cycle, pairwise
 
 from brokerdemo.judge.content import Units, exact, fields, masked, result_fields, stable_fields
@@ -70,14 +70,14 @@ class Reference:
         """True for a filter or an aggregate."""
         self._id_field = id_field
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
-        self._last_fields = stable_fields(
-            [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
-        )
+        lasts: list[Units] = [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
+        self._last_fields = stable_fields(lasts)
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
         for method in self._methods(only_by_input=has_check and bool(inputs)):
             self._method = method
             self._sample_units, self._clean_units = list(map(method.units, samples)), method.units(self._clean)
-            self._results = partial(fields, only=result_fields(self._sample_units))
+            self._results = lru_cache(8 * len(self._clean))(partial(fields, only=result_fields(self._sample_units)))
+            self._clean_results = {result for one in self._clean for result in self._results(one)}
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
                 self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
                 return
@@ -94,9 +94,8 @@ class Reference:
             yield _Method(BY_CONTENT, _by_content)
         if by_input and not self._is_reduced:
             yield by_input
-        # A field that differs between the clean runs may be the result itself, as the sum of a batch is.
-        by_masked_content = partial(_by_content, content=masked)
-        lasts = map(_last_of_each_key, self._samples)
+        by_masked_content, lasts = partial(_by_content, content=masked), map(_last_of_each_key, self._samples)
+        # A field in which the last values differ may be the result itself, as the sum of a batch is.
         may_be_aggregate = self._has_last_values and _agree(map(by_masked_content, lasts))
         is_filter = self._is_reduced and len(by_masked_content(self._clean)) == len(self._clean)
         if (may_be_aggregate or is_filter) and _agree(map(by_masked_content, self._samples)):
@@ -174,8 +173,7 @@ class Reference:
         if lacking := [one for key, one in needed.items() if key not in written]:
             return list(zip(cycle(wrong), lacking, strict=False))
         # A copy may repeat a later result, but a result that no clean run has shows that its input was applied twice.
-        known = {pair for one in self._clean for pair in self._results(one)}
-        return [(one, self._clean_units[unit][0]) for one in found if not self._results(one) <= known]
+        return [(one, self._clean_units[unit][0]) for one in found if not self._results(one) <= self._clean_results]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
         return record.key, record.value is None, fields(record, self._last_fields)
