@@ -120,7 +120,7 @@ class ProgramHistory:
         """For each `transactional.id=...` or `group.instance.id=...` in use, when each client first used it."""
         self._withheld: set[tuple[int, str, int]] = set()
         self.killed_ns = 0
-        self._dead_clients: set[str] = set()
+        self._dead_connections: set[tuple[int, str]] = set()
         self._sets_timestamps: set[str] = set()
         """The clients that set their own record timestamps, which therefore do not show when a record was created."""
         self._previous: dict[tuple[str, TopicPartition], SentBatch] = {}
@@ -140,7 +140,10 @@ class ProgramHistory:
                 self.reads.written(response.key, response.offset, entry.t_ns)
         if is_internal_client(entry.client_id):
             return
-        if entry.fetched and entry.client in self._dead_clients and entry.t_ns > self.killed_ns:
+        connection = entry.broker, entry.client
+        if entry.api == "ApiVersions":  # a new process may have been given the port of a dead one
+            self._dead_connections.discard(connection)
+        if entry.fetched and connection in self._dead_connections and entry.t_ns > self.killed_ns:
             return  # the client was dead, so it never received this response
         self.requests.append(entry)
         self.clients[entry.client_id].add(entry)
@@ -325,7 +328,7 @@ class ProgramHistory:
     def killed(self, now_ns: int) -> None:
         """Record that the program was killed. The brokers may still respond to its last requests after that."""
         self.killed_ns = self._run_ns = now_ns
-        self._dead_clients = {entry.client for entry in self.requests}
+        self._dead_connections = {(entry.broker, entry.client) for entry in self.requests}
         self._joins_ns.clear()
         self.writes.forget_unsettled(now_ns)
 
