@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from math import inf
 from types import SimpleNamespace
 from typing import Any
 
@@ -95,7 +96,7 @@ class AdministeredCluster(Cluster):
         self.rng = server.rng
         self.supervisor = Supervisor(self)
         self.members = self.supervisor.brokers.by_id
-        self.slack = 0
+        self.slack: float = 0
         self.timed_out_drains: set[int] = set()
         self._last_id = 0
         nursery.start_soon(self._catch_up)
@@ -248,6 +249,10 @@ class AdministeredCluster(Cluster):
     async def reassign(self) -> None:
         self.slack += 2
         replicas = self.rng.sample(sorted(self.members), 2)
+        if (node := self.server.nodes.get(znodes.BALANCED_BROKERS)) and (
+            set(replicas) - znodes.BalancedBrokers.decode(node[0]).broker_epochs.keys()
+        ):
+            self.slack = inf  # a request that names a broker which is due a share replaces its rebalance
         if self.rng.random() < 0.5:
             self.server.put(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest({("t", 0): tuple(replicas)}).encode())
         else:

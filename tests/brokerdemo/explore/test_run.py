@@ -189,6 +189,11 @@ def test_a_service_that_exits_with_0_at_a_fault_may_be_a_batch_job(code, is_fini
     assert service.run.may_be_batch_job is is_possible
 
 
+def test_a_program_without_input_is_not_taken_for_a_batch_job():
+    run = Run(Plan(within_ns=0), Habits(), Point.parse(DROPPED), [], exit_codes=[0], crashes=[0])
+    assert not run.may_be_batch_job
+
+
 def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
     service = Service(healthy(), sample=2)
     service.run.linger_ns = 3 * NS_PER_S

@@ -408,6 +408,27 @@ def test_a_word_that_always_differs_does_not_hide_the_other_words(separator):
     assert len(reference(lines(3), lines(3)).compare(lines(4)).changed) == 12
 
 
+@pytest.mark.parametrize(
+    ("text", "changed"),
+    [
+        (lambda order, factor: f"{order} {noise()} {factor * order * 10**6}", 12),
+        (lambda order, factor: f"{order} {noise()} {factor * order}@{time.time()}", 12),
+        (lambda order, factor: f"{order} {noise()}" + " first attempt" * (factor == 3), 0),
+    ],
+)
+def test_a_word_is_compared_with_and_without_its_long_numbers_and_may_be_absent(text, changed):
+    def lines(factor):
+        return [TopicRecord("out", 0, at, None, text(order, factor).encode()) for at, order in enumerate(NUMBERS)]
+
+    assert len(reference(lines(3), lines(3)).compare(lines(4)).changed) == changed
+
+
+def test_with_an_id_field_a_copy_must_not_replace_another_output():
+    rows = [(0, 10), (0, 30), (1, 50), (1, 70)]
+    clean = reference(totals(*rows), totals(*rows), inputs=INPUTS[:2], id_field="order")
+    assert offsets(old for _, old in clean.compare(totals(rows[0], rows[0], *rows[2:])).changed) == [1]
+
+
 def test_a_filter_whose_outputs_have_no_identifier_is_not_taken_for_an_aggregate():
     clean = reference(counts("a1", "a2", "a3", stamped=True), counts("a1", "a2", "a3", stamped=True))
     assert clean.method == "by key and value, without timestamps and random ids"
