@@ -409,3 +409,13 @@ def test_a_write_without_acks_is_lost_because_nothing_was_awaited(clients):
     clients.write("invoices", "a", acks=0, stored=False)
     clients.findings()
     assert clients.advice.endswith("acks=0, which does not wait for an acknowledgement")
+
+
+@pytest.mark.parametrize(("batches", "is_ambiguous"), [(2, True), (3, False)])
+def test_equally_many_attempts_prove_a_limit_on_retries_only_in_more_than_two_batches(clients, batches, is_ambiguous):
+    for batch in range(batches):
+        made_ms = clients.now_ms
+        for _ in range(2):
+            clients.now_ms += 600
+            clients.write("invoices", *range(10 * batch, 10 * batch + 10), made_ms=made_ms, error=NOT_LEADER)
+    assert ("same effect" in advice(clients)) is is_ambiguous
