@@ -150,7 +150,5 @@ def _own_topics(run: Run) -> set[str]:
     first_read_ns = next(reads_ns, 0)
     for batch in history.writes.batches:
         early[batch.partition[0]] += batch.records if batch.sent_ns[0] < first_read_ns else 0
-    outputs = run.findings.outputs.items()
-    return history.reads.topics | {
-        topic for topic, records in outputs if 0 < len(set(map(masked, records))) <= early[topic]
-    }
+    contents = {topic: set(map(masked, records)) for topic, records in run.findings.outputs.items()}
+    return history.reads.topics | {topic for topic in contents if 0 < len(contents[topic]) <= early[topic]}

@@ -15,7 +15,7 @@ from brokerdemo.explore.run import Run
 from brokerdemo.explore.zookeeper.run import FIRST
 from brokerdemo.explore.zookeeper.tree import shortened
 from brokerdemo.judge.advice import Advice, advise_on_losses
-from brokerdemo.judge.content import masked
+from brokerdemo.judge.content import mask
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Verdict
 from brokerdemo.kafka.request_faults import INPUT, Action
@@ -150,14 +150,14 @@ def _affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
 
 def _change(record: TopicRecord, clean: TopicRecord) -> str:
     """Describe how a record differs from that of the clean runs. A long value begins at the first differing field."""
-    if record.key != clean.key:
+    if mask(record.key) != mask(clean.key):
         return f"{record} should have {'no key' if clean.key is None else f'the key {_text(clean.key)!r}'}"
-    if masked(record) == masked(clean) and record.headers != clean.headers:
+    headers = [[(name, mask(value)) for name, value in one.headers] for one in (record, clean)]
+    if mask(record.value) == mask(clean.value) and headers[0] != headers[1]:
         return f"{record} has the headers {dict(record.headers)}, not {dict(clean.headers)}"
     new, old = (re.split(b"(?<=,)", one.value or b"") for one in (record, clean))
-    pairs = [(record._replace(value=one), record._replace(value=other)) for one, other in zip(new, old, strict=False)]
-    first = next((at for at, (one, other) in enumerate(pairs) if masked(one) != masked(other)), 0)
-    first *= len(record.value or b"") > VALUE_WIDTH
+    differing = (at for at, (one, other) in enumerate(zip(new, old, strict=False)) if mask(one) != mask(other))
+    first = next(differing, 0) if len(record.value or b"") > VALUE_WIDTH else 0
     shown, expected = (_text(b"..." * bool(first) + b"".join(parts[first:])) for parts in (new, old))
     return f"{record} is {shown}, not {expected}"
 
@@ -199,8 +199,11 @@ def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
     compared += _tree_comparison(exploration)
     compared += ["the effects that --check verifies"] * bool(exploration.subject.check)
     label = "FAILED" if exploration.failures else exploration.verdict.value
-    warnings = sum(one.status in WARNINGS for one in exploration.outcomes if exploration.verdict is Verdict.PASSED)
-    remark = f", with {plural(warnings, 'warning')}" if warnings else _doubt(exploration) and f": {_doubt(exploration)}"
+    remark = f": {doubt}" if (doubt := _doubt(exploration)) else ""
+    if exploration.verdict is Verdict.PASSED and (
+        warnings := sum(one.status in WARNINGS for one in exploration.outcomes)
+    ):
+        remark = f", with {plural(warnings, 'warning')}"
     causes = Counter(one.cause for one in exploration.failures if one.cause)
     return [
         *(

@@ -19,9 +19,13 @@ def exact(record: TopicRecord) -> Hashable:
     return record.key, record.value
 
 
+def mask(data: bytes | None) -> bytes | None:
+    """Remove anything that looks like a timestamp or a random id."""
+    return data and _VOLATILE.sub(b"", data)
+
+
 def masked(record: TopicRecord) -> Hashable:
-    """Return the key, and the value without anything that looks like a timestamp or a random id."""
-    return record.key, record.value and _VOLATILE.sub(b"", record.value)
+    return record.key, mask(record.value)
 
 
 def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozenset[tuple[Field, bytes]]:

@@ -146,3 +146,33 @@ def test_runs_with_a_check_take_turns(tmp_path):
     options = ["--check", check, "--at", "Produce:after:drop", "--at", "OffsetCommit:after:drop"]
     assert subprocess.run([*command, *options], capture_output=True, check=False).returncode == 0
     assert len(set(Path("clusters").read_text().split())) == 1
+
+
+JOB = """
+import sys
+from confluent_kafka import Consumer, Producer
+
+cluster = {"bootstrap.servers": sys.argv[1]}
+consumer = Consumer({**cluster, "group.id": "job", "auto.offset.reset": "earliest", "enable.auto.commit": False})
+producer, timeout_s = Producer(cluster), 60
+consumer.subscribe(["orders"])
+while order := consumer.poll(timeout_s):
+    producer.produce("invoices", order.value())
+    producer.flush()
+    try:
+        consumer.commit(order, asynchronous=False)
+    except Exception:
+        break
+    timeout_s = TIMEOUT_S
+consumer.close()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("timeout_s", "point", "code"), [(3, "Fetch#2:after:delay=6s", 0), (600, "OffsetCommit#2:before:expel", 10)]
+)
+def test_an_exit_with_0_is_a_crash_unless_the_program_also_exits_when_it_is_idle(timeout_s, point, code):
+    Path("billing.py").write_text(JOB.replace("TIMEOUT_S", str(timeout_s)))
+    done = subprocess.run([*COMMAND, "--at", point], capture_output=True, text=True, check=False)
+    assert (done.returncode, "crashed" in done.stdout) == (code, bool(code)), done.stdout

@@ -16,6 +16,7 @@ def invoice(rate=b"1.25", at=b"1700000000.25", key=b"anna", total=b"7", note=b"x
     [
         (invoice(b"null", b"1700000009.5"), invoice(), 'is ... "rate": null}, not ... "rate": 1.25}'),
         (invoice(b"0", note=b""), invoice(note=b""), 'not {"note": "", "at": 1700000000.25, "rate": 1.25}'),
+        (invoice(b"0", key=b"a" * 32), invoice(key=b"b" * 32), 'not ... "rate": 1.25}'),
         (invoice(key=None), invoice(), "offset 3 should have the key 'anna'"),
         (invoice(), invoice(key=None), "should have no key"),
         (invoice(total=b"9"), invoice(), "has the headers {'total': b'9'}, not {'total': b'7'}"),
