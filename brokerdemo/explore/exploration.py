@@ -250,13 +250,14 @@ class _Explorer:
 
     async def _attempt(self, runner: Runner, point: Point) -> Outcome[Run]:
         """Run a fault point, again if the run may have missed it, and judge the run."""
-        clean = self._clean
+        exploration, clean = self._exploration, self._clean
         for runs in count(1):
             run = await self._run(runner, point)
             evidence = evidence_of(run, is_compared=True)
             has_missed = run.zookeeper.has_missed_point and not evidence.failures and runs < ATTEMPTS_TO_REACH
             is_void = has_missed or (evidence.has_crashed and await self._is_batch_job(runner, run))
-            if not is_void and not self._exploration.needs_another_run(point, evidence, runs, run.seconds):
+            has_time = not run.zookeeper.is_used and exploration.has_time_for_another_run(evidence, runs, run.seconds)
+            if not (is_void or has_time or exploration.needs_another_run(point, evidence, runs, run.seconds)):
                 break
             shutil.rmtree(run.directory, ignore_errors=True)
         # The clean runs may have agreed by accident, as on a coarse timestamp, so take another sample.
@@ -274,7 +275,7 @@ class _Explorer:
         if not evidence.failures and not doubts(run):
             shutil.rmtree(run.directory, ignore_errors=True)
         bug = known_bug(run.history, evidence.failures, run.last_output)
-        outcome = self._exploration.outcome(point, evidence, run, bug)
+        outcome = exploration.outcome(point, evidence, run, bug)
         if outcome.status is not Status.FAILED:
             return outcome
         if may_be_harmless(point, run.zookeeper, evidence):

@@ -16,6 +16,7 @@ from brokerdemo.plurals import plural
 
 RACING_RUNS = 5
 SHORT_RUN_S = 10
+SPARE_RUNS, SPARE_S = 10, 20
 R = TypeVar("R")
 """The record of one run."""
 
@@ -89,6 +90,11 @@ class Results(Generic[R]):
         is_racing |= point.action in SIGNALS_CLIENT and seconds < SHORT_RUN_S
         may_differ = is_racing or (point.nth > 1 and not evidence.is_triggered)
         return self.are_chosen and may_differ and not evidence.failures and runs < RACING_RUNS
+
+    def has_time_for_another_run(self, evidence: Evidence, runs: int, seconds: float) -> bool:
+        """Return whether to repeat a named point because that is cheap. Any failure may depend on the batching."""
+        is_cheap = runs < SPARE_RUNS and (runs + 1) * seconds <= SPARE_S
+        return self.are_chosen and is_cheap and evidence.verdict is Verdict.PASSED
 
     def to_repeat(self, outcomes: Sequence[Outcome[R]]) -> Point | None:
         """Return the point to run next in order to reproduce a failure, or None. `outcomes` are the runs so far.

@@ -156,3 +156,19 @@ def test_the_doubt_counts_the_points_that_were_not_judged():
     results = Results(points=[CRASH])
     results.outcomes = [outcome(results, CRASH, "blind")]
     assert results.doubt.endswith(" at 1 point")
+
+
+@pytest.mark.parametrize(
+    ("are_chosen", "run", "runs", "seconds", "repeats"),
+    [
+        (True, "ok", 9, 2, True),
+        (True, "ok", 9, 2.1, False),
+        (True, "ok", 10, 1, False),
+        (True, "lost", 1, 1, False),
+        (True, "missed", 1, 1, False),
+        (False, "ok", 1, 1, False),
+    ],
+)
+def test_a_chosen_point_that_survives_is_repeated_while_that_is_cheap(are_chosen, run, runs, seconds, repeats):
+    results = Results(are_chosen=are_chosen)
+    assert results.has_time_for_another_run(outcome(results, CRASH, run).evidence, runs, seconds) is repeats
