@@ -283,7 +283,10 @@ class _Explorer:
         return replace(outcome, cause=classic_cause(run.zookeeper, evidence))
 
     async def _is_batch_job(self, runner: Runner, run: Run) -> bool:
-        """Return whether a program that was fed as a service also exits without a fault, once it has been idle."""
+        """Return whether the program exits whenever it lacks input, so that its exit in `run` was no crash.
+
+        The first call finds out with a clean run that leaves the program idle for as long as `run` took.
+        """
         if not run.may_be_batch_job:
             return False
         async with self._sampling:

@@ -92,7 +92,10 @@ class Results(Generic[R]):
         return self.are_chosen and may_differ and not evidence.failures and runs < RACING_RUNS
 
     def has_time_for_another_run(self, evidence: Evidence, runs: int, seconds: float) -> bool:
-        """Return whether to repeat a named point because that is cheap. Any failure may depend on the batching."""
+        """Return whether another run of a named point that has survived fits into `SPARE_RUNS` and `SPARE_S`.
+
+        A failure at any point may depend on how the records were batched, so a single run can miss it.
+        """
         is_cheap = runs < SPARE_RUNS and (runs + 1) * seconds <= SPARE_S
         return self.are_chosen and is_cheap and evidence.verdict is Verdict.PASSED
 

@@ -158,7 +158,7 @@ class Reference:
         return all(len(self._needed(unit, self._results)) == len(one) for unit, one in self._clean_units.items())
 
     def _needed(self, unit: Hashable, content: Content) -> dict[Hashable, TopicRecord]:
-        """Return the records of a unit that every clean run wrote, by their content."""
+        """Map each content that all clean runs wrote for a unit, such as one input, to a record that has it."""
         common = set.intersection(*(set(map(content, units.get(unit, ()))) for units in self._sample_units))
         return {content(one): one for one in self._clean_units[unit] if content(one) in common}
 
