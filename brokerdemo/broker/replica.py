@@ -84,7 +84,7 @@ class Replicas(Protocol):
 
     def copied(self, replica: Replica, leader_high_watermark: int) -> None: ...
 
-    def isr_written(self, replica: Replica, version: int) -> None: ...
+    def isr_written(self, replica: Replica, change: IsrChange) -> None: ...
 
     def check_followers(self) -> None: ...
 
@@ -103,7 +103,7 @@ class _Write(NamedTuple):
     """An ISR change or log end report, as the two operations that it needs in a multi."""
 
     replica: Replica
-    state: PartitionState
+    change: IsrChange
     check: "coordination.Check"
     set: "coordination.Set"
 
@@ -151,13 +151,13 @@ class IsrWriter:
         topic = self._manager.metadata.topics.get(replica.topic)
         if self._nursery is None or self._zk is None or topic is None:
             # The next session reads the states again and retries the change.
-            replica.partition.isr_not_written()
+            replica.partition.isr_not_written(change)
             return
         if not self._queued:
             self._nursery.start_soon(self._write_queued, self._zk)
         check = coordination.Check(znodes.topic_path(replica.topic), topic.version)
         write = coordination.Set(znodes.state_path(*replica.where), change.state.encode(), change.version)
-        self._queued.append(_Write(replica, change.state, check, write))
+        self._queued.append(_Write(replica, change, check, write))
 
     async def _write_queued(self, zk: "coordination.Client") -> None:
         writes, self._queued = self._queued, []
@@ -167,22 +167,22 @@ class IsrWriter:
         checks = list(dict.fromkeys(write.check for write in writes))
         try:
             async with self._in_flight:
-                results = await zk.multi([*checks, *(write.set for write in writes)])
+                await zk.multi([*checks, *(write.set for write in writes)])
         except (coordination.MultiError, *OUTCOME_UNKNOWN) as error:
             async with trio.open_nursery() as nursery:
                 for write in writes:
                     if len(writes) > 1 and isinstance(error, coordination.MultiError):
                         nursery.start_soon(self._write, zk, [write])
                     else:
-                        nursery.start_soon(self._recheck, zk, write.replica, write.set.path)
+                        nursery.start_soon(self._recheck, zk, write)
             return
         with self._manager.channel.batch():
-            for write, stat in zip(writes, results[len(checks) :], strict=True):
-                assert isinstance(stat, coordination.Stat)
-                self._written(write.replica, write.state, stat.version)
+            for write in writes:
+                self._written(write.replica, write.change)
 
-    def _written(self, replica: Replica, state: PartitionState, version: int) -> None:
-        self._manager.isr_written(replica, version)
+    def _written(self, replica: Replica, change: IsrChange) -> None:
+        self._manager.isr_written(replica, change)
+        state = change.state
         if state.leader != znodes.NO_LEADER:
             self._manager.channel.emit(
                 "isr_changed",
@@ -193,9 +193,10 @@ class IsrWriter:
                 leader_epoch=state.leader_epoch,
             )
 
-    async def _recheck(self, zk: "coordination.Client", replica: Replica, path: str) -> None:
+    async def _recheck(self, zk: "coordination.Client", write: _Write) -> None:
         """Reload the partition state after a write was rejected or its outcome is unknown."""
-        replica.partition.isr_not_written()
+        replica, path = write.replica, write.set.path
+        replica.partition.isr_not_written(write.change)
         metadata = self._manager.metadata
         while True:
             await zk.wait_for(coordination.ConnectionState.CONNECTED)

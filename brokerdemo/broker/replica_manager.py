@@ -21,7 +21,7 @@ from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.replication.fetch_session import FetchSession
-from brokerdemo.replication.partition import Acknowledge, Partition, ReplicationSettings, Role
+from brokerdemo.replication.partition import Acknowledge, IsrChange, Partition, ReplicationSettings, Role
 from brokerdemo.settings.definitions import (
     LOG_RETENTION_CHECK_INTERVAL_MS,
     REPLICA_LAG_TIME_MAX_MS,
@@ -307,9 +307,9 @@ class ReplicaManager:
             fetcher.flushed(replica)
         self._acknowledge_and_notify(replica)
 
-    def isr_written(self, replica: Replica, version: int) -> None:
-        """Record that the pending ISR change was written. `version` is the state znode's new data version."""
-        replica.partition.isr_written(version)
+    def isr_written(self, replica: Replica, change: IsrChange) -> None:
+        """Record that an ISR change or a log end report was written."""
+        replica.partition.isr_written(change)
         self._acknowledge_and_notify(replica)
 
     def check_followers(self) -> None:

@@ -57,6 +57,30 @@ class IsrChange:
     version: int
 
 
+class WriteStatus(enum.Enum):
+    """The progress of a pending write. The write ends when it succeeds, or when a newer state is read.
+
+    IN_FLIGHT --isr_not_written--> FAILED --apply_state, same version--> RETRY_DUE --isr_change--> IN_FLIGHT
+    """
+
+    IN_FLIGHT = "in flight"
+    FAILED = "failed"
+    RETRY_DUE = "retry due"
+
+
+@dataclass(slots=True)
+class PendingWrite:
+    """The latest write on the current version of the state znode.
+
+    An earlier write on that version may still be executed if it got no reply. `members` therefore holds everyone who
+    is in the stored ISR, or in the ISR of any of these writes.
+    """
+
+    change: IsrChange
+    members: tuple[int, ...]
+    status: WriteStatus = WriteStatus.IN_FLIGHT
+
+
 @dataclass(slots=True)
 class Remote:
     """The leader's view of one follower in the current leader epoch."""
@@ -99,10 +123,7 @@ class Partition:
     _remotes: dict[int, Remote] = field(default_factory=dict)
     _unacknowledged: list[tuple[int, int, Acknowledge]] = field(default_factory=list)  # a heap, by end offset
     _append_numbers: Iterator[int] = field(default_factory=count)
-    _written: IsrChange | None = None  # in flight, or with an unknown outcome
-    _may_have_joined: tuple[int, ...] = ()  # added by that write, or by an earlier one that got no reply
-    _unanswered: bool = False
-    _offer_again: bool = False
+    _pending: PendingWrite | None = None
     _ticked_ms: int = UNKNOWN
 
     # --- the state znode
@@ -124,15 +145,16 @@ class Partition:
         self.assignment = assignment
         new_registration = broker_epoch != self.broker_epoch
         self.broker_epoch = broker_epoch
-        if version < self.version or (version == self.version and not new_registration):
-            # If this is a reread after a write without a reply, that write has not happened yet: retry it.
-            self._offer_again = self._unanswered and version == self.version
+        if version < self.version:
+            return False
+        if version > self.version:
+            self._pending = None
+        elif self._pending is not None and self._pending.status is WriteStatus.FAILED:
+            self._pending.status = WriteStatus.RETRY_DUE
+        if version == self.version and not new_registration:
             return False
         new_epoch = state.leader_epoch > self.leader_epoch
         self.state, self.version = state, version
-        if self._written is not None and version > self._written.version:
-            self._written, self._may_have_joined = None, ()
-            self._unanswered = self._offer_again = False
         role = self._role_in(state)
         if not new_epoch and role is self.role:
             self._advance_high_watermark()  # only the ISR has changed
@@ -209,7 +231,7 @@ class Partition:
     @property
     def maximal_isr(self) -> tuple[int, ...]:
         """The persisted ISR plus the members that a write in flight may already have added."""
-        return tuple(dict.fromkeys((*self.isr, *self._may_have_joined)))
+        return self.isr if self._pending is None else self._pending.members
 
     @property
     def min_insync_replicas(self) -> int:
@@ -342,12 +364,8 @@ class Partition:
         A write that got no reply may still be executed. A second write on the same version resolves this, because at
         most one of the two can succeed.
         """
-        if self.role is not Role.LEADER or self.state is None:
+        if self.role is not Role.LEADER or self.state is None or not self._may_write:
             return None
-        in_doubt = self._written is not None
-        if in_doubt and not self._offer_again:
-            return None
-        self._unanswered = self._offer_again = False
         oldest_ms = now_ms - self.settings.replica_lag_time_max_ms
         before = self.state.isr
         members = {self.broker_id}
@@ -356,14 +374,12 @@ class Partition:
                 replica in before or self._may_join(replica, remote)
             ):
                 members.add(replica)
-        if members == set(before) and not in_doubt:
+        if members == set(before) and self._pending is None:
             return None
         isr = tuple(b for b in self.assignment.replicas if b in members)
         epochs = {b: epoch for b, epoch in self.state.broker_epochs.items() if b in members}
         epochs |= {b: self._remotes[b].broker_epoch for b in isr if b not in before}
-        self._written = IsrChange(self.state.with_isr(isr, epochs, self.assignment.replicas), self.version)
-        self._may_have_joined += isr
-        return self._written
+        return self._begin_write(self.state.with_isr(isr, epochs, self.assignment.replicas))
 
     def log_end_report(self, last_epoch: int) -> IsrChange | None:
         """Return the write that reports this log's end, if the controller has asked for it; see `log_recovery`.
@@ -373,11 +389,18 @@ class Partition:
         state, report = self.state, LogEnd(self.broker_epoch, last_epoch, self.log_end_offset)
         if state is None or state.log_ends is None or state.leader != UNKNOWN:
             return None
-        if state.log_ends.get(self.broker_id) == report or (self._written is not None and not self._offer_again):
+        if state.log_ends.get(self.broker_id) == report or not self._may_write:
             return None
-        self._unanswered = self._offer_again = False
-        self._written = IsrChange(replace(state, log_ends={**state.log_ends, self.broker_id: report}), self.version)
-        return self._written
+        return self._begin_write(replace(state, log_ends={**state.log_ends, self.broker_id: report}))
+
+    @property
+    def _may_write(self) -> bool:
+        return self._pending is None or self._pending.status is WriteStatus.RETRY_DUE
+
+    def _begin_write(self, state: PartitionState) -> IsrChange:
+        change = IsrChange(state, self.version)
+        self._pending = PendingWrite(change, members=tuple(dict.fromkeys((*self.maximal_isr, *state.isr))))
+        return change
 
     def _may_join(self, replica: int, remote: Remote) -> bool:
         """Return True if a follower may join the ISR.
@@ -392,17 +415,18 @@ class Partition:
             and remote.broker_epoch == self.live.get(replica)
         )
 
-    def isr_written(self, version: int) -> None:
-        """Record that the pending ISR write succeeded and gave the state znode this data version."""
-        if self._written is None or version <= self.version:
+    def isr_written(self, change: IsrChange) -> None:
+        """Record that this write succeeded, so that the next version of the state znode holds its state."""
+        if change.version < self.version:
             return  # the watch has already delivered this state
-        self.state, self.version, self._written, self._may_have_joined = self._written.state, version, None, ()
+        self.state, self.version, self._pending = change.state, change.version + 1, None
         self._advance_high_watermark()
 
-    def isr_not_written(self) -> None:
-        """Record that the pending ISR write was rejected or its reply was lost.
+    def isr_not_written(self, change: IsrChange) -> None:
+        """Record that this write was rejected or its reply was lost. Ignore it unless it is the pending write.
 
-        The caller must read the znode again and call `apply_state`. Until then the maximal ISR includes the members
-        that may have been added.
+        The caller must read the znode again and call `apply_state`. The maximal ISR keeps the members that may have
+        been added.
         """
-        self._unanswered = self._written is not None
+        if self._pending is not None and self._pending.change is change:
+            self._pending.status = WriteStatus.FAILED

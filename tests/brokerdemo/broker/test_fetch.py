@@ -156,7 +156,8 @@ async def test_a_follower_joins_the_isr_without_listing_the_partition_again(apis
 async def test_partitions_are_not_repeated_while_an_earlier_isr_write_is_in_flight(apis: Any) -> None:
     """With thousands of partitions, every response would otherwise list all of them."""
     manager = apis.replica_manager
-    manager.isr_writer.write = lambda *_: None
+    changes = []
+    manager.isr_writer.write = lambda _, change: changes.append(change)
     apis.metadata.epochs |= {2: FOLLOWER_EPOCH, 3: 30}
     manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2, 3)), state(isr=(1,)), 1)
     manager.follower_fetched(manager.replicas["t", 0], 3, 30, 0)  # broker 3 joins first
@@ -164,10 +165,8 @@ async def test_partitions_are_not_repeated_while_an_earlier_isr_write_is_in_flig
     assert follower.news({0: 0}) == {0: (0, False)}
     assert follower.news({}) == {}
 
-    written: list[PartitionState] = []
-    manager.isr_writer.write = lambda _, change: written.append(change.state)
-    manager.isr_written(manager.replicas["t", 0], 2)
-    assert [change.isr for change in written] == [(1, 2, 3)]
+    manager.isr_written(manager.replicas["t", 0], changes[0])
+    assert [change.state.isr for change in changes] == [(1, 3), (1, 2, 3)]
 
 
 async def test_a_reassigned_follower_counts_without_listing_the_partition_again(apis: Any) -> None:

@@ -181,7 +181,7 @@ class Simulation:
         change = partition.isr_change(self.now_ms) or partition.log_end_report(last_epoch)
         if change is not None:
             self.log.append(f"{node.broker_id} asks for ISR {change.state.isr} on version {change.version}")
-            self.messages.append(("isr", node.broker_id, (change, partition, node.assignment_version)))
+            self.messages.append(("isr", node.broker_id, (partition, change, node.assignment_version)))
 
     def check_committed(self, node: Node) -> None:
         assert node.partition is not None
@@ -259,26 +259,26 @@ class Simulation:
         else:
             self.take_answer(node, *content)  # type: ignore[arg-type]
 
-    def write_isr(self, change: IsrChange, partition: Partition, assignment_version: int) -> None:
+    def write_isr(self, partition: Partition, change: IsrChange, assignment_version: int) -> None:
         """Apply an ISR write by compare-and-set. The leader later gets the result, or only a connection loss."""
         written = change.version == self.version and assignment_version == self.assignment_version
         if written:
             self.state, self.version = change.state, self.version + 1
             self.check_isr()
         known = written and self.random.random() < 0.8
-        self.messages.append(("isr answer", partition.broker_id, (partition, self.version if known else -1)))
+        self.messages.append(("isr answer", partition.broker_id, (partition, change, known)))
 
     def check_isr(self) -> None:
         assert set(self.state.isr) <= set(self.assignment.replicas), f"{self.state} for {self.assignment}"
 
-    def hear_of_isr(self, node: Node, partition: Partition, version: int) -> None:
+    def hear_of_isr(self, node: Node, partition: Partition, change: IsrChange, is_written: bool) -> None:
         if node.partition is not partition:
             return
-        if version >= 0:
-            partition.isr_written(version)
+        if is_written:
+            partition.isr_written(change)
             self.after(node)
         else:
-            partition.isr_not_written()
+            partition.isr_not_written(change)
             self.look(node)
 
     def answer_fetch(
@@ -412,8 +412,8 @@ class Simulation:
         elif self.messages:
             kind, _, content = self.messages.pop(self.random.randrange(len(self.messages)))
             if kind.startswith("isr"):
-                partition = content[kind == "isr"]
-                self.messages.append(("isr answer", partition.broker_id, (partition, -1)))  # type: ignore[attr-defined]
+                partition, change = content[:2]
+                self.messages.append(("isr answer", partition.broker_id, (partition, change, False)))
 
     def heal(self) -> None:
         """Repair all faults, and check that the replicas converge to identical logs and a full ISR."""

@@ -73,7 +73,7 @@ def test_acks_all_fails_when_the_isr_shrank_after_the_append() -> None:
     assert change is not None
     assert change.state.isr == (1,)
     assert partition.acknowledgements == [], "a removal counts after its write"
-    partition.isr_written(8)
+    partition.isr_written(change)
     assert partition.acknowledgements == [("request", ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)]
 
 
@@ -109,7 +109,7 @@ def test_a_member_that_may_have_joined_holds_the_high_watermark() -> None:
     partition.appended(11)
     fetched(partition, 2, 11)
     assert partition.high_watermark == 10, "the write may have succeeded already"
-    partition.isr_written(8)
+    partition.isr_written(change)
     fetched(partition, 3, 11)
     assert partition.high_watermark == 11
 
@@ -217,10 +217,33 @@ def test_an_isr_write_without_a_reply_is_retried_after_a_read() -> None:
     fetched(partition, 3, 10)
     change = partition.isr_change(0)
     assert partition.isr_change(0) is None, "one at a time"
-    partition.isr_not_written()
+    partition.isr_not_written(change)
     assert partition.isr_change(0) is None
     assert not partition.apply_state(state(isr=(1, 2)), 7, ASSIGNED, 11, 0)
     assert partition.isr_change(0) == change
+
+
+def test_a_late_rejection_of_an_earlier_write_starts_no_second_write() -> None:
+    partition = leader((1, 2))
+    fetched(partition, 3, 10)
+    rejected = partition.isr_change(0)
+    partition.apply_state(state(isr=(1,)), 8, ASSIGNED, 11, 0)  # the controller wrote first
+    assert partition.isr_change(0) is not None
+    partition.isr_not_written(rejected)
+    partition.apply_state(state(isr=(1,)), 8, ASSIGNED, 11, 0)
+    assert partition.isr_change(0) is None
+
+
+def test_a_leader_adopts_the_isr_of_the_write_that_succeeded() -> None:
+    partition = leader((1, 2))
+    fetched(partition, 3, 10)
+    first = partition.isr_change(0)
+    partition.isr_not_written(first)
+    partition.apply_state(state(isr=(1, 2)), 7, ASSIGNED, 11, 0)
+    fetched(partition, 2, 10, 2000)
+    assert partition.isr_change(2000).state.isr == (1, 2)
+    partition.isr_written(first)
+    assert (partition.isr, partition.version) == (REPLICAS, 8)
 
 
 def test_the_latest_offset_is_unknown_until_a_new_leader_has_committed_what_it_began_with() -> None:
@@ -289,8 +312,7 @@ def test_a_replica_being_reassigned_does_not_join_on_stale_progress() -> None:
 def test_an_isr_write_without_a_reply_is_retried_for_the_current_assignment() -> None:
     partition = leader((1, 2))
     fetched(partition, 3, 10)
-    assert partition.isr_change(0) is not None
-    partition.isr_not_written()
+    partition.isr_not_written(partition.isr_change(0))
     partition.apply_state(state(isr=(1, 2)), 7, ReplicaAssignment((1, 2)), 11, 0)
     change = partition.isr_change(0)
     assert change is not None
@@ -298,7 +320,7 @@ def test_an_isr_write_without_a_reply_is_retried_for_the_current_assignment() ->
     partition.appended(11)
     fetched(partition, 2, 11)
     assert partition.high_watermark == 10, "the first write may still arrive"
-    partition.isr_written(8)
+    partition.isr_written(change)
     assert partition.high_watermark == 11
 
 
