@@ -61,6 +61,8 @@ class WriteStatus(enum.Enum):
     """The progress of a pending write. The write ends when it succeeds, or when a newer state is read.
 
     IN_FLIGHT --isr_not_written--> FAILED --apply_state, same version--> RETRY_DUE --isr_change--> IN_FLIGHT
+
+    A write of an earlier registration never gets a reply, so a new broker epoch also leads to RETRY_DUE.
     """
 
     IN_FLIGHT = "in flight"
@@ -149,7 +151,7 @@ class Partition:
             return False
         if version > self.version:
             self._pending = None
-        elif self._pending is not None and self._pending.status is WriteStatus.FAILED:
+        elif self._pending is not None and (new_registration or self._pending.status is WriteStatus.FAILED):
             self._pending.status = WriteStatus.RETRY_DUE
         if version == self.version and not new_registration:
             return False

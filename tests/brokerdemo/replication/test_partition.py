@@ -1,11 +1,13 @@
 """The rules of replication, one at a time: each test feeds events to a `Partition` and checks its decisions."""
 
+from dataclasses import replace
+
 import pytest
 
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.replication.leader_epochs import EpochEnd, diverging, truncation_offset
 from brokerdemo.replication.partition import Partition, ReplicationSettings, Role
-from brokerdemo.znodes import PartitionState, ReplicaAssignment
+from brokerdemo.znodes import LogEnd, PartitionState, ReplicaAssignment
 
 REPLICAS = (1, 2, 3)
 ASSIGNED = ReplicaAssignment(REPLICAS)
@@ -244,6 +246,15 @@ def test_a_leader_adopts_the_isr_of_the_write_that_succeeded() -> None:
     assert partition.isr_change(2000).state.isr == (1, 2)
     partition.isr_written(first)
     assert (partition.isr, partition.version) == (REPLICAS, 8)
+
+
+def test_a_log_end_report_of_an_expired_session_is_sent_again() -> None:
+    partition = Partition(1, ReplicationSettings(2, 1000), 10, 10)
+    asking = replace(state(leader=-1), log_ends={})
+    partition.apply_state(asking, 7, ASSIGNED, 11, 0)
+    assert partition.log_end_report(4) is not None
+    partition.apply_state(asking, 7, ASSIGNED, 21, 0)
+    assert partition.log_end_report(4).state.log_ends == {1: LogEnd(21, 4, 10)}
 
 
 def test_the_latest_offset_is_unknown_until_a_new_leader_has_committed_what_it_began_with() -> None:
