@@ -1,12 +1,14 @@
 """The broker process: a trio shell around the sans-IO packages `controller`, `replication` and `kafka`.
 
-    main.py                           builds and starts the components; membership.py registers the broker
+    main.py                           builds and starts the components
+    membership.py, fence.py           register the broker, and stop it from serving while that is in doubt
     listener.py, connection.py        listening sockets and client connections
     request_handlers/                 one handler per Kafka API; kafka_apis.py holds their shared state
     replica_*.py, log_cleaner.py      store, replicate and compact records
+    isr_writer.py                     stores the leader's ISR changes
     metadata_*.py, settings_watch.py  watch and cache the znodes
     *coordinator*.py                  the group and transaction coordinators
-    controller_*.py                   run while this broker is the controller
+    controller_*.py, lost_brokers.py  elect the controller, and run while this broker is the controller
 
 The settings are in `brokerdemo.settings`.
 """

@@ -1,39 +1,38 @@
-"""The controller's I/O: the election for /master, and the elected controller's reads, writes and watches.
+"""The controller's I/O: once a broker has won the election, it watches, reads, plans and writes.
 
-`brokerdemo.controller.controller` makes the decisions.
+`controller_election` elects the controller, and `brokerdemo.controller.controller` makes the decisions.
 
-* A single multi creates /master and increments /master_epoch, conditional on the version that was read, so two
-  brokers cannot both win.
-* Every later write checks that version. If the check fails, another controller has been elected: this one resigns
-  and becomes a candidate again.
+* Every write checks the version of /master_epoch. If the check fails, another controller has been elected: this one
+  resigns and becomes a candidate again.
 * After a connection loss the outcome of a write is unknown, so the loop reads everything again.
 * A watch event only triggers a read. Plans are based on the data read afterwards.
 * After a large multi, the controller lets its own broker apply the new states before it plans or writes more.
 * A fenced broker plans and writes nothing.
-* A controller epoch is never used twice, even if someone deletes or overwrites /master_epoch. Candidates repair it.
 
-Kafka counterparts: KafkaController.elect, ControllerEventManager.
+Kafka counterpart: ControllerEventManager.
 """
 
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
 
 import trio
 
 import coordination
 from brokerdemo import znodes
-from brokerdemo.broker.controller_context import ControllerContext, LostBrokers, translate
+from brokerdemo.broker.controller_context import ControllerContext, translate
+from brokerdemo.broker.controller_election import ControllerElection
+from brokerdemo.broker.controller_epoch import ControllerEpochs
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.membership import OUTCOME_UNKNOWN, Fence
+from brokerdemo.broker.fence import Fence
+from brokerdemo.broker.lost_brokers import LostBrokers
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.controller.controller import FEW_PARTITIONS, Controller
 from brokerdemo.controller.model import Fact, Multi, Set
 from brokerdemo.settings.definitions import controller_settings
-from brokerdemo.znodes import Master, MasterEpoch, PartitionState, Worker, ZnodeValueError
+from brokerdemo.znodes import PartitionState, Worker, ZnodeValueError
 
 # A single rejected write means that another client wrote in between. Repeated rejections have a cause that the plan
 # cannot see, such as a foreign znode under a topic being deleted. The loop then logs a warning and retries with
@@ -46,13 +45,6 @@ PAUSE_MAX_S = 5.0
 ISR_CHANGES_DELAY_S = 0.0001
 # The longest wait for this broker to apply the partition states of a multi.
 APPLY_WITHIN_S = 0.2
-
-
-class _Epoch(NamedTuple):
-    """A controller epoch, and the data version of /master_epoch that holds it."""
-
-    epoch: int
-    version: int
 
 
 class ControllerLoop:
@@ -71,12 +63,13 @@ class ControllerLoop:
     ) -> None:
         self._zk = zk
         self._broker_id = broker_id
-        self._worker = worker
+        epochs = ControllerEpochs(zk, known, self._rejected)
+        self._election = ControllerElection(zk, broker_id, worker, epochs, self._rejected)
         self._channel = channel
         self._fence = fence
         self._live = live
         self._known = known
-        self._unread: set[Callable[[], Awaitable[None]]] = set()  # pending reads, queued by watches
+        self._unread: dict[Callable[[], Awaitable[None]], None] = {}  # the pending reads, as an ordered set
         self._unread_topics: set[str] = set()
         self._changed = trio.Event()
         self._state_changed = trio.Event()
@@ -84,18 +77,16 @@ class ControllerLoop:
         self._applied = trio.Event()
         self._deposed = ""  # the reason, once this controller has been deposed
         self._context: ControllerContext | None = None  # set while this broker is the controller
-        self._last_epoch = 0  # the highest controller epoch seen so far
-        self._vacant_since_ns: int | None = None  # when this candidate saw /master missing
         self.reason_to_end = "its session ended"
 
     async def run(self) -> None:
         """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
         while True:
-            epoch, version = await self._elect()
+            epoch, version = await self._election.win()
             await self._fence.until_lifted()
             fields: dict[str, object] = {}
-            if self._vacant_since_ns is not None:
-                fields["vacant_ms"] = round((time.monotonic_ns() - self._vacant_since_ns) / 1e6, 3)
+            if self._election.vacant_since_ns is not None:
+                fields["vacant_ms"] = round((time.monotonic_ns() - self._election.vacant_since_ns) / 1e6, 3)
             self._channel.emit("controller_elected", controller_epoch=epoch, **fields)
             self._deposed = ""
             try:
@@ -104,174 +95,14 @@ class ControllerLoop:
                 self._context = None
                 reason = self._deposed or self.reason_to_end
                 self._channel.emit("controller_resigned", controller_epoch=epoch, reason=reason)
-            await self._step_down()
-
-    # --- the election
-
-    async def _elect(self) -> _Epoch:
-        """Wait until this broker is elected. Return its controller epoch and the version of /master_epoch."""
-        current = await self._epoch()
-        first = True
-        async with aclosing(self._master_changes()) as changes:
-            async for stat in changes:
-                self._vacant_since_ns = time.monotonic_ns() if stat is None else None
-                should_try = True
-                while should_try:
-                    stale = None
-                    if stat is not None:
-                        if not first and stat.ephemeral_owner != self._zk.session_id:
-                            # Another broker won, so its multi has incremented the epoch. Assuming so saves a read
-                            # during a failover. If the guess is wrong, the next attempt fails and the epoch is read
-                            # again.
-                            current = _Epoch(current.epoch + 1, current.version + 1)
-                            self._last_epoch = max(self._last_epoch, current.epoch)
-                            break
-                        first = False
-                        try:
-                            value, stat = await self._zk.get(znodes.MASTER)
-                        except coordination.NoNodeError:
-                            stat = None
-                            continue
-                        current = await self._epoch()
-                        if stat.ephemeral_owner == self._zk.session_id:
-                            return current  # an earlier attempt succeeded, and its reply was lost
-                        if self._owner_of(value) != self._worker.owner:
-                            break  # another broker is the controller
-                        stale = stat.version  # left by this broker's previous session, which has not expired yet
-                    first = False
-                    won, should_try = await self._try(current, stale)
-                    if won is not None:
-                        return won
-                    if should_try:
-                        current = await self._epoch()
-                        stat = await self._zk.exists(znodes.MASTER)
-        raise AssertionError("a watch ends only by an exception")
-
-    async def _master_changes(self) -> AsyncGenerator[coordination.Stat | None, None]:
-        """Yield the stat of /master, or None while it does not exist, now and after each change."""
-        while True:
-            async with self._zk.watch_exists(znodes.MASTER) as changes:
-                async for stat in changes:
-                    yield stat
-                    if stat is None:
-                        # This stream would stay silent if the winner came and went before its next read.
-                        break
-
-    async def _try(self, current: _Epoch, stale: int | None) -> tuple[_Epoch | None, bool]:
-        """Make one attempt to become the controller.
-
-        Return the new epoch and znode version (None if not elected), and whether to retry immediately.
-        """
-        epoch, version = current.epoch + 1, current.version
-        me = self._worker
-        master = Master(self._broker_id, epoch, me.owner, me.incarnation, me.host, me.port)
-        operations: list[coordination.Create | coordination.Set | coordination.Delete | coordination.Check] = [
-            coordination.Create(znodes.MASTER, master.encode(), ephemeral=True),
-            coordination.Set(znodes.MASTER_EPOCH, MasterEpoch(epoch).encode(), version),
-        ]
-        if stale is not None:
-            operations.insert(0, coordination.Delete(znodes.MASTER, stale))
-        try:
-            results = await self._zk.multi(operations)
-        except coordination.MultiError as rejected:
-            # If /master exists, another broker won and the watch will fire. After any other error, read and retry.
-            return None, not isinstance(rejected.error, coordination.NodeExistsError)
-        except OUTCOME_UNKNOWN:
-            await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
-            return None, True
-        written = results[-1]
-        assert isinstance(written, coordination.Stat), "a set answers with a stat"
-        self._last_epoch = epoch
-        return _Epoch(epoch, written.version), False
-
-    async def _epoch(self) -> _Epoch:
-        """Return the controller epoch and the version of /master_epoch, repairing the znode if necessary.
-
-        Block for as long as the znode holds a value in the format of a later release.
-        """
-        while True:
-            async with self._zk.watch_data(znodes.MASTER_EPOCH) as changes:
-                async for item in changes:
-                    with suppress(ZnodeValueError):
-                        if (current := await self._check_epoch(item)) is not None:
-                            return current
-                        break
-
-    async def _check_epoch(self, item: tuple[bytes, coordination.Stat] | None) -> _Epoch | None:
-        """Validate the data and stat of /master_epoch, and return its epoch and version.
-
-        Each election increments both. If they differ, someone has overwritten or deleted the znode, so the epoch is
-        checked against the other znodes. If it is missing or too low, try to repair it and return None. Raise
-        `ZnodeValueError` for the format of a later release.
-        """
-        epoch, version = -1, None
-        if item is not None:
-            value, stat = item
-            version = stat.version
-            try:
-                epoch = MasterEpoch.decode(value).epoch
-            except ZnodeValueError as error:
-                self._rejected(error)
-                if error.of_later_release:
-                    raise
-        is_sure = epoch > 0 and epoch == version and epoch >= self._last_epoch
-        last = epoch if is_sure else await self._find_last_epoch(version)
-        if version is not None and epoch >= last:
-            self._last_epoch = epoch
-            return _Epoch(epoch, version)
-        await self._write_epoch(last, version)
-        return None
-
-    async def _find_last_epoch(self, version: int | None) -> int:
-        """Return the highest controller epoch known from any source other than the value of /master_epoch."""
-        context = ControllerContext(self._zk, lambda _: None, self._known)
-        await context.read_all_topics()
-        epochs = [self._last_epoch, version or 0, *context.controller_epochs()]
-        with suppress(coordination.NoNodeError, ZnodeValueError):
-            epochs.append(Master.decode((await self._zk.get(znodes.MASTER))[0]).controller_epoch)
-        return max(epochs)
-
-    async def _write_epoch(self, epoch: int, version: int | None) -> None:
-        """Repair /master_epoch, unless another candidate does so first. Create the znode if `version` is None."""
-        try:
-            if version is None:
-                await self._zk.create(znodes.MASTER_EPOCH, MasterEpoch(epoch).encode())
-            else:
-                value = MasterEpoch(max(epoch, version + 1))  # this write also increments the version
-                await self._zk.set(znodes.MASTER_EPOCH, value.encode(), version)
-        except (coordination.NodeExistsError, coordination.NoNodeError, coordination.BadVersionError):
-            pass
-        except OUTCOME_UNKNOWN:
-            await self._zk.wait_for(coordination.ConnectionState.CONNECTED)
-
-    def _owner_of(self, value: bytes) -> str | None:
-        try:
-            return Master.decode(value).owner
-        except ZnodeValueError as error:
-            self._rejected(error)
-            return None
-
-    async def _step_down(self) -> None:
-        """Delete /master if this broker still owns it, which happens when /master_epoch was edited by hand.
-
-        /master may be the only remaining record of this controller's epoch, so /master_epoch is repaired first.
-        """
-        with suppress(coordination.NoNodeError, coordination.BadVersionError, *OUTCOME_UNKNOWN):  # _elect retries
-            stat = await self._zk.exists(znodes.MASTER)
-            if stat is not None and stat.ephemeral_owner == self._zk.session_id:
-                async with self._zk.watch_data(znodes.MASTER_EPOCH) as changes:
-                    with suppress(ZnodeValueError):
-                        await self._check_epoch(await anext(changes))
-                await self._zk.delete(znodes.MASTER, stat.version)
-
-    # --- acting as the controller: watch, read, plan, write
+            await self._election.resign()
 
     async def _be_controller(self, epoch: int, version: int) -> None:
         """Act as the controller until deposed. `version` is the data version of /master_epoch."""
         controller = Controller(self._broker_id, epoch)
         context = self._context = ControllerContext(self._zk, self._rejected, self._known, version)
         lost = LostBrokers(self._zk, version)
-        self._unread, self._unread_topics = set(), set()
+        self._unread, self._unread_topics = {}, set()
         await context.read_everything(urgent=True)
         if not await self._write_plans(controller, context, is_watching=False):
             return
@@ -303,7 +134,7 @@ class ControllerLoop:
 
     def _read_soon(self, read: Callable[[], Awaitable[None]]) -> None:
         """Queue `read` for the main loop, which runs it and then plans again."""
-        self._unread.add(read)
+        self._unread[read] = None
         self._changed.set()
 
     async def _watch_workers(self, nursery: trio.Nursery, context: ControllerContext) -> None:
@@ -388,7 +219,7 @@ class ControllerLoop:
         await self._fence.until_lifted()
         self._changed = trio.Event()
         while self._unread or self._unread_topics:
-            reads, self._unread = self._unread, set()
+            reads, self._unread = self._unread, {}
             topics, self._unread_topics = self._unread_topics, set()
             for read in reads:
                 await read()
@@ -426,7 +257,7 @@ class ControllerLoop:
                 with trio.move_on_after(min(PAUSE_FIRST_S * 2 ** (rejections - REJECTIONS_AT_ONCE), PAUSE_MAX_S)):
                     await self._changed.wait()
             if not is_watching and sum(len(multi.operations) for multi in plan.multis) > FEW_PARTITIONS:
-                self._unread.add(context.read_workers)
+                self._unread[context.read_workers] = None
             await self._read_changes(context)
 
     async def _write(self, multi: Multi, context: ControllerContext) -> bool:
@@ -444,14 +275,14 @@ class ControllerLoop:
                 self._deposed = f"another controller was elected: {znodes.MASTER_EPOCH} moved on"
             else:
                 self._channel.log("info", "plan_refused", index=rejected.index, error=str(rejected.error))
-                self._unread.add(partial(context.read_after_rejection, multi.operations))
+                self._unread[partial(context.read_after_rejection, multi.operations)] = None
             return False
         except OUTCOME_UNKNOWN:
-            self._unread.add(context.read_everything)
+            self._unread[context.read_everything] = None
             return False
         zxid = max((r.mzxid for r in results if isinstance(r, coordination.Stat)), default=None)
         if not context.wrote(multi.operations, results):
-            self._unread |= {context.read_all_topics, context.read_requests}
+            self._unread |= {context.read_all_topics: None, context.read_requests: None}
         with self._channel.batch():
             for fact in multi.facts:
                 if fact.event == "assignment_written" and zxid is not None:

@@ -36,9 +36,10 @@ from brokerdemo.broker import listener
 from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.data_directory import DataDirectory, OtherClusterError
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.fence import Fence, watch_clock
 from brokerdemo.broker.group_coordinator_service import GroupCoordinatorService
 from brokerdemo.broker.kafka_apis import KafkaApis
-from brokerdemo.broker.membership import OUTCOME_UNKNOWN, Fence, IdTakenError, register, watch_clock, watch_registration
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN, IdTakenError, register, watch_registration
 from brokerdemo.broker.metadata_cache import CurrentTopics, MetadataCache
 from brokerdemo.broker.metadata_watch import MetadataWatch
 from brokerdemo.broker.replica_manager import ReplicaManager

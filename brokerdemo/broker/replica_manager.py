@@ -12,10 +12,11 @@ from collections.abc import Callable
 import trio
 
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.isr_writer import IsrWriter
 from brokerdemo.broker.log_cleaner import LogCleaner
 from brokerdemo.broker.log_flusher import LogFlusher
 from brokerdemo.broker.metadata_cache import MetadataCache, topic_id_bytes
-from brokerdemo.broker.replica import IsrWriter, Replica
+from brokerdemo.broker.replica import Replica
 from brokerdemo.broker.replica_fetcher import ReplicaFetcher
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.broker.timers import monotonic_ms, wall_ms

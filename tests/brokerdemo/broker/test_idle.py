@@ -13,8 +13,8 @@ from trio.testing import MockClock
 
 import coordination
 from brokerdemo.broker.event_channel import Channel
+from brokerdemo.broker.fence import Fence, watch_clock
 from brokerdemo.broker.log_cleaner import LogCleaner
-from brokerdemo.broker.membership import Fence, watch_clock
 from brokerdemo.broker.timers import Timers
 from tests.brokerdemo.broker.test_log_cleaner import SETTINGS, replica
 

@@ -14,8 +14,8 @@ import trio.testing
 
 import coordination
 from brokerdemo import znodes
+from brokerdemo.broker.fence import Fence
 from brokerdemo.broker.main import LOCK_FILE, owner_of, run
-from brokerdemo.broker.membership import Fence
 from brokerdemo.settings.startup import StartSettings, parse
 from brokerdemo.znodes import Master, MasterEpoch, Worker
 from coordination.storage.directory_lock import DirectoryLock

@@ -13,7 +13,7 @@ from brokerdemo import znodes
 from brokerdemo.broker.controller_context import ControllerContext
 from brokerdemo.broker.controller_loop import ControllerLoop
 from brokerdemo.broker.event_channel import Channel
-from brokerdemo.broker.membership import Fence
+from brokerdemo.broker.fence import Fence
 from brokerdemo.broker.metadata_cache import MetadataCache
 from brokerdemo.broker.settings_watch import LiveSettings
 from brokerdemo.settings.definitions import SETTINGS
