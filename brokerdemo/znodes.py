@@ -8,7 +8,7 @@
     /config/cluster                         settings; also /config/brokers/<id>, topics/<topic> and groups/<group>
     /admin/reassign_partitions              a request to move replicas
     /admin/preferred_replica_election       a request to elect preferred leaders
-    /admin/delete_topics                    the first leader epoch of new topics
+    /admin/delete_topics                    the names of deleted topics, and their next leader epoch
     /admin/delete_topics/<topic>            a request to delete a topic
     /admin/stopping/<id>                    a broker's request for a controlled shutdown
     /admin/lost_brokers/<id>                created when a broker that has replicas goes down
@@ -66,6 +66,8 @@ NO_LEADER = -1
 THIS_REGISTRATION = -1
 PARTITIONS_MAX = 10_000
 """The maximum number of partitions in one topic."""
+DELETED_NAMES_MAX = 1_000
+"""The number of deleted topics whose names are remembered. The longest names then fill a quarter of a znode."""
 # Kafka's rule (Topic.java): the name becomes a directory name with "-<partition>" after it.
 TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -330,8 +332,11 @@ class TopicRequest:
 class Topic:
     """The value of /topics/<t>: either the replica assignment (`partitions`) or a `request` for the controller.
 
-    `first_leader_epoch` is the initial leader epoch of all partitions, and is higher than any epoch of a deleted topic.
-    This lets a client detect that its position belongs to an earlier topic of the same name.
+    `first_leader_epoch` is the initial leader epoch of all partitions. It is 0 unless a deleted topic had the same
+    name, and then exceeds that topic's epochs, so that a client can detect that its position belongs to the old topic.
+
+    `placed_without` lists the brokers that were down when the topic was placed or moved automatically, and are
+    therefore due a share of it. A reassignment by an operator empties the list.
 
     `hashed_partitions` is set when partitions are added to an internal topic. Groups and transactional ids keep hashing
     to that original count, so that each keeps its coordinator and its state.
@@ -343,6 +348,11 @@ class Topic:
     first_leader_epoch: int = 0
     extra: Mapping[str, object] = field(default_factory=dict)
     hashed_partitions: int = 0
+    placed_without: tuple[int, ...] = ()
+
+    def leaving_out(self, brokers: Iterable[int]) -> "Topic":
+        """Return the topic with `brokers` added to `placed_without`."""
+        return replace(self, placed_without=tuple(sorted({*self.placed_without, *brokers})))
 
     def encode(self) -> bytes:
         partitions = {
@@ -361,6 +371,8 @@ class Topic:
             extra["first_leader_epoch"] = self.first_leader_epoch
         if self.hashed_partitions:
             extra["hashed_partitions"] = self.hashed_partitions
+        if self.placed_without:
+            extra["placed_without"] = list(self.placed_without)
         return to_json(extra, topic_id=self.topic_id, partitions=partitions)
 
     @classmethod
@@ -383,9 +395,9 @@ class Topic:
             request = TopicRequest(of.whole("partitions", 1), of.whole("replication_factor", 1))
         first_leader_epoch = read.whole("first_leader_epoch", 0, 0)
         hashed_partitions = read.whole("hashed_partitions", 0, 0)
-        return cls(
-            topic_id, dict(sorted(partitions.items())), request, first_leader_epoch, read.rest(), hashed_partitions
-        )
+        placed_without = read.ids("placed_without", ())
+        partitions = dict(sorted(partitions.items()))
+        return cls(topic_id, partitions, request, first_leader_epoch, read.rest(), hashed_partitions, placed_without)
 
 
 def _assignment(znode: str, value: object, prefix: str) -> ReplicaAssignment:
@@ -509,25 +521,43 @@ def _by_broker(znode: str, key: str, objects: Mapping[str, object], kind: type[_
 
 @dataclass(frozen=True, slots=True)
 class DeletedTopics:
-    """The value of /admin/delete_topics. `next_leader_epoch` is higher than any leader epoch of a deleted topic."""
+    """The value of /admin/delete_topics. `next_leader_epoch` is higher than any leader epoch of a deleted topic.
+
+    `names` lists the most recently deleted topics, oldest first.
+    """
 
     next_leader_epoch: int = 0
     extra: Mapping[str, object] = field(default_factory=dict)
+    names: tuple[str, ...] = ()
+
+    def first_leader_epoch(self, name: str) -> int:
+        """Return the leader epoch with which a new topic of this name starts."""
+        return self.next_leader_epoch if name in self.names else 0
+
+    def including(self, last_leader_epochs: Mapping[str, int]) -> "DeletedTopics":
+        """Return the value after the deletion of more topics, given the highest leader epoch of each."""
+        names = (*(name for name in self.names if name not in last_leader_epochs), *last_leader_epochs)
+        next_leader_epoch = max([self.next_leader_epoch, *(epoch + 1 for epoch in last_leader_epochs.values())])
+        return replace(self, next_leader_epoch=next_leader_epoch, names=names[-DELETED_NAMES_MAX:])
 
     def encode(self) -> bytes:
-        return to_json(self.extra, next_leader_epoch=self.next_leader_epoch)
+        names = {"names": list(self.names)} if self.names else {}
+        return to_json(self.extra, next_leader_epoch=self.next_leader_epoch, **names)
 
     @classmethod
     def decode(cls, value: bytes, znode: str = DELETE_TOPICS) -> "DeletedTopics":
         read = Reader(znode, value or b"{}")  # it is empty until a topic is deleted
-        return cls(read.whole("next_leader_epoch", 0, 0), read.rest())
+        names = read.take("names", [])
+        if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
+            raise ZnodeValueError(znode, "names", names, "expected a list of topic names")
+        return cls(read.whole("next_leader_epoch", 0, 0), read.rest(), tuple(names))
 
 
 @dataclass(frozen=True, slots=True)
 class BalancedBrokers:
-    """The value of /admin/balanced_brokers: the brokers that need no rebalance, each with its last known broker epoch.
+    """The value of /admin/balanced_brokers: the broker epoch in which each broker last had its share of the replicas.
 
-    Only the controller writes it. Any other broker is due a share of the replicas (`auto.replica.rebalance.enable`).
+    Only the controller writes it. A broker in any other epoch is due a share (`auto.replica.rebalance.enable`).
     """
 
     broker_epochs: Mapping[int, int] = field(default_factory=dict)
@@ -621,19 +651,26 @@ class ElectionRequest:
     """The value of /admin/preferred_replica_election: partitions whose preferred replica should lead, as in Kafka.
 
     With `unclean`, each listed partition that has no leader gets any live replica instead, which may lose records.
+    With `resigning`, each listed partition that this broker leads gets an in-sync follower as its leader instead.
     """
 
     partitions: frozenset[tuple[str, int]]
     extra: Mapping[str, object] = field(default_factory=dict)
     unclean: bool = False
+    resigning: int | None = None
 
     def encode(self) -> bytes:
         listed = [{"topic": t, "partition": p} for t, p in sorted(self.partitions)]
-        return to_json(self.extra, partitions=listed, **({"unclean": True} if self.unclean else {}))
+        options: dict[str, object] = {"unclean": True} if self.unclean else {}
+        if self.resigning is not None:
+            options["resigning"] = self.resigning
+        return to_json(self.extra, partitions=listed, **options)
 
     @classmethod
     def decode(cls, value: bytes, znode: str = PREFERRED_REPLICA_ELECTION) -> "ElectionRequest":
         read = Reader(znode, value)
         listed = read.items("partitions", "{topic, partition}")
         unclean = read.flag("unclean")
-        return cls(frozenset((of.text("topic"), of.whole("partition", 0)) for of in listed), read.rest(), unclean)
+        resigning = read.whole("resigning", 0) if "resigning" in read else None
+        partitions = frozenset((of.text("topic"), of.whole("partition", 0)) for of in listed)
+        return cls(partitions, read.rest(), unclean, resigning)

@@ -87,7 +87,7 @@ class ControllerContext:
         With `urgent`, skip requests for reassignment, election and shutdown, to fail over sooner.
         """
         self._topics.clear()
-        reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_next_leader_epoch]
+        reads = [self.read_workers, self.read_all_topics, self._read_deletions, self._read_deleted]
         reads += [self.read_joined, self.read_draining, self.read_balanced]
         await side_by_side(reads if urgent else [*reads, self._read_moves, self._read_elections, self._read_stopping])
         if self._states_requested > SINGLE_READS_MAX:
@@ -145,7 +145,7 @@ class ControllerContext:
         await side_by_side(
             [
                 self._read_deletions,
-                self._read_next_leader_epoch,
+                self._read_deleted,
                 self._read_moves,
                 self._read_elections,
                 self._read_stopping,
@@ -158,10 +158,10 @@ class ControllerContext:
         configs = await self._children(znodes.CONFIG_TOPICS) if names else []
         self.view = replace(self.view, deletions=frozenset(names), topic_configs=frozenset(configs))
 
-    async def _read_next_leader_epoch(self) -> None:
+    async def _read_deleted(self) -> None:
         deleted, _ = await self._read(znodes.DELETE_TOPICS, DeletedTopics.decode)
         if deleted is not None:
-            self.view = replace(self.view, next_leader_epoch=deleted.next_leader_epoch)
+            self.view = replace(self.view, deleted=deleted)
 
     async def read_joined(self) -> None:
         names = await self._children(znodes.DATA_DIRECTORIES)

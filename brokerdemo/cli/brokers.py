@@ -76,7 +76,8 @@ def _wait_for_shares(brokers: set[int], status: "Status") -> None:
     client, deadline = opt.client(), time.monotonic() + SHARE_WITHIN_S
     if not (empty := _due_for_a_share(status) & brokers):
         return
-    for broker in sorted(empty):
+    holders = {broker for topic in status["topics"] for one in topic["partitions"] for broker in one["replicas"]}
+    for broker in sorted(empty - holders):
         screen.say(f"broker {broker} no longer holds any replicas; waiting for new ones")
     with suppress(ClusterError):  # on timeout, the copying continues in the background
         while empty & (_due_for_a_share(status) | _receiving(status)):

@@ -1,29 +1,44 @@
-"""Decides which brokers are due a share of the replicas, and keeps that decision in /admin/balanced_brokers.
+"""Decides which brokers are due a share of the replicas, and of which topics.
 
-A broker is due a share if it is new, if it registers without replicas, or if replicas were placed or moved
-automatically while it was down. The assignments alone do not reveal this: a broker that an operator has emptied must
-stay empty, and a restart must not undo an operator's placement. The znode therefore lists the brokers that are *not*
-due, and a new controller reaches the same decision as its predecessor.
+A broker that returns gets a share of the topics that were placed or moved automatically while it was down. A broker
+that is new, or had no replicas when it went down, gets a share of all topics.
+
+The assignments alone do not reveal this: a broker that an operator has emptied must stay empty, and a restart must not
+undo an operator's placement. Two records let a new controller reach the same decision as its predecessor:
+
+* /admin/balanced_brokers lists each broker with the broker epoch in which it was last found to have its share.
+* A topic's `placed_without` lists the brokers that were down when the topic was placed or moved automatically.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 
-from brokerdemo.controller.model import ANY_VERSION, Check, ControllerView, Create, Multi, Set
-from brokerdemo.znodes import BALANCED_BROKERS, MASTER_EPOCH, BalancedBrokers
+from brokerdemo.controller.model import ANY_VERSION, Check, ControllerView, Create, Multi, Set, Step, TopicView, bundle
+from brokerdemo.znodes import BALANCED_BROKERS, MASTER_EPOCH, BalancedBrokers, topic_path
 
 
-def current(view: ControllerView, holders: AbstractSet[int], *, has_new_partitions: bool) -> dict[int, int]:
-    """Return the brokers that are not due a share, with their broker epochs. `holders` are those that have replicas."""
+def current(view: ControllerView, holders: AbstractSet[int]) -> dict[int, int]:
+    """Return the brokers that are not new, with their broker epochs. `holders` are those that have replicas.
+
+    A broker that has missed a topic keeps its old broker epoch, which marks it as due a share.
+    """
     live = view.live
+    left_out = {broker for topic in view.topics.values() for broker in topic.topic.placed_without}
     # Earlier releases did not write the znode. Their placement is left as it is.
     stored = {b: live.get(b, 0) for b in holders} if view.balanced is None else view.balanced.broker_epochs
     return {
-        broker: live.get(broker, epoch)
+        broker: epoch if broker in left_out else live.get(broker, epoch)
         for broker, epoch in stored.items()
-        if live.get(broker) == epoch or (broker in holders and not has_new_partitions)
+        if live.get(broker) == epoch or broker in holders or broker in left_out
     }
+
+
+def shared_topics(topics: Mapping[str, TopicView], due: AbstractSet[int], balanced: Mapping[int, int]) -> set[str]:
+    """Return the topics of which the `due` brokers get a share."""
+    if due - balanced.keys():
+        return set(topics)
+    return {name for name, topic in topics.items() if not due.isdisjoint(topic.topic.placed_without)}
 
 
 def multis(view: ControllerView, balanced: Mapping[int, int]) -> tuple[Multi, ...]:
@@ -34,3 +49,18 @@ def multis(view: ControllerView, balanced: Mapping[int, int]) -> tuple[Multi, ..
     # No version check is needed: only the controller writes this znode, and the multi is fenced.
     write = Create(BALANCED_BROKERS, value) if view.balanced is None else Set(BALANCED_BROKERS, value, ANY_VERSION)
     return (Multi((Check(MASTER_EPOCH, view.master_epoch_version), write)),)
+
+
+def cleanup(view: ControllerView, topics: Mapping[str, TopicView], balanced: Mapping[int, int]) -> tuple[Multi, ...]:
+    """Return the multis that take a broker out of `placed_without` once it has its share or has been removed."""
+    waiting = view.absent | {broker for broker, epoch in view.live.items() if balanced.get(broker) != epoch}
+
+    def steps() -> Iterator[Step]:
+        for name, topic in topics.items():
+            remaining = tuple(broker for broker in topic.topic.placed_without if broker in waiting)
+            if remaining != topic.topic.placed_without:
+                value = replace(topic.topic, placed_without=remaining).encode()
+                yield Step((Set(topic_path(name), value, topic.version),))
+
+    bundled = bundle(steps(), controller_epoch=0, master_epoch_version=view.master_epoch_version)
+    return tuple(Multi(multi.operations) for multi in bundled)  # without events, because no assignment changes

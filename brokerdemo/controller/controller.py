@@ -39,7 +39,7 @@ from brokerdemo.controller.model import (
 )
 from brokerdemo.controller.replica_moves import ReplicaMoves, Targets, targets_of
 from brokerdemo.internal_topics import INTERNAL_TOPICS
-from brokerdemo.znodes import NO_LEADER, DeletedTopics, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
+from brokerdemo.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
 
 STEPS_MAX = 2000
 # Up to this many elections are written together, because a second multi would take longer than the elections do.
@@ -81,18 +81,18 @@ class Controller:
         topics = {name: topic for name, topic in sorted(view.topics.items()) if name not in view.deletions}
 
         creations = list(islice(self._creations(view, topics), STEPS_MAX))
-        moves, move_facts = self.replica_moves.plan(view, topics, now_ms, has_new_partitions=bool(creations))
+        moves, move_facts = self.replica_moves.plan(view, topics, now_ms)
         facts += move_facts
         groups = [
             *self._elections(view, topics, now_ms),
             creations,
-            list(replica_moves.steps(view, topics, moves.targets)),
+            list(replica_moves.steps(view, topics, moves)),
         ]
         groups += self._deletions(view)
         touched = {where for group in groups for step in group for where in step.partitions}
         balanced = balanced_brokers.multis(view, self.replica_moves.balanced)
         if not any(groups):
-            return Plan(tuple(facts), balanced)
+            return Plan(tuple(facts), balanced + balanced_brokers.cleanup(view, topics, self.replica_moves.balanced))
         planned: dict[str, object] = {
             "controller_epoch": self.controller_epoch,
             "moves": moves.moves,
@@ -104,7 +104,7 @@ class Controller:
         # Each group gets its own multis, so that a rejected deletion does not block an election.
         fence = {"controller_epoch": self.controller_epoch, "master_epoch_version": view.master_epoch_version}
         urgent, elected, *later = (bundle(group, **fence) for group in groups)
-        # A broker that is down is recorded as due a share before any replica is placed without it.
+        # A broker without replicas is recorded as new before a topic is placed without it.
         return Plan((*facts, Fact("assignment_planned", planned)), tuple(chain(urgent, elected, balanced, *later)))
 
     # --- registered brokers
@@ -146,6 +146,8 @@ class Controller:
     ) -> tuple[list[Step], list[Step]]:
         """Return the urgent elections and the others, at most `STEPS_MAX` in all."""
         self._leader_return_ms = None
+        if view.elections is not None and view.elections.resigning is not None:
+            self._seen_since_ms[view.elections.resigning] = now_ms  # or it would take the leadership back at once
         urgent, others = _by_urgency(_unsettled(view, topics), topics, view.live)
         first = list(islice(self._election_steps(view, urgent, now_ms), STEPS_MAX))
         second = list(islice(self._election_steps(view, others, now_ms), STEPS_MAX - len(first)))
@@ -161,6 +163,8 @@ class Controller:
         for name, partition, assignment, state, version in unsettled:
             is_asked = (name, partition) in request.partitions
             if (case := (name, id(assignment), id(state), is_asked)) not in decided:
+                if is_asked and request.resigning is not None:
+                    assignment = elections.preferring_a_follower(assignment, state, request.resigning)
                 new = elections.next_state(
                     assignment,
                     state,
@@ -225,7 +229,10 @@ class Controller:
                 taken.update({(name, p): replicas for p, replicas in placed.items()})
                 assigned = {p: ReplicaAssignment(replicas) for p, replicas in placed.items()}
                 placed_topic = replace(
-                    topic.topic, partitions=assigned, request=None, first_leader_epoch=view.next_leader_epoch
+                    topic.topic.leaving_out(view.absent),
+                    partitions=assigned,
+                    request=None,
+                    first_leader_epoch=view.deleted.first_leader_epoch(name),
                 )
                 write = Set(znodes.topic_path(name), placed_topic.encode(), topic.version)
                 yield Step((*view.draining.checks, write), replicas=tuple((name, *each) for each in placed.items()))
@@ -235,8 +242,9 @@ class Controller:
                 continue
             parents: tuple[Operation, ...] = ()
             value = topic.topic
-            if not topic.states and value.first_leader_epoch < view.next_leader_epoch:
-                value = replace(value, first_leader_epoch=view.next_leader_epoch)
+            first_leader_epoch = view.deleted.first_leader_epoch(name)
+            if not topic.states and value.first_leader_epoch < first_leader_epoch:
+                value = replace(value, first_leader_epoch=first_leader_epoch)
                 parents += (Set(znodes.topic_path(name), value.encode(), topic.version),)
             if not topic.partitions_node:
                 parents += (Create(znodes.partitions_path(name)),)
@@ -262,16 +270,17 @@ class Controller:
 
     def _deletions(self, view: ControllerView) -> Iterator[list[Step]]:
         """Yield the steps that delete a topic, one list for each topic marked for deletion."""
-        next_leader_epoch = view.next_leader_epoch
+        last_leader_epochs = {
+            name: max(state.leader_epoch for state, _ in view.topics[name].states.values())
+            for name in sorted(view.deletions & view.topics.keys())
+            if view.topics[name].states
+        }
+        steps: list[Step] = []
+        if (deleted := view.deleted.including(last_leader_epochs)) != view.deleted:
+            # No version check is needed: only the controller writes this znode, and every multi is fenced.
+            steps.append(Step((Set(znodes.DELETE_TOPICS, deleted.encode(), ANY_VERSION),)))
         for name in sorted(view.deletions):
-            steps: list[Step] = []
             topic = view.topics.get(name)
-            last_leader_epoch = max((s.leader_epoch for s, _ in topic.states.values()), default=-1) if topic else -1
-            if last_leader_epoch >= next_leader_epoch:
-                next_leader_epoch = last_leader_epoch + 1
-                # No version check is needed: only the controller writes this znode, and every multi is fenced.
-                value = DeletedTopics(next_leader_epoch).encode()
-                steps.append(Step((Set(znodes.DELETE_TOPICS, value, ANY_VERSION),)))
             last: list[Operation] = []
             if topic is not None:
                 for partition in sorted(topic.partition_nodes):
@@ -285,20 +294,22 @@ class Controller:
             if name in view.topic_configs:
                 last.append(Delete(znodes.topic_config_path(name)))
             last.append(Delete(znodes.delete_topic_path(name)))
-            deleted = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
-            yield [*steps, Step(tuple(last), deleted)]
+            facts = (Fact("topic_deleted", {"topic": name}),) if topic is not None else ()
+            yield [*steps, Step(tuple(last), facts)]
+            steps = []
 
 
 def _unsettled(view: ControllerView, topics: Mapping[str, TopicView]) -> list[_Unsettled]:
     """Return the partitions that may need an election."""
     live, unsettled = view.live, []
+    is_handing_over = bool(view.stopping) or (view.elections is not None and view.elections.resigning is not None)
     at_rest: dict[tuple[int, int], bool] = {}  # by the identity of the assignment and the state
     for name, topic in topics.items():
         for partition, assignment in topic.topic.partitions.items():
             if partition in topic.states:
                 state, version = topic.states[partition]
                 if (case := (id(assignment), id(state))) not in at_rest:
-                    at_rest[case] = not view.stopping and elections.is_at_rest(assignment, state, live)
+                    at_rest[case] = not is_handing_over and elections.is_at_rest(assignment, state, live)
                 if not at_rest[case]:
                     unsettled.append(_Unsettled(name, partition, assignment, state, version))
     return unsettled

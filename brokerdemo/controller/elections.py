@@ -59,6 +59,13 @@ def is_at_rest(assignment: ReplicaAssignment, state: PartitionState, live: Mappi
     )
 
 
+def preferring_a_follower(assignment: ReplicaAssignment, state: PartitionState, resigning: int) -> ReplicaAssignment:
+    """Return the assignment under which a preferred election makes the `resigning` broker a follower."""
+    successors = sorted(set(state.isr) - {resigning}, key=lambda broker: broker != state.leader)
+    ordered = sorted(assignment.replicas, key=lambda broker: broker not in successors[:1])
+    return replace(assignment, replicas=tuple(ordered))
+
+
 def next_state(
     assignment: ReplicaAssignment,
     state: PartitionState,

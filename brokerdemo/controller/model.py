@@ -17,6 +17,7 @@ from typing import NamedTuple
 from brokerdemo import znodes
 from brokerdemo.znodes import (
     BalancedBrokers,
+    DeletedTopics,
     ElectionRequest,
     PartitionState,
     ReassignRequest,
@@ -116,7 +117,7 @@ class ControllerView:
         topic_configs: Topics that have a /config/topics/<t> znode, which is deleted together with the topic.
         stopping: Brokers that have requested a controlled shutdown.
         elections: An operator's pending request for leader elections.
-        next_leader_epoch: The first leader epoch of new topics.
+        deleted: The value of /admin/delete_topics, which determines the first leader epoch of new topics.
         joined: All brokers that have ever joined the cluster and were not removed.
         balanced: The value of /admin/balanced_brokers, or None if the znode does not exist.
     """
@@ -130,7 +131,7 @@ class ControllerView:
     settings: ControllerSettings = ControllerSettings()
     stopping: frozenset[int] = frozenset()
     elections: ElectionRequest | None = None
-    next_leader_epoch: int = 0
+    deleted: DeletedTopics = field(default_factory=DeletedTopics)
     joined: frozenset[int] = frozenset()
     draining: Draining = Draining()
     balanced: BalancedBrokers | None = None
@@ -145,6 +146,11 @@ class ControllerView:
     def live(self) -> dict[int, int]:
         """The broker epoch of each live broker, by broker id."""
         return {broker_id: broker.epoch for broker_id, broker in sorted(self.brokers.items())}
+
+    @property
+    def absent(self) -> frozenset[int]:
+        """The brokers that belong to the cluster and are down."""
+        return self.joined.difference(self.brokers)
 
     @property
     def intact_since(self) -> dict[int, int]:

@@ -20,6 +20,7 @@ Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from heapq import heappop, heappush
 
@@ -111,12 +112,18 @@ def assign_new_topic(
 
 
 def plan_moves(
-    assignments: Assignments, racks: Mapping[int, str], *, gone: frozenset[int] = frozenset(), rebalance: bool = False
+    assignments: Assignments,
+    racks: Mapping[int, str],
+    *,
+    gone: frozenset[int] = frozenset(),
+    rebalance: bool = False,
+    pinned: AbstractSet[str] = frozenset(),
 ) -> MovePlan:
     """Plan the moves that take all replicas off the `gone` brokers and onto the live brokers in `racks`.
 
     Brokers that are neither live nor gone keep their replicas. With `rebalance`, the replicas on live brokers are
-    spread evenly as well. A replica stays on a gone broker if no live broker can take it.
+    spread evenly as well, except those of the `pinned` topics, which also keep their order. A replica stays on a gone
+    broker if no live broker can take it.
     """
     assert not gone & racks.keys(), "a broker that is gone is not live"
     keys = sorted(assignments)
@@ -125,12 +132,13 @@ def plan_moves(
     kept: list[set[int]] = []
     slots: list[int] = []
     stuck: list[list[int]] = []
-    for replicas in original:
+    is_pinned = [topic in pinned for topic, _ in keys]
+    for i, replicas in enumerate(original):
         staying = {b for b in replicas if b not in gone}
         leaving = [b for b in replicas if b in gone]
         movable = min(len(leaving), len(live - staying))
         stuck.append(leaving[: len(leaving) - movable])
-        fixed = {b for b in staying if b not in live} if rebalance else staying
+        fixed = {b for b in staying if b not in live} if rebalance and not is_pinned[i] else staying
         kept.append(fixed)
         slots.append(movable + len(staying) - len(fixed))
     spread = _Spread(
@@ -147,7 +155,7 @@ def plan_moves(
     led = [i for i in range(len(keys)) if sets[i] & live]
     first = [next(b for b in reordered[i] if b in live) for i in led]
     leaders = _Spread(
-        allowed=[frozenset(sets[i] & live) for i in led],
+        allowed=[frozenset({b} if is_pinned[i] else sets[i] & live) for i, b in zip(led, first, strict=True)],
         free=[frozenset({b}) for b in first],
         kept=[set() for _ in led],
         slots=[1] * len(led),

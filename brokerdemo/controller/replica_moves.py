@@ -6,7 +6,7 @@ Replicas move for five reasons. Only the first one that applies is planned:
     broker_lost       a broker has been down for `reassign.delay.ms`
     requested         a broker is listed in /admin/draining
     too_few_replicas  an internal topic was created while brokers were down, and can now be fully replicated
-    broker_joined     a broker is due a share (`balanced_brokers.py`), and the replicas are spread unevenly
+    broker_joined     a broker is due a share of some topics (`balanced_brokers.py`), and the load is uneven
 
 A move adds the new replicas, waits until they are in sync, and removes the old ones. Each step is derived from the
 persisted assignment, so a new controller continues where the old one stopped:
@@ -113,7 +113,7 @@ class Moves:
     """The replica moves to start now.
 
     `moves` is the number of replicas to copy, and `lower_bound` is the minimum for the same result. `brokers` are the
-    lost or newly joined brokers that `reason` refers to.
+    lost or newly joined brokers that `reason` refers to. `by_hand` are the topics whose replicas an operator chose.
     """
 
     targets: Targets = field(default_factory=dict)
@@ -121,6 +121,7 @@ class Moves:
     lower_bound: int = 0
     reason: str = ""
     brokers: tuple[int, ...] = ()
+    by_hand: frozenset[str] = frozenset()
 
 
 class ReplicaMoves:
@@ -143,13 +144,11 @@ class ReplicaMoves:
         for broker in self.lost_since_ms.keys() & since_ms.keys():
             self.lost_since_ms[broker] = min(self.lost_since_ms[broker], since_ms[broker])
 
-    def plan(
-        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int, *, has_new_partitions: bool
-    ) -> tuple[Moves, list[Fact]]:
+    def plan(self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int) -> tuple[Moves, list[Fact]]:
         """Return the moves to start now and the events to report. Also update the public attributes."""
         holders = {broker for replicas in targets_of(view.topics).values() for broker in replicas}
         self.lost_since_ms = {b: self.lost_since_ms.get(b, now_ms) for b in sorted(holders - view.brokers.keys())}
-        self.balanced = balanced_brokers.current(view, holders, has_new_partitions=has_new_partitions)
+        self.balanced = balanced_brokers.current(view, holders)
         self.deadline_ms = None
         moves, facts = self._of_lost_brokers(view, topics, now_ms)
         if view.reassign is not None:
@@ -165,13 +164,9 @@ class ReplicaMoves:
             moves = _of_draining_brokers(view, topics)
         if not moves.moves:
             moves = _of_internal_topics(view, topics)
-        joined = view.racks.keys() - self.balanced.keys()
         if not moves.moves:
-            moves, move_facts = self._of_joined_brokers(view, topics, joined, now_ms)
+            moves, move_facts = self._of_joined_brokers(view, topics, now_ms)
             facts += move_facts
-        if moves.moves or joined:
-            # These decisions leave out the brokers that are down, so the balance is checked again when they return.
-            self.balanced = {broker: epoch for broker, epoch in self.balanced.items() if broker in view.brokers}
         return moves, facts
 
     def _due(self, due_ms: int) -> None:
@@ -215,11 +210,13 @@ class ReplicaMoves:
         return Moves(wished, moves, lower_bound, "broker_lost", tuple(sorted(relieved))), facts
 
     def _of_joined_brokers(
-        self, view: ControllerView, topics: Mapping[str, TopicView], joined: AbstractSet[int], now_ms: int
+        self, view: ControllerView, topics: Mapping[str, TopicView], now_ms: int
     ) -> tuple[Moves, list[Fact]]:
         """Plan moves that give brokers the share that they are due. If none is needed, add them to `balanced`."""
         racks = view.racks
-        uneven = _uneven(targets_of(topics), racks) if joined and view.settings.auto_replica_rebalance else {}
+        joined = {broker for broker in racks if self.balanced.get(broker) != view.brokers[broker].epoch}
+        shared = balanced_brokers.shared_topics(topics, joined, self.balanced)
+        uneven = _uneven(targets_of(topics), racks, shared) if shared and view.settings.auto_replica_rebalance else {}
         if uneven:
             news, self._joined = sorted(joined - self._joined), joined
             if news:
@@ -228,7 +225,7 @@ class ReplicaMoves:
                 self._due(self._rebalance_ms)
                 fields = {"in_ms": JOIN_DELAY_MS, "reason": "broker_joined"}
                 return Moves(), [Fact("replica_moves_scheduled", {"broker": broker, **fields}) for broker in news]
-            plan = spread_evenly(uneven, racks)
+            plan = spread_evenly(uneven, racks, pinned=topics.keys() - shared)
             if plan.moves:
                 self._is_rebalance_pending = False
                 return Moves(plan.assignments, plan.moves, plan.lower_bound, "broker_joined", tuple(sorted(joined))), []
@@ -237,10 +234,15 @@ class ReplicaMoves:
         return Moves(), [Fact("replica_moves_finished", {"partitions": []})] if was_pending else []
 
 
-def _uneven(targets: Targets, racks: Mapping[int, str]) -> Targets:
-    """Return the partitions of each group in which one broker of `racks` has two replicas more than another."""
+def _uneven(targets: Targets, racks: Mapping[int, str], shared: AbstractSet[str]) -> Targets:
+    """Return the partitions of each group that has a `shared` topic and is spread unevenly.
+
+    A group is uneven if one broker of `racks` has two replicas more than another.
+    """
     uneven: dict[tuple[str, int], tuple[int, ...]] = {}
     for group in _groups(targets):
+        if shared.isdisjoint(topic for topic, _ in group):
+            continue
         held = Counter(broker for replicas in group.values() for broker in replicas)
         if max(held[broker] for broker in racks) - min(held[broker] for broker in racks) > 1:
             uneven.update(group)
@@ -324,12 +326,22 @@ def _requested(view: ControllerView, topics: Mapping[str, TopicView]) -> Moves |
         plan = spread_evenly({**targets, **wished}, view.racks, gone)
         wished |= plan.assignments
         moves, lower_bound = moves + plan.moves, lower_bound + plan.lower_bound
-    return Moves(wished, moves, lower_bound, "requested")
+    return Moves(wished, moves, lower_bound, "requested", by_hand=frozenset(topic for topic, _ in request.partitions))
 
 
-def spread_evenly(targets: Targets, racks: Mapping[int, str], gone: frozenset[int] = frozenset()) -> placement.MovePlan:
-    """Plan the fewest moves that balance the replicas over the brokers, for user and internal topics separately."""
-    users, others = (placement.plan_moves(group, racks, gone=gone, rebalance=True) for group in _groups(targets))
+def spread_evenly(
+    targets: Targets,
+    racks: Mapping[int, str],
+    gone: frozenset[int] = frozenset(),
+    pinned: AbstractSet[str] = frozenset(),
+) -> placement.MovePlan:
+    """Plan the fewest moves that balance the replicas over the brokers, for user and internal topics separately.
+
+    The replicas of the `pinned` topics count as load, and stay where they are.
+    """
+    users, others = (
+        placement.plan_moves(group, racks, gone=gone, rebalance=True, pinned=pinned) for group in _groups(targets)
+    )
     assignments = {**users.assignments, **others.assignments}
     return placement.MovePlan(assignments, users.moves + others.moves, users.lower_bound + others.lower_bound)
 
@@ -342,12 +354,12 @@ def _rejected(rejection: ZnodeValueError) -> Fact:
     )
 
 
-def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets) -> Iterator[Step]:
-    """Yield one write per topic that starts the `wished` moves and finishes the complete ones.
+def steps(view: ControllerView, topics: Mapping[str, TopicView], moves: Moves) -> Iterator[Step]:
+    """Yield one write per topic that starts the `moves` and finishes the complete ones.
 
     A last step deletes the operator's request, if there is one.
     """
-    live = view.live
+    live, wished = view.live, moves.targets
     for name, topic in topics.items():
         changed: dict[int, ReplicaAssignment] = {}
         finished: list[tuple[str, int]] = []
@@ -358,11 +370,14 @@ def steps(view: ControllerView, topics: Mapping[str, TopicView], wished: Targets
             elif (done := finish(assignment, state, live)) is not None:
                 changed[partition] = done
                 finished.append((name, partition))
-        if changed:
-            partitions = {**topic.topic.partitions, **changed}
-            value = replace(topic.topic, partitions=partitions).encode()
+        value = replace(topic.topic, partitions={**topic.topic.partitions, **changed}) if changed else topic.topic
+        if name in moves.by_hand:
+            value = replace(value, placed_without=())
+        elif any(assignment.adding for assignment in changed.values()):
+            value = value.leaving_out(view.absent)
+        if changed or value.placed_without != topic.topic.placed_without:
             facts = (Fact("replica_moves_finished", {"partitions": names(finished)}),) if finished else ()
-            write = Set(znodes.topic_path(name), value, topic.version)
+            write = Set(znodes.topic_path(name), value.encode(), topic.version)
             checks = view.draining.checks if len(finished) < len(changed) else ()
             yield Step(
                 (*checks, write), facts, replicas=tuple((name, p, a.replicas) for p, a in sorted(changed.items()))

@@ -50,7 +50,9 @@ TABLE = [
         Topic("x", first_leader_epoch=4),
         b'{"version":1,"topic_id":"x","partitions":{},"first_leader_epoch":4}',
     ),
+    (Topic("x", placed_without=(2,)), b'{"version":1,"topic_id":"x","partitions":{},"placed_without":[2]}'),
     (DeletedTopics(4), b'{"version":1,"next_leader_epoch":4}'),
+    (DeletedTopics(4, names=("a",)), b'{"version":1,"next_leader_epoch":4,"names":["a"]}'),
     (Config({"log.level": "debug"}), b'{"version":1,"config":{"log.level":"debug"}}'),
     (
         ReassignRequest({("t", 0): (1, 2)}),

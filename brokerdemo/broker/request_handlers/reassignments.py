@@ -69,7 +69,7 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic) -> ReassignableTopic
                 moved = _moved(topic.partitions, one, known, apis.metadata.draining.brokers)
                 if moved != topic.partitions[one.partition_index]:
                     begun[one.partition_index] = moved
-        return replace(topic, partitions={**topic.partitions, **begun})
+        return replace(topic, partitions={**topic.partitions, **begun}, placed_without=())
 
     try:
         before = (await change_topic(apis, asked.name, begin)).partitions
@@ -194,19 +194,22 @@ async def _elect(
     reason = "the controller has not elected the leader yet"
     with trio.move_on_after(timeout_s):
         try:
-            zk = apis.session_for_writes()
-            request = ElectionRequest(frozenset(left), unclean=unclean).encode()
-            while True:
-                try:
-                    await zk.create(znodes.PREFERRED_REPLICA_ELECTION, request)
-                    break
-                except coordination.NodeExistsError:
-                    # Wait until the controller has processed the previous request.
-                    async with zk.watch_exists(znodes.PREFERRED_REPLICA_ELECTION) as changes:
-                        async for stat in changes:
-                            if stat is None:
-                                break
+            await request_elections(apis, ElectionRequest(frozenset(left), unclean=unclean))
             await apis.metadata.until(elected, timeout_s)
         except (KafkaError, *OUTCOME_UNKNOWN) as error:
             reason = str(error)
     return {where: KafkaError(ErrorCode.REQUEST_TIMED_OUT, reason) for where in left}
+
+
+async def request_elections(apis: KafkaApis, request: ElectionRequest) -> None:
+    """Leave a request for the controller, once it has processed the previous one. May raise `KafkaError`."""
+    zk = apis.session_for_writes()
+    while True:
+        try:
+            await zk.create(znodes.PREFERRED_REPLICA_ELECTION, request.encode())
+            return
+        except coordination.NodeExistsError:
+            async with zk.watch_exists(znodes.PREFERRED_REPLICA_ELECTION) as changes:
+                async for stat in changes:
+                    if stat is None:
+                        break

@@ -121,7 +121,8 @@ def check_topic(
         return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor))
     _check_size(apis, name, partitions, min(replication_factor, len(live) + len(absent)))
     placed = _place(apis, partitions, replication_factor)  # rejects a replication factor that is too high
-    return Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})
+    topic = Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})
+    return topic.leaving_out(absent)
 
 
 def _size_of(topic: Topic) -> TopicRequest:
@@ -381,6 +382,7 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
     _check_size(apis, asked.name, asked.count, replication_factor)
     if asked.assignments is None:
         placed = {present + number: replicas for number, replicas in _place(apis, added, replication_factor).items()}
+        topic = topic.leaving_out(apis.metadata.absent_brokers())
     else:
         placed = {number: tuple(one.broker_ids) for number, one in enumerate(asked.assignments, present)}
         if len(placed) != added:

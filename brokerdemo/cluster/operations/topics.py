@@ -62,7 +62,7 @@ async def create(
         ) from None
     topic = znodes.Topic(
         uuid.uuid4().hex, {number: znodes.ReplicaAssignment(replicas) for number, replicas in placed.items()}
-    )
+    ).leaving_out(absent)
     async with context.coordination.client("topics create") as zk:
         creations = [coordination.Create(znodes.topic_path(name), topic.encode())]
         if config:

@@ -110,7 +110,7 @@ class ModelTree(SimulatedZooKeeper):
             reassign,
             settings or ControllerSettings(),
             elections=ElectionRequest.decode(elections[0]) if elections is not None else None,
-            next_leader_epoch=DeletedTopics.decode(self.nodes[znodes.DELETE_TOPICS][0]).next_leader_epoch,
+            deleted=DeletedTopics.decode(self.nodes[znodes.DELETE_TOPICS][0]),
             joined=frozenset(znodes.parse_ids(self.children(znodes.DATA_DIRECTORIES))),
             draining=Draining(draining, self.nodes[znodes.DRAINING][1].version),
             balanced=BalancedBrokers.decode(balanced[0]) if balanced is not None else None,

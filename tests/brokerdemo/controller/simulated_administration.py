@@ -249,10 +249,10 @@ class AdministeredCluster(Cluster):
     async def reassign(self) -> None:
         self.slack += 2
         replicas = self.rng.sample(sorted(self.members), 2)
-        if (node := self.server.nodes.get(znodes.BALANCED_BROKERS)) and (
-            set(replicas) - znodes.BalancedBrokers.decode(node[0]).broker_epochs.keys()
-        ):
-            self.slack = inf  # a request that names a broker which is due a share replaces its rebalance
+        node = self.server.nodes.get(znodes.BALANCED_BROKERS)
+        new = set(replicas) - znodes.BalancedBrokers.decode(node[0]).broker_epochs.keys() if node else set()
+        if new or any(topic.placed_without for topic in self.server.topics().values()):
+            self.slack = inf  # a request replaces the rebalance of the topic and of the brokers that it names
         if self.rng.random() < 0.5:
             self.server.put(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest({("t", 0): tuple(replicas)}).encode())
         else:

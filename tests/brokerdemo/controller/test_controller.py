@@ -271,6 +271,7 @@ def test_a_new_controller_gives_a_broker_that_has_already_returned_its_share(whi
     if while_it_is_down == "partitions are added":
         for partition in range(4, 10):
             tree.change_partition("t", partition, ReplicaAssignment((2 + partition % 3, 2 + (partition + 1) % 3)))
+        tree.put(znodes.topic_path("t"), tree.topic("t").leaving_out([1]).encode())
     for now_ms in (0, 10_000 if while_it_is_down == "its replicas move" else 0):
         run_until_idle(tree, controller, version, now_ms)
     tree.start(1)
@@ -283,6 +284,62 @@ def test_an_operators_placement_survives_a_restart_and_a_new_controller() -> Non
     tree.start(3)
     hand_over(tree)
     assert tree.topic("t") == HOME
+
+
+LOPSIDED = Topic("id", {p: ReplicaAssignment((1, 2) if p else (1, 3)) for p in range(4)})
+
+
+@pytest.mark.parametrize("other", ["u", OFFSETS_TOPIC])
+def test_a_returning_broker_gets_a_share_only_of_the_topics_that_were_placed_without_it(other: str) -> None:
+    tree, controller, version = cluster(3, LOPSIDED)
+    tree.stop(3)
+    tree.create_topic(other, Topic("other", {}, TopicRequest(6, 1)))
+    run_until_idle(tree, controller, version)
+    tree.start(3)
+    hand_over(tree)
+    assert tree.topic("t") == LOPSIDED
+    assert any(3 in one.replicas for one in tree.topic(other).partitions.values())
+    assert tree.topic(other).placed_without == ()
+
+
+@pytest.mark.parametrize("how", ["created", "reassigned"])
+def test_a_topic_that_is_placed_by_hand_while_a_broker_is_down_stays_there(how: str) -> None:
+    tree, controller, version = cluster(3, HOME)
+    by_hand = {p: ReplicaAssignment((1,)) for p in range(4)}
+    tree.stop(3)
+    tree.create_topic("u", Topic("u", by_hand) if how == "created" else Topic("u", {}, TopicRequest(4, 1)))
+    run_until_idle(tree, controller, version)
+    if how == "reassigned":
+        tree.put(znodes.REASSIGN_PARTITIONS, ReassignRequest({("u", p): (1,) for p in by_hand}).encode())
+        run_until_idle(tree, controller, version)
+    tree.start(3)
+    hand_over(tree)
+    assert tree.topic("u").partitions == by_hand
+
+
+def test_a_broker_whose_replicas_were_replaced_gets_no_share_of_other_topics() -> None:
+    tree, controller, version = cluster(4, Topic("id", {p: ReplicaAssignment((4, 3)) for p in range(2)}))
+    tree.create_topic("u", LOPSIDED)
+    tree.stop(4)
+    for now_ms in (0, 10_000):
+        run_until_idle(tree, controller, version, now_ms)
+    assert not held(tree)[4]
+    untouched = tree.topic("u")
+    tree.start(4)
+    hand_over(tree)
+    assert held(tree)[4]
+    assert tree.topic("u") == untouched
+
+
+def test_a_leader_that_resigns_keeps_its_place_and_returns_after_the_delay() -> None:
+    tree, controller, version = cluster(3, HOME)
+    tree.put(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest(frozenset({("t", 0)}), resigning=1).encode())
+    leaders = []
+    for now_ms in (60_000, 69_999, 70_000):
+        run_until_idle(tree, controller, version, now_ms)
+        leaders.append([state.leader for state in tree.states("t").values()])
+        assert tree.topic("t") == HOME
+    assert leaders == [[2, 2], [2, 2], [1, 2]]
 
 
 def test_the_placement_of_an_earlier_release_is_not_rebalanced() -> None:
@@ -388,6 +445,9 @@ def test_a_recreated_topic_starts_above_the_old_leader_epochs(again: Topic) -> N
     assert {state.leader_epoch for state in tree.states("t").values()} == {last + 1}
     assert {state.topic_id for state in tree.states("t").values()} == {again.topic_id}
     assert tree.topic("t").first_leader_epoch == last + 1
+    tree.create_topic("never-used", again)
+    run_until_idle(tree, controller, version)
+    assert {state.leader_epoch for state in tree.states("never-used").values()} == {0}
 
 
 def test_large_plans_are_split_and_every_multi_is_fenced() -> None:
