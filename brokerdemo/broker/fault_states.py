@@ -5,23 +5,27 @@ cannot be in.
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import trio
 
 from brokerdemo.broker.kafka_apis import KafkaApis
+from brokerdemo.broker.membership import OUTCOME_UNKNOWN
 from brokerdemo.broker.replica import Replica
+from brokerdemo.broker.request_handlers.reassignments import request_elections
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
-from brokerdemo.client import admin
-from brokerdemo.coordinator.group.classic_group import ClassicGroup
+from brokerdemo.coordinator.group.classic_group import ClassicGroup, State
 from brokerdemo.kafka.api.fetch import FetchPartition, FetchRequest
 from brokerdemo.kafka.api.group_membership import MemberIdentity
-from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.request_faults import REBALANCE_ERRORS, Action, Point
 from brokerdemo.kafka.request_log_entry import TopicPartition
+from brokerdemo.znodes import ElectionRequest
 
 ELECTED_WITHIN_S = 5.0
-ELECTION_RETRY_S = 0.02
+COMPLETING_REBALANCE_MS = 1_000
+"""How long a group stays in CompletingRebalance after an injected error has said so."""
 
 
 def missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
@@ -29,8 +33,11 @@ def missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
     if point.action is Action.EXPEL and not _members(apis, body):
         return "a member of its group"
     if point.error in REBALANCE_ERRORS:
-        is_member = body.member_id and _members(apis, body)
-        return "" if is_member and isinstance(_group(apis, body), ClassicGroup) else "a member of a classic group"
+        group = _group(apis, body)
+        if not isinstance(group, ClassicGroup) or body.member_id not in group.members:
+            return "a member of a classic group"
+        if _needs_completing_rebalance(point) and group.state is State.PREPARING_REBALANCE:
+            return "a group that is not preparing a rebalance, during which Kafka accepts commits"
     if point.action is Action.EXPIRE:
         shard = apis.transactions.now(body.transactional_id)
         transaction = None if isinstance(shard, ErrorCode) else shard.transactions.get(body.transactional_id)
@@ -38,7 +45,7 @@ def missing_state(apis: KafkaApis, point: Point, body: Any) -> str:
             return "an open transaction"
     if point.error == "OFFSET_OUT_OF_RANGE" and not any(_unread(apis, point, body)):
         return "a record at its fetch offset"
-    if point.error == "FENCED_LEADER_EPOCH" and not _successors(apis, point, body):
+    if point.error == "FENCED_LEADER_EPOCH" and not _transferable(apis, point, body):
         return "a leader epoch, and a follower that is in sync"
     if point.error == "UNSTABLE_OFFSET_COMMIT" and not body.require_stable:
         return "a consumer that asks for stable offsets"
@@ -55,12 +62,22 @@ def expel(apis: KafkaApis, body: Any) -> None:
         _group_changed(apis, body)
 
 
-def start_rebalance(apis: KafkaApis, body: Any, *, in_new_generation: bool) -> None:
-    """Make a classic group rebalance, as if another member had joined."""
-    if isinstance(group := _group(apis, body), ClassicGroup):
-        group.generation += in_new_generation
+def start_rebalance(apis: KafkaApis, point: Point, body: Any) -> None:
+    """Put a classic group into the phase of a rebalance in which Kafka responds with the point's error."""
+    group = _group(apis, body)
+    if not isinstance(group, ClassicGroup):
+        return
+    if _needs_completing_rebalance(point):
+        group.reopen_rebalance(monotonic_ms() + COMPLETING_REBALANCE_MS)
+    else:
+        if point.error == "ILLEGAL_GENERATION":
+            group.outdate(body.member_id)
         group.prepare_rebalance(monotonic_ms())
-        _group_changed(apis, body)
+    _group_changed(apis, body)
+
+
+def _needs_completing_rebalance(point: Point) -> bool:
+    return (point.request, point.error) == ("OffsetCommit", "REBALANCE_IN_PROGRESS")
 
 
 def expire(apis: KafkaApis, transactional_id: str) -> None:
@@ -81,14 +98,14 @@ def delete_next_record(apis: KafkaApis, point: Point, body: FetchRequest) -> Non
 
 async def elect_followers(apis: KafkaApis, point: Point, body: FetchRequest) -> None:
     """Hand the leadership of the fetched partitions to followers, which increments their leader epochs."""
-    successors = _successors(apis, point, body)
-    addresses = [(broker.worker.host, broker.worker.port) for broker in apis.metadata.brokers.values()]
-    with trio.move_on_after(ELECTED_WITHIN_S):
-        async with admin.connected(addresses) as client:
-            await client.move(successors)
-            while any(not isinstance(apis.led_replica(*partition), ErrorCode) for partition in successors):
-                await client.elect(successors)  # this has no effect until the controller has reordered the replicas
-                await trio.sleep(ELECTION_RETRY_S)
+    partitions = _transferable(apis, point, body)
+
+    def has_resigned() -> bool:
+        return all(isinstance(apis.led_replica(*partition), ErrorCode) for partition in partitions)
+
+    with trio.move_on_after(ELECTED_WITHIN_S), suppress(KafkaError, *OUTCOME_UNKNOWN):
+        await request_elections(apis, ElectionRequest(partitions, resigning=apis.replica_manager.broker_id))
+        await apis.metadata.until(has_resigned, ELECTED_WITHIN_S)
 
 
 def topic_name(apis: KafkaApis, topic: Any) -> str:
@@ -126,11 +143,10 @@ def _unread(apis: KafkaApis, point: Point, body: FetchRequest) -> Iterator[tuple
     return ((replica, asked) for _, replica, asked in led if asked.fetch_offset < replica.partition.high_watermark)
 
 
-def _successors(apis: KafkaApis, point: Point, body: FetchRequest) -> dict[TopicPartition, list[int] | None]:
-    """Return the replicas of each fetched partition that can change its leader, with an in-sync follower first."""
-    orders: dict[TopicPartition, list[int] | None] = {}
-    for partition, replica, asked in _led(apis, point, body):
-        followers = set(replica.partition.isr) - {replica.partition.broker_id}
-        if followers and asked.current_leader_epoch >= 0 and (known := apis.metadata.partition(*partition)):
-            orders[partition] = sorted(known.replicas, key=followers.__contains__, reverse=True)
-    return orders
+def _transferable(apis: KafkaApis, point: Point, body: FetchRequest) -> frozenset[TopicPartition]:
+    """Return the partitions that are fetched with a leader epoch, and have an in-sync follower that could lead."""
+    return frozenset(
+        partition
+        for partition, replica, asked in _led(apis, point, body)
+        if len(replica.partition.isr) > 1 and asked.current_leader_epoch >= 0
+    )

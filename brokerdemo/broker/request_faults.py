@@ -264,22 +264,23 @@ class _Strike:
         if point.ms:
             self.armed.tally.note_first_strike(time.monotonic_ns(), "")
         if point.error in REBALANCE_ERRORS:
-            fault_states.start_rebalance(self.apis, body, in_new_generation=error is ErrorCode.ILLEGAL_GENERATION)
+            fault_states.start_rebalance(self.apis, point, body)
             respond()
         elif error is ErrorCode.OFFSET_OUT_OF_RANGE:
             fault_states.delete_next_record(self.apis, point, body)
             self.serve()
         elif error is ErrorCode.FENCED_LEADER_EPOCH:
-            self.pending.connection.start_soon(partial(self._respond_after_election, respond), self.request)
+            self.pending.connection.start_soon(self._serve_after_election, self.request)
         elif point.request == "Metadata":
             self.pending.intercept = self._reject_topics
             self.serve()
         else:
             respond()
 
-    async def _respond_after_election(self, respond: Callable[[], None]) -> None:
+    async def _serve_after_election(self) -> None:
+        """Let the handler find the error by itself, so that it names the new leader and spares other partitions."""
         await fault_states.elect_followers(self.apis, self._point, self.request.body)
-        respond()
+        self.serve()
 
     def _reject_topics(self, response: MetadataResponse) -> None:
         for topic in response.topics:

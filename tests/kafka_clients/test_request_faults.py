@@ -244,11 +244,12 @@ def consumer(brokers, topic, **settings):
 )
 def test_a_consumer_recovers_from_a_common_error_and_finds_its_state(brokers, request_name, error, value):
     topic = brokers.topic("orders", partitions=1)
-    leader = brokers.leader(topic, 0)
+    leader, replicas = brokers.leader(topic, 0), brokers.view().replicas(topic, 0)
     send(producer(brokers, acks="all"), topic, b"a", b"b")
     with brokers.on(request_name, topic=topic).error(error), consumer(brokers, topic) as member:
         assert member.poll(PATIENCE_S).value() == value
     assert (brokers.leader(topic, 0) != leader) is (error == "FENCED_LEADER_EPOCH")
+    assert brokers.view().replicas(topic, 0) == replicas
 
 
 @pytest.mark.parametrize("error", ["REBALANCE_IN_PROGRESS", "ILLEGAL_GENERATION"])
@@ -260,6 +261,25 @@ def test_the_error_of_a_rebalance_comes_with_a_rebalance(brokers, error):
         with brokers.on("OffsetCommit").error(error), pytest.raises(KafkaException, match=error):
             member.commit(order, asynchronous=False)
         assert member.poll(PATIENCE_S).value() == b"a", "it has rejoined, and reads from the committed offset"
+
+
+def test_a_commit_gets_rebalance_in_progress_only_while_a_rebalance_is_completing(brokers):
+    topic = brokers.topic("orders", partitions=1)
+    send(producer(brokers), topic, b"a")
+    revoked = []
+
+    def commit_on_revoke(member, _partitions):
+        revoked.extend(member.commit(order, asynchronous=False))
+
+    with consumer(brokers, topic) as member:
+        member.subscribe([topic], on_revoke=commit_on_revoke)
+        order = member.poll(PATIENCE_S)
+        with pytest.raises(NotStruck, match="not preparing a rebalance"):  # noqa: PT012, SIM117
+            with brokers.on("OffsetCommit").error("REBALANCE_IN_PROGRESS"):
+                with brokers.on("Heartbeat").error("REBALANCE_IN_PROGRESS"):
+                    brokers.until(lambda: member.poll(0) or revoked, within="60s")
+        assert [(one.offset, one.error) for one in revoked] == [(1, None)]
+        member.subscribe([topic])
 
 
 def test_an_expired_transaction_is_aborted_and_its_producer_fenced(brokers):

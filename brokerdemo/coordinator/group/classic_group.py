@@ -67,6 +67,7 @@ class ClassicGroup(Group[ClassicMember]):
     first_joins_until_ms: int = 0  # the end of group.initial.rebalance.delay.ms
     is_initial_rebalance: bool = False  # the rebalance began in an empty group
     rebalance_deadline_ms: int = NEVER_MS  # for the joins, then for the syncs
+    is_reopened: bool = False  # see `reopen_rebalance`
 
     @classmethod
     def load(cls, group_id: str, value: GroupValue, now_ms: int) -> "ClassicGroup":
@@ -130,7 +131,7 @@ class ClassicGroup(Group[ClassicMember]):
             return
         changed = member.protocols != asked.protocols
         may_change = self.state is State.STABLE and self.leader == member.member_id
-        if self.state is State.PREPARING_REBALANCE or changed or may_change:
+        if self.state is State.PREPARING_REBALANCE or changed or may_change or self.is_reopened:
             self._update(member, asked, now_ms)
             self.prepare_rebalance(now_ms)
         else:
@@ -224,11 +225,28 @@ class ClassicGroup(Group[ClassicMember]):
             for member in self.members.values():
                 self._answer_sync(member, ErrorCode.REBALANCE_IN_PROGRESS)
                 member.owes_sync = False
-            self.is_initial_rebalance = self.state is State.EMPTY
+            self.is_initial_rebalance, self.is_reopened = self.state is State.EMPTY, False
             self.state = State.PREPARING_REBALANCE
             longest_ms = max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
             self.rebalance_deadline_ms = now_ms + longest_ms
         self._complete_joins_if_all_are_here(now_ms)
+
+    def reopen_rebalance(self, until_ms: int) -> None:
+        """Return a stable group to CompletingRebalance, for an injected fault.
+
+        No assignment will arrive, so a new rebalance begins at `until_ms`, or earlier if a member joins.
+        """
+        if self.state is State.STABLE or self.is_reopened:
+            self.state, self.is_reopened, self.rebalance_deadline_ms = State.COMPLETING_REBALANCE, True, until_ms
+
+    def outdate(self, member_id: str) -> None:
+        """Start a generation of which one member has not heard, for an injected fault. Other members are unaffected."""
+        for member in self.members.values():
+            if member.member_id == member_id:
+                member.former_epoch = None
+            elif member.former_epoch is None:
+                member.former_epoch = self.generation
+        self.generation += 1
 
     @property
     def _all_are_here(self) -> bool:
@@ -412,6 +430,8 @@ class ClassicGroup(Group[ClassicMember]):
             return
         if self.state is State.PREPARING_REBALANCE:
             self._complete_joins(now_ms)
+        elif self.is_reopened:
+            self.prepare_rebalance(now_ms)
         else:
             self.rebalance_deadline_ms = NEVER_MS
             owing = [member for member in self.members.values() if member.owes_sync]

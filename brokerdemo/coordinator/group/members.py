@@ -50,7 +50,7 @@ class ClassicMember:
     join: Respond | None = None
     sync: Respond | None = None
     owes_sync: bool = False
-    former_epoch: int | None = None  # its epoch in a group of the consumer protocol, valid until the next generation
+    former_epoch: int | None = None  # an earlier generation or member epoch, valid until the next rebalance completes
 
     @property
     def due_ms(self) -> int:

@@ -37,6 +37,30 @@ def test_a_second_member_makes_the_first_join_again() -> None:
     assert members.last("b").assignment == members.responses["b"][0].member_id.encode()
 
 
+@pytest.mark.parametrize("ended_by", ["time", "join"])
+def test_a_reopened_rebalance_rejects_commits_until_a_new_one_begins(ended_by: str) -> None:
+    members = Members()
+    ids, group = members.stable("a", "b"), members.group
+    group.reopen_rebalance(members.now_ms + 100)
+    assert group.commit_error(ids["a"], None, 2, members.now_ms) is ErrorCode.REBALANCE_IN_PROGRESS
+    assert members.heartbeat(ids["b"], 2) is ErrorCode.NONE
+    if ended_by == "time":
+        members.pass_ms(100)
+    else:
+        members.join("b", ids["b"])
+    assert members.heartbeat(ids["a"], 2) is ErrorCode.REBALANCE_IN_PROGRESS
+    assert group.commit_error(ids["a"], None, 2, members.now_ms) is ErrorCode.NONE
+
+
+def test_only_the_outdated_member_has_an_illegal_generation() -> None:
+    members = Members()
+    ids = members.stable("a", "b")
+    members.group.outdate(ids["a"])
+    members.group.prepare_rebalance(members.now_ms)
+    assert members.heartbeat(ids["a"], 2) is ErrorCode.ILLEGAL_GENERATION
+    assert members.heartbeat(ids["b"], 2) is ErrorCode.REBALANCE_IN_PROGRESS
+
+
 def test_members_that_start_together_share_the_first_generation() -> None:
     members = Members()
     members.first_joins_wait_ms = 300
