@@ -12,12 +12,16 @@ from brokerdemo.errors import ClusterError, Code
 if TYPE_CHECKING:
     from brokerdemo.harness.zookeeper_faults import Injector, SelectedZooKeeperRequest
 
+_INJECTORS: dict[tuple[int, str], "Injector"] = {}
+"""The running proxies, by pid and address. They are kept here so that a `ZooKeeper` is plain data."""
+
 
 @dataclass(slots=True)
 class ZooKeeper:
     """A ZooKeeper-compatible service, as provided by the `zookeeper` fixture: its address, and faults to inject.
 
-    The methods work in synchronous, asyncio and trio tests, and with clients in any process that use the proxy.
+    The methods work in synchronous, asyncio and trio tests, and with clients in any process that use the proxy. The
+    object can be pickled, but only the test's own process can inject faults.
     """
 
     hosts: str
@@ -32,7 +36,6 @@ class ZooKeeper:
     """The connect string without the proxy, for clients that no fault may affect."""
     proxy_hosts: str = ""
     """The connect string of the proxy on the loopback interface. Faults affect only its clients."""
-    _injector: "Injector | None" = None
 
     def __post_init__(self) -> None:
         self.direct_hosts, self.proxy_hosts = self.direct_hosts or self.hosts, self.proxy_hosts or self.hosts
@@ -62,7 +65,7 @@ class ZooKeeper:
             client: A client of kazoo or `coordination`, or a session id. The default is every session of this test.
 
         Raises:
-            ValueError: No such session is connected through the proxy.
+            ValueError: The proxy knows no such session, or it has ended.
         """
         self._require_injector().interrupt(client, expire=True)
 
@@ -70,10 +73,16 @@ class ZooKeeper:
         """Close the connection of a session, which stays alive. `client` and the errors are those of `expire`."""
         self._require_injector().interrupt(client, expire=False)
 
+    @property
+    def _injector_key(self) -> tuple[int, str]:
+        return os.getpid(), self.proxy_hosts.partition("/")[0]
+
     def _require_injector(self) -> "Injector":
-        if self._injector is None:
-            raise RuntimeError("ZooKeeper faults need the `zookeeper` fixture, in a process without gevent or eventlet")
-        return self._injector
+        if self._injector_key not in _INJECTORS:
+            raise RuntimeError(
+                "ZooKeeper faults need the `zookeeper` fixture, in the test's own process, without gevent or eventlet"
+            )
+        return _INJECTORS[self._injector_key]
 
     @contextmanager
     def behind_proxy(self) -> Iterator["ZooKeeper"]:
@@ -84,8 +93,12 @@ class ZooKeeper:
 
         is_local = all(is_loopback(host) for host, _port in connect_string.parse(self.hosts).addresses)
         with Injector(self.hosts) as injector:
-            hosts = injector.hosts if is_local else self.hosts
-            yield replace(self, hosts=hosts, proxy_hosts=injector.hosts, _injector=injector)
+            proxied = replace(self, hosts=injector.hosts if is_local else self.hosts, proxy_hosts=injector.hosts)
+            _INJECTORS[proxied._injector_key] = injector
+            try:
+                yield proxied
+            finally:
+                del _INJECTORS[proxied._injector_key]
 
     @contextmanager
     def for_test(self) -> Iterator["ZooKeeper"]:
@@ -109,8 +122,8 @@ class ZooKeeper:
         try:
             self._tests += 1
             root = client.create(f"/pytest-{os.getpid()}-{self._tests}-", sequence=True)  # pids repeat across runs
-            if self._injector is not None:
-                self._injector.begin_test(client.chroot + root)
+            if injector := _INJECTORS.get(self._injector_key):
+                injector.begin_test(client.chroot + root)
             yield replace(
                 self,
                 hosts=self.hosts + root,

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from itertools import islice
 from typing import Self
 
 import trio
@@ -20,10 +20,13 @@ from brokerdemo.durations import parse_ms
 from brokerdemo.harness.request_faults import REQUESTS_SHOWN, NotStruck, Process
 from brokerdemo.harness.waiting import run_in_real_time
 from brokerdemo.harness.zookeeper_history import Call, History
-from brokerdemo.harness.zookeeper_points import Trigger, ZooKeeperPoint
+from brokerdemo.harness.zookeeper_points import ZooKeeperPoint, name_and_path
 from brokerdemo.harness.zookeeper_proxy import Lose, Proxy
 from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, Action
+from brokerdemo.plurals import plural
 from coordination import connect_string
+
+_OUTSIDE_CHROOT = "it is outside the test's chroot"
 
 
 class Injector:
@@ -35,6 +38,7 @@ class Injector:
         self.armed: list[ZooKeeperFault] = []
         self._upstream = connect_string.parse(hosts)
         self._earlier_sessions: set[int] = set()
+        self._known_sessions: set[int] = set()  # including those that have ended
         self._started = Future[trio.lowlevel.TrioToken]()
         self._thread = threading.Thread(target=run_in_real_time, args=[self._serve], name="zookeeper", daemon=True)
 
@@ -50,29 +54,47 @@ class Injector:
     async def _serve(self) -> None:
         async with trio.open_nursery() as self._nursery:
             try:
-                self._proxy = Proxy(self._upstream.hosts, History(), self._nursery)
-                self.hosts = self._proxy.address_for("client") + self._upstream.chroot
+                self._proxy = Proxy(self._upstream.hosts, History(), self._nursery, self._note_sessions)
+                self.hosts = self._proxy.mirror_for("client") + self._upstream.chroot
             except Exception as error:
                 self._started.set_exception(error)
                 return
-            self._proxy.before_request = partial(self._inject, after=False)
-            self._proxy.before_reply = partial(self._inject, after=True)
+            self._proxy.is_recording = False
+            self._proxy.before_request = self._before_request
+            self._proxy.before_reply = self._before_reply
             self._started.set_result(trio.lowlevel.current_trio_token())
 
+    def _note_sessions(self) -> None:
+        self._known_sessions.update(islice(reversed(self._proxy.history.sessions), 1))  # only the newest can be unknown
+
     def begin_test(self, chroot: str) -> None:
-        """Forget the requests of earlier tests, and exempt the clients that they have left running."""
-        history = self._proxy.history
-        self.chroot, self._earlier_sessions = chroot, set(history.sessions)
-        history.steps.clear()
-        history.calls.clear()
+        """Exempt the clients that earlier tests have left running."""
+        self.chroot, self._earlier_sessions = chroot, set(self._proxy.history.sessions)
+
+    def _explain_missing_session(self, client: object) -> str:
+        session_id = _session_id(client)
+        if client is None:
+            return (
+                "no client has a session through zookeeper.proxy_hosts at the moment; "
+                "connect to that address, or wait until a client whose session has ended has reconnected"
+            )
+        if not session_id:
+            return f"{client!r} has no session at the moment; wait until it has connected or reconnected"
+        if session_id in self._known_sessions:
+            return f"{client!r} has no session any more, because it has ended; wait until the client has reconnected"
+        return f"{client!r} has no session through zookeeper.proxy_hosts; connect to that address first"
+
+    def disconnected_sessions(self) -> set[int]:
+        """Return the sessions of the current test that have no connection."""
+        connected = {connection.session for connection in set(self._proxy.connections)}
+        return set(self._proxy.history.sessions) - self._earlier_sessions - connected
 
     def interrupt(self, client: object, *, expire: bool) -> None:
         """Expire or disconnect the session of a client, or all sessions of the current test."""
         sessions = set(self._proxy.history.sessions)
         sessions &= sessions - self._earlier_sessions if client is None else {_session_id(client)}
         if not sessions:
-            which = "no client has a" if client is None else f"{client!r} has no"
-            raise ValueError(f"{which} session through zookeeper.proxy_hosts; connect to that address first")
+            raise ValueError(self._explain_missing_session(client))
 
         async def interrupt_all() -> None:
             for session_id in sessions:
@@ -96,37 +118,58 @@ class Injector:
         self._token.run_sync_soon(self._nursery.start_soon, run)
         done.wait()
 
+    def arm(self, fault: "ZooKeeperFault") -> None:
+        async def arm() -> None:
+            self.armed.append(fault)
+            self._proxy.is_recording = True
+
+        self._run(arm)
+
     def disarm(self, fault: "ZooKeeperFault") -> None:
         """Disarm a fault, and wait for the kills and expiries that it has triggered."""
 
         async def disarm() -> None:
             self.armed.remove(fault)
+            self._proxy.is_recording = bool(self.armed)
+            self._proxy.history.steps.clear()
+            self._proxy.history.calls.clear()
             async with fault.in_progress:
                 pass
 
         self._run(disarm)
 
-    async def _inject(self, call: Call, *, after: bool) -> None:
-        for fault in [fault for fault in self.armed[:] if fault.trigger.fires(call, after=after)]:
-            point = fault.trigger.point
-            if point.action is Action.DELAY:
-                await trio.sleep(point.ms / 1000)
-                continue
-            with trio.CancelScope(shield=True):  # the connection may end first
-                async with fault.in_progress:
-                    if point.action is Action.EXPIRE:
-                        await self._proxy.expire(call.session)
-                    elif fault.pid is not None:
-                        await trio.sleep((point.ms or KILL_CLIENT_AFTER_MS) / 1000)
-                        with suppress(ProcessLookupError):
-                            (os.killpg if os.getpgid(fault.pid) == fault.pid else os.kill)(fault.pid, signal.SIGKILL)
-            raise Lose
+    async def _before_request(self, call: Call) -> None:
+        """Let the oldest fault that is due take the request. As with brokers, a newer one takes the next request."""
+        due = [fault for fault in self.armed if fault.count_request(call)]
+        if due and not due[0].point.after:
+            await self._inject(due[0], call)
+
+    async def _before_reply(self, call: Call) -> None:
+        if due := [fault for fault in self.armed if fault.count_reply(call)]:
+            await self._inject(due[0], call)
+
+    async def _inject(self, fault: "ZooKeeperFault", call: Call) -> None:
+        point = fault.point
+        fault.struck += 1
+        if point.action is Action.DELAY:
+            await trio.sleep(point.ms / 1000)
+            return
+        with trio.CancelScope(shield=True):  # the connection may end first
+            async with fault.in_progress:
+                if point.action is Action.EXPIRE:
+                    await self._proxy.expire(call.session)
+                elif fault.pid is not None:
+                    await trio.sleep((point.ms or KILL_CLIENT_AFTER_MS) / 1000)
+                    with suppress(ProcessLookupError):
+                        (os.killpg if os.getpgid(fault.pid) == fault.pid else os.kill)(fault.pid, signal.SIGKILL)
+        raise Lose
 
 
 def _session_id(client: object) -> object:
+    """Return the session id of a client. kazoo's public `client_id` is None while the client reconnects."""
     if kazoo_session := getattr(client, "client_id", None):
         return kazoo_session[0]
-    return getattr(client, "session_id", client)
+    return getattr(client, "session_id", getattr(client, "_session_id", client))
 
 
 class ZooKeeperFault:
@@ -138,25 +181,69 @@ class ZooKeeperFault:
         NotStruck: On exit, if no request triggered the fault and the block raised no other exception.
     """
 
-    def __init__(self, injector: Injector, trigger: Trigger, pid: int | None) -> None:
-        self.trigger = trigger
+    struck: int
+    """The number of requests that have triggered the fault so far."""
+
+    def __init__(self, injector: Injector, point: ZooKeeperPoint, times: int, pid: int | None) -> None:
+        if times < 1:
+            raise ValueError(f"times={times!r} is not valid: a fault strikes at least once")
+        self.point = point
         self.pid = pid
         self.in_progress = trio.Lock()
         self._injector = injector
+        self._times = times
+        self._reset()
 
-    @property
-    def struck(self) -> int:
-        """The number of requests that have triggered the fault so far."""
-        return self.trigger.struck
+    def _reset(self) -> None:
+        self.struck = self._matches = 0
+        self._chroot = self._injector.chroot
+        self._received = Counter[tuple[str, str, str]]()  # by name, path, and the reason why they did not count
+        self._unanswered: set[Call] = set()
 
     @property
     def seen(self) -> Counter[str]:
         """The number of requests received while the fault was armed, by request name."""
-        return Counter(name for name, _path, _error in self.trigger.seen.copy().elements())
+        received = self._received.copy().elements()
+        return Counter(name for name, _path, reason in received if reason != _OUTSIDE_CHROOT)
+
+    def count_request(self, call: Call) -> bool:
+        """Take note of a request. Return whether the fault is due at it or, should it succeed, at its reply."""
+        if not self._is_in_chroot(call):
+            self._received[*name_and_path(call), _OUTSIDE_CHROOT] += 1
+            return False
+        if not self.point.after:
+            return self._count(call)
+        self._unanswered.add(call)
+        return self.point.selects(call, self._chroot) and self._is_due(self._matches + 1)
+
+    def count_reply(self, call: Call) -> bool:
+        """Take note of a reply, and return whether the fault is due at it."""
+        if call not in self._unanswered:
+            return False
+        self._unanswered.remove(call)
+        return self._count(call)
+
+    def _count(self, call: Call) -> bool:
+        reason = f"it failed with {call.error}" if call.is_write and call.error else ""
+        self._received[*self._name_and_path(call), reason] += 1
+        if not self.point.selects(call, self._chroot):
+            return False
+        self._matches += 1
+        return self._is_due(self._matches)
+
+    def _is_due(self, matches: int) -> bool:
+        return matches >= self.point.nth and self.struck < self._times
+
+    def _is_in_chroot(self, call: Call) -> bool:
+        return f"{name_and_path(call)[1]}/".startswith(f"{self._chroot}/")
+
+    def _name_and_path(self, call: Call) -> tuple[str, str]:
+        name, path = name_and_path(call)
+        return name, path.removeprefix(self._chroot) or "/"
 
     def __enter__(self) -> Self:
-        self.trigger = Trigger(self.trigger.point, self.trigger.times, self._injector.chroot)
-        self._injector.armed.append(self)
+        self._reset()
+        self._injector.arm(self)
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
@@ -173,15 +260,23 @@ class ZooKeeperFault:
         self.__exit__(error_type)
 
     def _explain_miss(self) -> str:
-        point = self.trigger.point
-        requests = sorted(self.trigger.seen.items(), key=lambda item: item[0][0] != point.request)
+        unanswered = Counter((*self._name_and_path(call), "it got no reply in the block") for call in self._unanswered)
+        requests = sorted((self._received + unanswered).items(), key=lambda item: item[0][0] != self.point.request)
+        lines = [f"the fault {self.point} did not strike. Requests received inside the block:"]
         if not requests:
-            return f"the fault {point} did not strike: no client of zookeeper.proxy_hosts sent a request in the block"
-        lines = [
-            f"{count:>6}  {name} {path}" + f" (not counted: it failed with {error})" * bool(error)
-            for (name, path, error), count in requests[:REQUESTS_SHOWN]
+            reason = "no request that a fault can strike arrived at zookeeper.proxy_hosts inside the block"
+            lines = [f"the fault {self.point} did not strike: {reason}"]
+        lines += [
+            f"{count:>6}  {name} {path}" + (f" (not counted: {reason})" if reason else "")
+            for (name, path, reason), count in requests[:REQUESTS_SHOWN]
         ]
-        return "\n".join([f"the fault {point} did not strike. Requests received inside the block:", *lines])
+        if self._matches >= self.point.nth:
+            lines.append("An older fault took the matching request, and no further one arrived.")
+        if any(reason == _OUTSIDE_CHROOT for _name, _path, reason in self._received):
+            lines.append(f"A client without chroot support must begin its paths with {self._chroot}.")
+        if disconnected := self._injector.disconnected_sessions():
+            lines.append(f"{plural(len(disconnected), 'session')} had no connection; a client may be reconnecting.")
+        return "\n".join(lines)
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,4 +327,4 @@ class SelectedZooKeeperRequest:
     def _fault(self, action: Action, *, after: bool, duration: str = "", pid: int | None = None) -> ZooKeeperFault:
         ms = parse_ms(duration) if duration else 0
         point = ZooKeeperPoint(self._request, action, after, self._nth, ms=ms, topic=self._path)
-        return ZooKeeperFault(self._injector, Trigger(point, self._times), pid)
+        return ZooKeeperFault(self._injector, point, self._times, pid)

@@ -220,7 +220,7 @@ class Difference:
 
 @dataclass
 class Pair:
-    """The two compared servers: the coordination server and Apache ZooKeeper."""
+    """The two compared servers: the coordination server, and Apache ZooKeeper or a proxy."""
 
     sides: tuple[Side, Side]
     programs: Iterator[int]

@@ -46,8 +46,6 @@ from coordination.wire.requests import (
 from .lockstep import Pair, Raw, Reconnect, Send, Step
 from .programs import SUPER
 
-pytestmark = pytest.mark.peers
-
 Program = Callable[[str], Sequence[Step]]
 NULL = pack_int(-1)
 NOTHING = pack_int(0)

@@ -30,7 +30,6 @@ def test_no_program_sets_an_acl_on_a_shared_znode() -> None:
 FIRST, _, COUNT = os.environ.get("BROKERDEMO_DIFFERENTIAL", "0:60").partition(":")
 
 
-@pytest.mark.peers
 @pytest.mark.parametrize("seed", range(int(FIRST), int(FIRST) + int(COUNT or 1)))
 def test_both_servers_send_the_same_replies(pair: Pair, seed: int) -> None:
     """Random programs of several clients get the same replies from both servers.

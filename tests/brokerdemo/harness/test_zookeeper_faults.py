@@ -1,5 +1,9 @@
 """Faults of the `zookeeper` fixture, as kazoo and our own client see them."""
 
+import copy
+import dataclasses
+import json
+import pickle
 import queue
 import socket
 import subprocess
@@ -19,6 +23,9 @@ from brokerdemo.harness.zookeeper_points import parse_point
 from brokerdemo.harness.zookeeper_proxy import Proxy
 from brokerdemo.scenario import NotStruck
 from coordination.recipes import Counter
+from coordination.testing.raw_client import RawClient, create
+from coordination.wire import opcodes, replies, requests
+from coordination.wire.jute import INT_INT, pack_int
 
 
 @pytest.fixture
@@ -93,6 +100,87 @@ def test_a_fault_that_never_strikes_lists_the_requests(zookeeper, connect):
     ]
 
 
+def test_of_two_faults_at_one_request_the_newer_takes_the_next(zookeeper, connect):
+    client = connect()
+    with zookeeper.on("create").drop_reply() as older, zookeeper.on("create").expire() as newer:
+        for name, states in [("/first", ["SUSPENDED"]), ("/second", ["SUSPENDED", "LOST"])]:
+            with pytest.raises(ConnectionLoss):
+                client.create(name)
+            assert states_until_connected(client) == states
+    assert (older.struck, newer.struck, client.get_children("/")) == (1, 1, ["first"])
+    with pytest.raises(NotStruck, match="An older fault took"):  # noqa: SIM117
+        with zookeeper.on("exists").delay("1ms"), zookeeper.on("exists").drop_reply():
+            client.exists("/")
+
+
+def test_the_requests_of_a_client_without_the_chroot_are_listed(zookeeper, connect):
+    hosts, _, chroot = zookeeper.hosts.partition("/")
+    with pytest.raises(NotStruck) as miss, zookeeper.on("exists").drop_reply():
+        connect(hosts).exists("/master")
+    assert str(miss.value).splitlines()[1:] == [
+        "     1  exists /master (not counted: it is outside the test's chroot)",
+        f"A client without chroot support must begin its paths with /{chroot}.",
+    ]
+
+
+def test_a_client_that_is_reconnecting_still_has_its_session(zookeeper, connect):
+    client, observer = connect(), connect(zookeeper.direct_hosts)
+    client.create("/alive", ephemeral=True)
+    client._connection.retry_sleeper.delay = client._connection.retry_sleeper._cur_delay = 600
+    zookeeper.disconnect(client)
+    assert client.states.get(timeout=30) == "SUSPENDED"
+    with pytest.raises(NotStruck, match="1 session had no connection"), zookeeper.on("exists").drop_reply():
+        client.exists_async("/")
+    zookeeper.expire(client)
+    assert not observer.exists("/alive")
+    with pytest.raises(ValueError, match="has no session any more"):
+        zookeeper.expire(client)
+    with pytest.raises(ValueError, match="connect to that address first"):
+        zookeeper.expire(observer)
+
+
+def test_the_fixture_is_plain_data(zookeeper):
+    assert copy.deepcopy(zookeeper) == zookeeper
+    assert zookeeper.hosts in json.dumps(dataclasses.asdict(zookeeper))
+    code = "import pickle, sys; zookeeper = pickle.load(sys.stdin.buffer); print(zookeeper.hosts); zookeeper.expire()"
+    worker = subprocess.run([sys.executable, "-c", code], input=pickle.dumps(zookeeper), capture_output=True)
+    assert worker.stdout.decode().strip() == zookeeper.hosts
+    assert b"in the test's own process" in worker.stderr
+
+
+GET_ROOT = requests.encode(requests.GetAcl(1, "/"))
+
+
+@pytest.mark.parametrize(
+    ("data", "half_close"),
+    [
+        (replies.frame(INT_INT.pack(1, opcodes.CREATE) + b"\0") + GET_ROOT, True),
+        ((GET_ROOT + requests.encode(requests.Ping(opcodes.XID_PING))) * 50, True),
+        (GET_ROOT + pack_int(10 << 20), False),
+        (GET_ROOT + pack_int(-1), False),
+    ],
+    ids=["malformed request", "pings keep their place", "length above the limit", "negative length"],
+)
+def test_the_proxy_is_invisible(zookeeper, data, half_close):
+    def replies_at(hosts):
+        with RawClient(int(hosts.partition("/")[0].rpartition(":")[2])) as client:
+            client.sock.sendall(data)
+            if half_close:
+                client.sock.shutdown(socket.SHUT_WR)
+            return [frame[:4] + frame[12:] for frame in iter(client.frame, None)]  # without the zxids
+
+    assert replies_at(zookeeper.hosts) == replies_at(zookeeper.direct_hosts)
+
+
+def test_a_write_takes_effect_although_its_client_does_not_wait(zookeeper, connect):
+    address, _, chroot = zookeeper.hosts.partition("/")
+    events = queue.Queue()
+    connect(zookeeper.direct_hosts).exists("/last", watch=events.put)
+    with RawClient(int(address.rpartition(":")[2])) as client:
+        client.sock.sendall(b"".join(requests.encode(create(f"/{chroot}/{name}")) for name in [*range(50), "last"]))
+    assert events.get(timeout=30).type == "CREATED"
+
+
 def test_a_reply_is_delayed(zookeeper, connect):
     client, began_s = connect(), time.monotonic()
     with zookeeper.on("getChildren", path="/").delay("100ms"):
@@ -124,11 +212,12 @@ def test_one_session_is_disconnected_and_expired(zookeeper, connect):
     assert other.states.empty()
 
 
-def test_the_proxy_skips_a_dead_member_and_forwards_four_letter_words(zookeeper, connect, unused_address):
+def test_the_proxy_mirrors_each_member_and_forwards_four_letter_words(zookeeper, connect, unused_address):
     with ZooKeeper(f"{zookeeper.direct_hosts.replace('/', f',{unused_address}/', 1)}").behind_proxy() as ensemble:
         with ensemble.for_test() as own, own.on("exists", path="/a").drop_request():
             client = connect(own.hosts)
             assert client.retry(client.exists, "/a") is None
+        assert ensemble.hosts.count(",") == 1
         assert "Mode: " in client.command(b"srvr")
         client.stop()
 
