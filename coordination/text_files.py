@@ -10,6 +10,7 @@ import codecs
 import json
 import math
 import os
+import re
 from collections.abc import Iterator
 from typing import Any, BinaryIO, NamedTuple
 
@@ -103,15 +104,50 @@ def _chunks(stream: BinaryIO) -> Iterator[bytes]:
 
 def decode(data: bytes, name: _Path, *, legacy: str = WINDOWS) -> str:
     """Decode a file's bytes in the same way as `read_text`. `name` is used in error messages."""
+    return _normalize(_decode(data, name, legacy).replace("\r\n", "\n").replace("\r", "\n"), name)
+
+
+class Records(NamedTuple):
+    """The result of `read_records`. `conversion` describes what was not UTF-8, and is empty if everything was."""
+
+    text: str
+    conversion: str
+
+
+def read_records(path: _Path) -> Records:
+    """Read a file of records as `read_text` does, but change as little of it as possible.
+
+    Records may come from several sources, so a line of valid UTF-8 is kept even if other lines are not. A carriage
+    return within a line is left to the caller.
+    """
+    data = read_bytes(path)
+    if _encoding_of(data, WINDOWS).name in ("utf-8", WINDOWS):
+        _normalize(data.decode(JAVA), path)  # rejects NUL, so that no single line is taken for UTF-16
+        lines = [line.removeprefix(codecs.BOM_UTF8) for line in data.splitlines(keepends=True)]
+        texts = [_decode(line, path, WINDOWS, first_line=number) for number, line in enumerate(lines, 1)]
+        legacy = [number for number, line in enumerate(lines, 1) if texts[number - 1].encode() != line]
+        text, conversion = "".join(texts), ""
+        if legacy:
+            count = "1 line" if len(legacy) == 1 else f"{len(legacy)} lines"
+            conversion = f"{count} (the first is line {legacy[0]}) read as Windows-1252 and converted to UTF-8"
+    else:
+        text, conversion = _decode(data, path, WINDOWS), "its UTF-16 or UTF-32 text was converted to UTF-8"
+    return Records(re.sub(r"(?<!\r)\r+\n", "\n", _normalize(text, path)), conversion)
+
+
+def _decode(data: bytes, name: _Path, legacy: str, first_line: int = 1) -> str:
     bom, encoding = _encoding_of(data, legacy)
     try:
-        text = data[len(bom) :].decode(encoding)
+        return data[len(bom) :].decode(encoding)
     except UnicodeDecodeError as error:
-        line = error.object[: error.start].decode(encoding).count("\n") + 1
+        line = first_line + error.object[: error.start].decode(encoding).count("\n")
         expected = encoding if encoding != legacy else "utf-8"
         raise TextFileError(name, f"not valid {expected.upper()} text. Save the file as UTF-8.", line) from None
-    # Files joined with `cat` have BOMs at the start of later lines.
-    text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\n\ufeff", "\n").lstrip("\ufeff")
+
+
+def _normalize(text: str, name: _Path) -> str:
+    """Remove BOMs, which files joined with `cat` have on later lines too, and end the last line. Reject NUL."""
+    text = text.replace("\n\ufeff", "\n").lstrip("\ufeff")
     if (nul := text.find("\0")) >= 0:
         reason = "has a NUL character: the file is binary, or a part of it is UTF-16. Save it as UTF-8 text."
         raise TextFileError(name, reason, text.count("\n", 0, nul) + 1)

@@ -40,7 +40,8 @@ def values_of(path, key_delimiter=""):
 
 def test_only_lines_that_are_not_utf_8_are_converted_and_with_a_warning(tmp_path):
     (path := tmp_path / "orders.txt").write_bytes("Zoë\r\na\rb\n".encode())
-    assert values_of(path) == (["Zoë".encode(), b"a\rb"], "")
+    assert values_of(path)[0] == ["Zoë".encode(), b"a\rb"]
+    assert "a carriage return within a line" in values_of(path)[1]
     path.write_bytes("Zoë\n".encode() + "José\n".encode("latin-1"))
     values, warning = values_of(path)
     assert (values, "1 line (the first is line 2)" in warning) == (["Zoë".encode(), "José".encode()], True)
@@ -56,6 +57,11 @@ def test_only_lines_that_are_not_utf_8_are_converted_and_with_a_warning(tmp_path
             ['{"id": 100001, "x": 1.10}', '{\n    "id": [2]\n  }'],
         ),
         ('{\n  "id": 1\n}\n{\n  "id": 2\n}\n', ['{\n  "id": 1\n}', '{\n  "id": 2\n}']),
+        ('{"orders": [\n  1\n]}', ['{"orders": [\n  1\n]}']),
+        ('\n[{"id": "]"},\n{"id": 2}]', ['{"id": "]"}', '{"id": 2}']),
+        ('{"id": 1}\n{"id":\n2}\n', ['{"id": 1}', '{"id":\n2}']),
+        ('{"id":\n{"id": 2}\n{\n', ['{"id":', '{"id": 2}', "{"]),
+        ("{n} [\n]\n", ["100001 [", "]"]),
         ("[1, 2]\n[3]\n", ["[1, 2]", "[3]"]),
         ("[1, 2]\n", ["[1, 2]"]),
         ("[warning] a\n[error] b\n", ["[warning] a", "[error] b"]),
@@ -64,6 +70,54 @@ def test_only_lines_that_are_not_utf_8_are_converted_and_with_a_warning(tmp_path
 def test_indented_json_is_one_record_for_each_value(tmp_path, text, expected):
     (path := tmp_path / "orders.json").write_text(text)
     assert values_of(path)[0] == [value.encode() for value in expected]
+
+
+@pytest.mark.parametrize(
+    ("text", "key_delimiter", "error"),
+    [
+        ('[\n  {"id": 1},\n  {"id": 2},\n]\n', "", r"json:[34]: not JSON"),
+        ('// orders\n[\n  {"id": 1}\n]\n', "", "json:1: not JSON"),
+        ('[\n{"id": 1},\n{"id": 2}\n', "", "json:3: not JSON"),
+        ("{id: 1,\nname: 2}\n", "", "json:1: not JSON"),
+        ("[\n]\n", "", "has no records"),
+        ('anna:{"id": 1,\n"price": 2}\n', ":", "spans several lines"),
+    ],
+)
+def test_json_is_never_split_into_fragments(tmp_path, text, key_delimiter, error):
+    (path := tmp_path / "orders.json").write_text(text)
+    with pytest.raises(ClusterError, match=error):
+        Feed.read(path, key_delimiter)
+
+
+def test_an_array_on_one_line_causes_a_warning(tmp_path):
+    (path := tmp_path / "orders.json").write_text('[{"id": {n}}, 2]')
+    assert "is a JSON array on one line" in values_of(path)[1]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+@pytest.mark.parametrize("endings", ["\n \n ", "\r\n \r\n \r", "\r \r \n", "\r \n \r\n", "\r\r\n \r\r\n \n"])
+def test_every_form_of_a_text_file_gives_the_same_records(tmp_path, encoding, endings):
+    lines = ['{"name": "Zoë"}', '{"id": 2}', '{"id": 3}']
+    text = "".join(line + ending for line, ending in zip(lines, endings.split(" "), strict=True))
+    (path := tmp_path / "orders.jsonl").write_bytes(text.encode(encoding))
+    assert values_of(path)[0] == [line.encode() for line in lines]
+
+
+def test_what_is_skipped_in_a_folder_is_named(tmp_path):
+    for name in ("1.bin", "1.bin:Zone.Identifier", "Thumbs.db", "desktop.ini", "._1.bin"):
+        (tmp_path / name).write_bytes(name.encode())
+    (tmp_path / "old").mkdir()
+    values, warning = values_of(tmp_path)
+    assert values == [b"1.bin"]
+    assert warning.endswith("._1.bin, 1.bin:Zone.Identifier, Thumbs.db, desktop.ini, old/")
+
+
+def test_a_folder_that_is_too_large_is_not_read(tmp_path):
+    for number in range(40):
+        with (tmp_path / f"{number}.bin").open("wb") as sparse:
+            sparse.truncate(60 << 20)
+    with pytest.raises(ClusterError, match="the limit is 536,870,912"):
+        Feed.read(tmp_path)
 
 
 def test_the_files_of_a_folder_are_fed_unchanged(tmp_path):
