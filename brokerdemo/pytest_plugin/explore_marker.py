@@ -10,6 +10,8 @@ stopped, and then started again.
 Pytest loads this module wherever brokerdemo is installed, so it imports the rest of the package lazily.
 """
 
+import copy
+import shlex
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -18,7 +20,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from _pytest.runner import runtestprotocol
 
 from brokerdemo.client import real_time as time
 from brokerdemo.pytest_plugin.plugin import VARIANT
@@ -57,11 +58,13 @@ class _Run:
     history: "ProgramHistory"
     reports: list[pytest.TestReport] = field(default_factory=list)
     has_service: bool = False
-    subtests: list[pytest.TestReport] = field(default_factory=list)
+    failed_subtests: list[pytest.TestReport] = field(default_factory=list)
+    is_in_body: bool = False
+    """True while the test function runs. Any report made during that time belongs to a subtest."""
 
     @property
     def failure(self) -> pytest.TestReport | None:
-        return next((report for report in (*self.subtests, *self.reports) if report.failed), None)
+        return next((report for report in (*self.failed_subtests, *self.reports) if report.failed), None)
 
     @property
     def seconds(self) -> float:
@@ -91,8 +94,10 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
     """Explore the test if requested. Each run re-enters this hook, so that other plugins wrap every run."""
+    runner: Any = item.config.pluginmanager.get_plugin("runner")  # pytest's own hooks, without a plugin that reruns
     if (run := item.stash.get(_RUN, None)) is not None:
-        run.reports = runtestprotocol(item, log=False, nextitem=nextitem)
+        with _collecting_reports(item, run):
+            runner.pytest_runtest_protocol(item=item, nextitem=nextitem)
         return True
     option, marker = item.config.getoption, item.get_closest_marker("explore")
     is_asked = marker is not None or option("--brokers-explore") or option("--brokers-explore-at")
@@ -104,7 +109,7 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
         cancel_timer(item=item)  # pytest-timeout applies to each run instead
     *reports, teardown = _explore(item, marker)
     # The runs kept module- and session-scoped fixtures alive. Tear down those that the next test does not need.
-    end = pytest.CallInfo.from_call(lambda: item.session._setupstate.teardown_exact(nextitem), "teardown")
+    end = pytest.CallInfo.from_call(lambda: runner.pytest_runtest_teardown(item=item, nextitem=nextitem), "teardown")
     for report in (*reports, pytest.TestReport.from_item_and_call(item, end) if end.excinfo else teardown):
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
@@ -121,10 +126,23 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     fixtures = getattr(item, "funcargs", {})
     brokers = fixtures.get("brokers") or fixtures["session_brokers"]
     with explored_run(brokers, run.point, run.client, run.history):
+        run.is_in_body = True
         try:
             return (yield)
         finally:
-            run.has_service = bool(brokers.services)
+            run.is_in_body, run.has_service = False, bool(brokers.services)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Collect failed subtests. Hide those of a run with a fault, or pytest would fail the test at an accepted point."""
+    report = yield
+    run = item.stash.get(_RUN, None)
+    if run is not None and run.is_in_body and report.failed:
+        run.failed_subtests.append(copy.copy(report))
+        if run.point is not None:
+            report.outcome = "passed"
+    return report
 
 
 def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestReport]:
@@ -178,7 +196,7 @@ def _try_points(item: pytest.Item, results: "Results[_Run]", options: _Options, 
         assert failure is not None
         lines = [
             f"the test fails at {', '.join(str(one.point) for one in results.failures)}",
-            f"    again:     pytest --brokers-explore-at '{point}'",
+            f"    again:     pytest --brokers-explore-at {shlex.quote(str(point))}",
             f"    in a test: {point.as_python(client=options.client)}",
         ]
         call.outcome, call.longrepr = "failed", "\n".join([*lines, "", failure.longreprtext])
@@ -206,41 +224,35 @@ def _run(item: pytest.Item, point: "Point | None", client: str) -> _Run:
     run = item.stash[_RUN] = _Run(point, client, ProgramHistory(time.time_ns() - time.monotonic_ns()))
     item.stash[VARIANT] = f"[{point}]" if point else ""
     try:
-        with _collecting_subtests(item, run):
-            # With its parent as the next item, only the fixtures of the test itself are torn down.
-            item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
+        # With its parent as the next item, only the fixtures of the test itself are torn down.
+        item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
     finally:
         del item.stash[_RUN]
     return run
 
 
 @contextmanager
-def _collecting_subtests(item: pytest.Item, run: _Run) -> Iterator[None]:
-    """Collect the reports of subtests, which log themselves at once. Only those of the clean run reach pytest."""
-    from _pytest.subtests import failed_subtests_key
-
-    hooks_of, failed = item.session.gethookproxy, item.config.stash[failed_subtests_key]
+def _collecting_reports(item: pytest.Item, run: _Run) -> Iterator[None]:
+    """Collect the reports of a run instead of logging them. Only the subtests of the clean run are logged at once."""
+    hooks_of = item.session.gethookproxy
 
     class Hooks:
         def __init__(self, path: Path) -> None:
             self._hooks = hooks_of(path)
 
         def __getattr__(self, name: str) -> Any:
-            return getattr(self._hooks, name)
+            is_muted = name in ("pytest_runtest_logstart", "pytest_runtest_logfinish")
+            return (lambda **_: None) if is_muted else getattr(self._hooks, name)
 
         def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-            run.subtests.append(report)
-            if run.point is None:
+            if not run.is_in_body:
+                run.reports.append(report)
+            elif run.point is None:
                 self._hooks.pytest_runtest_logreport(report=report)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(item.session, "gethookproxy", Hooks)
-        if run.point is not None:  # pytest fails a test if it has counted a failed subtest
-            item.config.stash[failed_subtests_key] = failed.copy()
-        try:
-            yield
-        finally:
-            item.config.stash[failed_subtests_key] = failed
+        yield
 
 
 def _texts(given: Iterable[str] | str) -> tuple[str, ...]:
