@@ -41,7 +41,8 @@ def reset(
     that the cluster was started with remain. On a terminal, it asks first if you started the cluster by hand.
     """
     place = state_dir.select()
-    if not os.environ.get("BROKERDEMO_CLUSTER") and (bootstrap := os.environ.get("KAFKA_BOOTSTRAP_SERVERS")):
+    bootstrap = os.environ.get("KAFKA_BOOTSTRAP_SERVERS")
+    if bootstrap and not heal_only and not os.environ.get("BROKERDEMO_CLUSTER"):
         _check_is_cluster_of_tests(place, bootstrap)
     started = state_dir.read_cluster_json(place)
     if not heal_only and "topics" not in started:

@@ -156,7 +156,7 @@ def test_reset_spares_a_cluster_that_the_tests_do_not_use(cli: Cli, home: Path, 
         assert cli("produce demo", b"mine\n").code == 0
         refused = cli("reset --yes", KAFKA_BOOTSTRAP_SERVERS=other_address)
         assert (refused.code, "does not name the cluster" in refused.err) == (4, True), refused.err
-        assert cli("reset --heal-only", KAFKA_BOOTSTRAP_SERVERS=f"PLAINTEXT://localhost:{port}").code == 0
+        assert cli("reset --heal-only", KAFKA_BOOTSTRAP_SERVERS=other_address).code == 0
         assert cli("reset --heal-only --cluster default", KAFKA_BOOTSTRAP_SERVERS=other_address).code == 0
 
         by_hand = Terminal(["reset"], environ_of(home))
@@ -167,5 +167,7 @@ def test_reset_spares_a_cluster_that_the_tests_do_not_use(cli: Cli, home: Path, 
         with pytest.MonkeyPatch.context() as patch:  # as in the script that started the cluster, run on a terminal
             patch.setattr("brokerdemo.cli.shared_options.confirm", lambda *_: pytest.fail("reset asked"))
             assert (cli("reset").code, records()) == (0, "")
+        assert cli("reset --yes", KAFKA_BOOTSTRAP_SERVERS=f"PLAINTEXT://localhost:{port}").code == 0
+        assert cli("reset --yes --cluster default", KAFKA_BOOTSTRAP_SERVERS=other_address).code == 0
     finally:
         stop_all_clusters()
