@@ -1,6 +1,7 @@
 """The directory in which the report and logs of a failed test are saved."""
 
 import hashlib
+import os
 import re
 import shutil
 from contextlib import suppress
@@ -10,6 +11,7 @@ from brokerdemo.cluster.state_dir import StateDir
 
 NAME_BYTES_MAX = 150  # file systems allow 255
 OWNER_FILE = "test.txt"
+LOG_BYTES_MAX = 16 << 20
 
 
 def folder_for(test: str, reports: Path) -> Path:
@@ -33,11 +35,18 @@ def folder_for(test: str, reports: Path) -> Path:
     return folder
 
 
+def keep_end(log: Path, to: Path) -> None:
+    """Copy a log, or its last `LOG_BYTES_MAX` bytes."""
+    with log.open("rb") as file:
+        file.seek(max(0, file.seek(0, os.SEEK_END) - LOG_BYTES_MAX))
+        to.write_bytes(file.read(LOG_BYTES_MAX))
+
+
 def keep_logs(place: StateDir, to: Path) -> None:
     """Copy the logs of all processes before the state directory is removed."""
     with suppress(OSError):
         for path in place.state_dir.rglob("*"):
-            if path.is_file() and path.suffix in (".log", ".ndjson") and path.stat().st_size < 16 << 20:
+            if path.is_file() and path.suffix in (".log", ".ndjson") and path.stat().st_size < LOG_BYTES_MAX:
                 target = to / path.relative_to(place.state_dir)
                 target.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(path, target)

@@ -53,13 +53,16 @@ class Service:
     @property
     def exit_code(self) -> int | None:
         """The exit code, None while the service is running, or the negated number of the signal that killed it."""
-        with self._lock:
-            return self._program.exit_code
+
+        async def poll() -> int | None:
+            return self._program.exit_code  # trio can reap a process only inside an event loop
+
+        return self._call(poll)
 
     @property
     def output(self) -> str:
         """Everything that the service has written to stdout and stderr, over all its starts."""
-        return self._output.read_text(errors="replace")
+        return self._output.read_text(encoding="utf-8", errors="replace")
 
     def start(self) -> None:
         """Start the service again. If it is still running, it is killed first."""
@@ -75,7 +78,9 @@ class Service:
         self._call(self._program.kill)
 
     def _describe(self) -> list[str]:
-        state = "was running" if self.exit_code is None else f"had ended with exit code {self.exit_code}"
+        """Return the lines for a failure report: the state of the service, and the end of its output."""
+        exit_code = self.exit_code
+        state = "was running" if exit_code is None else f"had ended with exit code {exit_code}"
         return [f"{self.command} {state}", *(f"| {line}" for line in self._program.last_output().splitlines())]
 
     def _call(self, work: Callable[[], Awaitable[_T]]) -> _T:

@@ -310,9 +310,8 @@ class Brokers:
         """
         self.failed = True
         verdicts = [watch.seen.as_json() for watch in self.aio.watches if watch.seen.is_known]
-        services = [line for service in self.services for line in service._describe()]
-        diagnosis = self._run(partial(failure_report.diagnose, self.aio, self._begin, verdicts, services))
-        return failure_report.save(self.name, test, failure, diagnosis, reports)
+        diagnosis = self._run(partial(failure_report.diagnose, self.aio, self._begin, verdicts))
+        return failure_report.save(self.name, test, failure, diagnosis, reports, self.services)
 
     def clean_up(self) -> str:
         """Heal the cluster and undo the test's changes. Called by the plugin after a test.

@@ -27,7 +27,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.harness.zookeeper import ZooKeeper, zookeeper_server
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
-from brokerdemo.pytest_plugin.plugin import KEPT, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
@@ -55,6 +55,7 @@ def brokers(
     the cluster is healed, and its topics, consumer groups and settings are restored.
     """
     found = _cluster_of(request.node.get_closest_marker("brokers"), _broker_clusters, brokers_arguments)
+    request.node.stash[IN_USE] = found
     if found.kept and "session_brokers" in request.fixturenames:
         yield found
     else:
@@ -71,7 +72,9 @@ def brokers_arguments() -> Mapping[str, Any]:
 
 
 @pytest.fixture(scope="session")
-def session_brokers(_broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]) -> Iterator["Brokers"]:
+def session_brokers(
+    request: pytest.FixtureRequest, _broker_clusters: "Clusters", brokers_arguments: Mapping[str, Any]
+) -> Iterator["Brokers"]:
     """A `Brokers` object for session-scoped fixtures, such as a service that is slow to start.
 
     The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
@@ -79,6 +82,7 @@ def session_brokers(_broker_clusters: "Clusters", brokers_arguments: Mapping[str
     """
     found = _cluster_of(None, _broker_clusters, brokers_arguments)
     found.keep()
+    request.session.stash[IN_USE] = found
     with stable_home():
         yield found
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from brokerdemo.pytest_plugin.plugin import KEPT, VARIANT, external_options
+from brokerdemo.pytest_plugin.plugin import IN_USE, KEPT, VARIANT, external_options
 
 if TYPE_CHECKING:
     from brokerdemo.scenario.declare import Scenario
@@ -119,9 +119,15 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the `brokers` section to the report of a failed test, before its cluster is healed."""
     report = yield
-    used = getattr(item, "funcargs", None) or {}
-    found = used.get("brokers") or used.get("session_brokers")
-    if not report.failed or call.when == "teardown" or found is None:
+    # `item.funcargs` lacks the cluster if a fixture that depends on it has failed, such as one that starts a service.
+    found = item.stash.get(IN_USE, None)
+    if call.when == "teardown":
+        if found is not None:
+            del item.stash[IN_USE]
+        return report
+    if found is None and "session_brokers" in getattr(item, "fixturenames", ()):
+        found = item.session.stash.get(IN_USE, None)
+    if not report.failed or found is None:
         return report
     try:
         reports = item.config.rootpath / item.config.getoption("--brokers-report")

@@ -12,6 +12,7 @@ import pytest
 
 if TYPE_CHECKING:
     from brokerdemo.external.commands import ExternalOptions
+    from brokerdemo.harness.synchronous_cluster import Brokers
 
 
 def _why_unsupported() -> str:
@@ -30,6 +31,8 @@ else:
     pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("hooks", "fixtures", "explore_marker")]
     KEPT = pytest.StashKey[list[str]]()
     """The names of the clusters that `--brokers-keep` leaves running."""
+    IN_USE: "pytest.StashKey[Brokers]" = pytest.StashKey()
+    """The cluster of a test, and in the session's stash that of `session_brokers`."""
     VARIANT = pytest.StashKey[str]()
     """A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
 

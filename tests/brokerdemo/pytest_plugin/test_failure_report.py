@@ -75,3 +75,64 @@ def test_a_failed_test_explains_itself(project: Path) -> None:
         for name in names:
             ControlClient.find(name).call("down", force=True)
             state_dir.wait_released(state_dir.layout(name))
+
+
+CRASHES = """
+import os, signal, sys
+import pytest
+from brokerdemo.cluster import state_dir
+
+CRASH = [sys.executable, "-c", "import os; print('no such', 'setting', flush=True); os._exit(3)"]
+
+
+@pytest.fixture(scope="session")
+def brokers_arguments():
+    return {"n": 1}
+
+
+def crash(brokers):
+    service = brokers.service(CRASH)
+    brokers.until(lambda: service.exit_code is not None, within="60s")
+
+
+@pytest.fixture
+def shop(brokers):
+    crash(brokers)
+    raise TimeoutError("the shop is not ready")
+
+
+@pytest.fixture(scope="session")
+def session_shop(session_brokers):
+    crash(session_brokers)
+    raise TimeoutError("the shop is not ready")
+
+
+def test_in_a_fixture(shop):
+    pass
+
+
+def test_in_a_session_fixture(session_shop):
+    pass
+
+
+@pytest.mark.brokers(seed=1)
+def test_without_a_supervisor(brokers):
+    crash(brokers)
+    os.kill(state_dir.read_cluster_json(state_dir.layout(brokers.name))["pid"], signal.SIGKILL)
+    assert False
+"""
+
+
+def test_the_report_shows_a_crashed_service_whatever_else_has_failed(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(CRASHES)
+    _, out = run(project, *PLAIN, "-p", "no:randomly")
+    for test in ("in_a_fixture", "in_a_session_fixture", "without_a_supervisor"):
+        folder = project / "brokers-report" / f"test_shop.py-test_{test}"
+        assert (folder / "service-1.log").read_text() == "no such setting\n", out
+        assert "| no such setting" in (folder / "report.html").read_text()
+        report = (folder / "brokers.txt").read_text()
+        assert "had ended with exit code 3\n  | no such setting" in report
+        assert report.strip() in out
+        is_complete = test != "without_a_supervisor"
+        assert ("the cluster was healthy" in report, "Missing from" not in report) == (is_complete, is_complete)
