@@ -3,6 +3,7 @@
 import importlib.util
 import json
 import os
+import shlex
 import socket
 import subprocess
 import sys
@@ -99,7 +100,7 @@ def check_installed() -> None:
     """Raise ClusterError if the dependencies of the `dashboard` extra are not installed."""
     if missing := [name for name in LIBRARIES if importlib.util.find_spec(name) is None]:
         why = "they are in the extra `dashboard`, which is not installed"
-        do = f"{sys.executable} -m pip install starlette 'hypercorn[trio]'"
+        do = f"{shlex.quote(sys.executable)} -m pip install starlette 'hypercorn[trio]'"
         raise ClusterError(Code.ENVIRONMENT, f"the dashboard needs {' and '.join(missing)}", why, do)
 
 

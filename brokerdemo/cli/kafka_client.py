@@ -1,6 +1,7 @@
 """Shared code for commands that act as Kafka clients: connecting to brokers, error conversion and Ctrl-C handling."""
 
 import re
+import shlex
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -150,9 +151,8 @@ async def partitions_of(topic: str, connections: Connections, *, create: bool) -
                 if unknown or error is ErrorCode.INVALID_TOPIC_EXCEPTION:
                     break
             await trio.sleep(RETRY_S)
-    raise ClusterError(
-        Code.NOT_FOUND, f"the topic {topic!r} cannot be used", error.message, f"brokerdemo topics create {topic}"
-    )
+    do = f"brokerdemo topics create {shlex.quote(topic)}"
+    raise ClusterError(Code.NOT_FOUND, f"the topic {topic!r} cannot be used", error.message, do)
 
 
 async def on_interrupt(act: Callable[[], None], *, task_status: trio.TaskStatus[None]) -> None:

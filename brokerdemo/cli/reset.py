@@ -82,7 +82,7 @@ def _check_is_cluster_of_tests(place: state_dir.StateDir, bootstrap: str) -> Non
         Code.CONFLICT,
         f'KAFKA_BOOTSTRAP_SERVERS does not name the cluster "{place.name}", so nothing was reset',
         f"your tests use {bootstrap}",
-        f"brokerdemo reset --cluster {meant}, or set BROKERDEMO_CLUSTER",
+        f"brokerdemo reset --cluster {meant}\nor set BROKERDEMO_CLUSTER",
     )
 
 

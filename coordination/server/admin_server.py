@@ -8,6 +8,7 @@ import html
 import json
 import math
 import os
+import shlex
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
@@ -274,7 +275,7 @@ def read_token(path: Path) -> Secret:
     """Read the admin token. Raises `ConfigError` if other users can access the file or the token is too short."""
     try:
         if os.stat(path).st_mode & 0o077:
-            raise ConfigError(f"admin.tokenFile={path} can be read by others. Run: chmod 600 {path}")
+            raise ConfigError(f"admin.tokenFile={path} can be read by others. Run: chmod 600 {shlex.quote(str(path))}")
         token = without_bom(read_bytes(path)).strip()
     except TextFileError as error:
         raise ConfigError(f"admin.tokenFile={path} cannot be read: {error.reason}. Check the path.") from None

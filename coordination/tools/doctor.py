@@ -8,6 +8,7 @@ import fcntl
 import json
 import os
 import re
+import shlex
 import stat
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
@@ -190,13 +191,13 @@ def _permissions(directory: Path) -> Iterator[Finding]:
     else:
         more = f" and {len(bad) - 3} more" if len(bad) > 3 else ""
         can = all(os.access(path, os.R_OK | os.W_OK) for path in looked_at)
-        hint = f"chown -R USER {directory}, for the user who runs the server"
+        hint = f"for the user who runs the server: chown -R USER {shlex.quote(str(directory))}"
         yield Finding("permissions", WARN if can else FAIL, "; ".join(bad[:3]) + more, hint)
     # The files hold all znode values and ACL password hashes, and ZooKeeper's ACLs do not protect them on disk.
     way_in = [each for each in (version, directory.resolve(), *directory.resolve().parents) if each.is_dir()]
     if readable and all(each.stat().st_mode & stat.S_IXOTH for each in way_in):
         text = f"every user of this machine can read {len(readable)} files, with all values and password hashes in them"
-        yield Finding("permissions", WARN, text, f"chmod o-rwx {directory}")
+        yield Finding("permissions", WARN, text, f"chmod o-rwx {shlex.quote(str(directory))}")
 
 
 def _free_space(directory: Path) -> Finding:
@@ -221,7 +222,7 @@ def _layout(data_dir: Path, log_dir: Path, apart: bool) -> Iterator[Finding]:
         names = sorted(path.name for path in data_dir.iterdir() if path.name not in _NORMAL_FILES)
         if any(_FILE.fullmatch(name) for name in names):
             yield Finding("layout", FAIL, f"{data_dir} contains log or snapshot files; they belong in {version}",
-                          f"coordination doctor {data_dir.parent}")  # fmt: skip
+                          f"coordination doctor {shlex.quote(str(data_dir.parent))}")  # fmt: skip
         elif names:
             more = ", ..." if len(names) > 3 else ""
             text = f"{data_dir} has no ZooKeeper data, only {', '.join(names[:3])}{more}: a server would start empty"
@@ -281,7 +282,7 @@ def _logs(logs: list[LogReport], data_dir: Path, log_dir: Path) -> Iterator[Find
         for each in report.undecodable[:3]:
             bad = True
             text = f"{report.path.name}: {each} (its checksum is valid: was it written by a newer version?)"
-            yield Finding("logs", FAIL, text, f"coordination log dump {report.path}")
+            yield Finding("logs", FAIL, text, f"coordination log dump {shlex.quote(str(report.path))}")
         expected = zxid_in_name(report.path)
         if expected is not None and report.txns and report.first_zxid != expected:
             text = f"{report.path.name} begins with zxid 0x{report.first_zxid:x}, its name says 0x{expected:x}"

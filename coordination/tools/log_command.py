@@ -11,6 +11,7 @@ could start from.
 
 import json
 import os
+import shlex
 import sys
 from argparse import ArgumentTypeError, Namespace
 from contextlib import ExitStack
@@ -105,7 +106,7 @@ def _dump(options: Namespace) -> int:
     for place in options.places:
         files = log_scan.log_files(place)
         if not files:
-            code = fail(f"{place} holds no log file", f"ls {place}", Exit.USAGE)
+            code = fail(f"{place} holds no log file", f"ls {shlex.quote(str(place))}", Exit.USAGE)
         for path in files:
             shown = 0
             for zxid, payload, _ in log_scan.payloads(path):
@@ -174,7 +175,7 @@ def _verify(options: Namespace) -> int:
     for place in options.places:
         reports = [log_scan.scan_log(path) for path in log_scan.log_files(place)]
         if not reports:
-            code = fail(f"{place} holds no log file", f"ls {place}", Exit.USAGE)
+            code = fail(f"{place} holds no log file", f"ls {shlex.quote(str(place))}", Exit.USAGE)
         for report in reports:
             files.append(report.fields())
             if not options.json:

@@ -8,6 +8,7 @@ Only `convert` writes, and it never overwrites a file. `diff` compares what clie
 import base64
 import gzip
 import json
+import shlex
 from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
@@ -155,7 +156,7 @@ def _verify(options: Namespace) -> int:
     for place in options.places:
         snapshots = log_scan.snapshots_in(place)
         if not snapshots:
-            code = fail(f"{place} holds no snapshot", f"ls {place}")
+            code = fail(f"{place} holds no snapshot", f"ls {shlex.quote(str(place))}")
         reports += [log_scan.scan_snapshot(path) for path in snapshots]
     for report in reports:
         if report.fault:
@@ -243,7 +244,7 @@ def _convert(options: Namespace) -> int:
         wanted = f"snapshot.{zxid:x}{''.join(target.suffixes[-1:]) if target.suffix in ('.gz', '.snappy') else ''}"
         return fail(
             f"a snapshot must be named after its zxid, and {target.name} does not match",
-            f"coordination snapshot convert {source} {target.with_name(wanted)}",
+            shlex.join(["coordination", "snapshot", "convert", str(source), str(target.with_name(wanted))]),
             as_json=options.json,
         )
     packed = _pack(plain, target.suffix)

@@ -4,6 +4,7 @@ Each handler replies once its effect has been observed, not when the signal is s
 expression or `clients`. If the second end is omitted, the target is cut off from everybody.
 """
 
+import shlex
 import signal
 import time
 from contextlib import suppress
@@ -243,7 +244,7 @@ async def _begin_on_links(context: ClusterContext, request: Request, fields: Fau
                 Code.USAGE,
                 f"{_text(targets)} cannot be cut off from everybody",
                 "the coordination service is external, so faults cannot be injected into it",
-                f"brokerdemo {kind} {_text(targets)} clients",
+                f"brokerdemo {kind} {shlex.quote(_text(targets))} clients",
             )
         everybody: list[Target] = [*brokers, *servers, CLIENTS]
         peers = [other for other in everybody if other not in targets]

@@ -13,6 +13,7 @@ from coordination.tools.commands import Exit
 from coordination.tools.shell.verb import Call, Options, Verb, VerbError
 from coordination.tools.shell.verbs_read import walk
 from coordination.tools.shell.zkcli_client import Client
+from coordination.tools.shell.zkcli_texts import quoted
 from coordination.tree import quotas
 
 # option -> (key in the znode, smallest value, error message)
@@ -35,7 +36,7 @@ def _set_quota(call: Call) -> None:
             raise VerbError(word)
         requested[key] = value
     if client.exists(path) is None:
-        raise VerbError(f"{path} does not exist.", Exit.NO_NODE, f"create it first: create {path}")
+        raise VerbError(f"{path} does not exist.", Exit.NO_NODE, f"create it first: create {quoted(path)}")
     _check_no_other(client, path)
     _make_parents(client, path)
     limit_path, usage_path = quotas.limits_path(path), quotas.usage_path(path)
@@ -58,7 +59,7 @@ def _read(client: Client, znode: str) -> dict[str, int]:
         return quotas.parse(client.get(znode)[0])
     except MarshallingError as error:
         raise VerbError(
-            f"the quota in {znode} cannot be read: {error}", Exit.REJECTED, f"correct it: set {znode} ..."
+            f"the quota in {znode} cannot be read: {error}", Exit.REJECTED, f"correct it: set {quoted(znode)} ..."
         ) from None
 
 
@@ -75,11 +76,15 @@ def _check_no_other(client: Client, path: str) -> None:
         for each in walk(client, own):
             if each != own and each.endswith(f"/{quotas.LIMITS_NAME}") and parent_of(each) != own:
                 holder = parent_of(each)[len(quotas.QUOTA_ROOT) :]
-                raise VerbError(f"{path} has a child {holder} which has a quota", Exit.REJECTED, f"listquota {holder}")
+                raise VerbError(
+                    f"{path} has a child {holder} which has a quota", Exit.REJECTED, f"listquota {quoted(holder)}"
+                )
     above = parent_of(path)
     while above != "/":
         if client.exists(quotas.limits_path(above)) is not None:
-            raise VerbError(f"{path} has a parent {above} which has a quota", Exit.REJECTED, f"listquota {above}")
+            raise VerbError(
+                f"{path} has a parent {above} which has a quota", Exit.REJECTED, f"listquota {quoted(above)}"
+            )
         above = parent_of(above)
 
 
@@ -99,7 +104,9 @@ def _list_quota(call: Call) -> None:
     try:
         limits, usage = (_read(call.client, znode) for znode in (quotas.limits_path(path), quotas.usage_path(path)))
     except NoNodeError:
-        raise VerbError(f"quota for {path} does not exist.", Exit.NO_NODE, f"setquota -n COUNT {path}") from None
+        raise VerbError(
+            f"quota for {path} does not exist.", Exit.NO_NODE, f"setquota -n COUNT {quoted(path)}"
+        ) from None
     call.out.line(f"Output quota for {path} {quotas.encode(limits).decode()}")
     call.out.line(f"Output stat for {path} {quotas.encode(usage).decode()}")
     call.out.put(path=path, limits=limits, used=usage)

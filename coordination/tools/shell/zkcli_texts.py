@@ -6,6 +6,8 @@ The first line of an error is identical to ZooKeeper's, so that scripts that gre
 """
 
 import base64
+import re
+import shlex
 import time
 from typing import TYPE_CHECKING
 
@@ -79,6 +81,11 @@ def keeper_error(error: KeeperError) -> str:
     return f"KeeperErrorCode = {name}" + (f" for {error.path}" if error.path else "")
 
 
+def quoted(path: str) -> str:
+    """Quote a path in a hint, so that a POSIX shell and, where it can, zkCli's simpler parser read one word."""
+    return f'"{path}"' if "'" in path and not re.search(r'["$`\\!]', path) else shlex.quote(path)
+
+
 def advice(error: KeeperError, verb: str) -> str:
     """Return a hint for an error, or an empty string."""
     path = error.path
@@ -86,14 +93,14 @@ def advice(error: KeeperError, verb: str) -> str:
         why = error.args[0].removesuffix(f": {path}") if path else error.args[0]
         return f"{why}. Is the server up? coordination 4lw srvr HOST:PORT"
     if isinstance(error, errors.NoNodeError):
-        parent = paths.parent_of(path)
+        parent = quoted(paths.parent_of(path))
         return f"create its parent first: create {parent}" if verb == "create" else f"list what exists: ls {parent}"
     if isinstance(error, errors.BadVersionError) and verb == "reconfig":
         return "show the current version (hexadecimal): config"
     if isinstance(error, errors.ReconfigDisabledError):
         return "set reconfigEnabled=true in the server's configuration"
     text = _ADVICE.get(type(error), "")
-    return text.format(path=path, parent=paths.parent_of(path) if path else "")
+    return text.format(path=quoted(path), parent=quoted(paths.parent_of(path)) if path else "")
 
 
 _ADVICE: dict[type[KeeperError], str] = {
