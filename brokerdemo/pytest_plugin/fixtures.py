@@ -315,6 +315,7 @@ def zookeeper(_zookeeper_server: ZooKeeper) -> Iterator[ZooKeeper]:
     Each test gets its own empty chroot. With `pytest --zookeeper HOSTS`, an existing ensemble is used instead.
     `zookeeper.on(...)`, `zookeeper.expire()` and `zookeeper.disconnect()` inject faults.
     """
-    require_sockets(unix=False)
+    if not _zookeeper_server.external or _zookeeper_server.hosts != _zookeeper_server.direct_hosts:
+        require_sockets(unix=False)  # a suite may allow only the host of its own ensemble
     with _zookeeper_server.for_test() as own:
         yield own

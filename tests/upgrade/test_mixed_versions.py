@@ -17,7 +17,7 @@ from coordination.testing.process import Process
 
 from .stored_data import ROOT, check_out
 
-LAST_RELEASE = "3aa574fe"
+LAST_RELEASE = "c7aea2b5"
 PATIENCE_S = 60
 
 

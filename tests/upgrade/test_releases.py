@@ -1,6 +1,6 @@
 """Runs the tests, documentation examples and exercises of earlier releases against the current code.
 
-    pytest -m long tests/upgrade/test_releases.py -k "3aa574fe and fixtures"
+    pytest -m long tests/upgrade/test_releases.py -k "c7aea2b5 and fixtures"
 
 Each release is checked out, and its two packages are replaced by the current ones. Whatever then fails must be listed
 in expected_differences.toml, and whatever is listed must fail.
@@ -29,14 +29,22 @@ def files(directory: str, names: str) -> list[str]:
 
 
 PARTS = {
+    "c7aea2b5": {
+        "commands": files("brokerdemo/cli", "data_survives kafka_client real run up_settings"),
+        "fixtures": files("brokerdemo/pytest_plugin", "environment failure_report isolation plugin")
+        + files("brokerdemo/harness", "brokers zookeeper_faults"),
+        "verdicts": files("brokerdemo/certify", "certify") + files("brokerdemo/explore", "explore zookeeper"),
+        "kafka": files("kafka_clients", "admin broker_settings request_faults secure topics_made_again transactions"),
+        "client": files("coordination/client", "client watches") + files("coordination/tools", "recipe_commands"),
+        "recipes": files("coordination/recipes", "barrier cache lock queue"),
+        "discovery": files("coordination/discovery", "discovery"),
+        "docs": files("docs", "examples") + files("coordination/recipes", "docs"),
+    },
     "3aa574fe": {
         "commands": files("brokerdemo/cli", "data_survives kafka_client real run up_settings"),
         "fixtures": files("brokerdemo/pytest_plugin", "isolation plugin") + files("brokerdemo/harness", "brokers"),
         "verdicts": files("brokerdemo/certify", "certify") + files("brokerdemo/explore", "explore"),
         "kafka": files("kafka_clients", "admin request_faults secure transactions"),
-        "client": files("coordination/client", "client watches") + files("coordination/tools", "recipe_commands"),
-        "recipes": files("coordination/recipes", "barrier cache lock queue"),
-        "discovery": files("coordination/discovery", "discovery"),
         "docs": files("docs", "examples") + files("coordination/recipes", "docs"),
     },
     "34d4b522": {
@@ -48,8 +56,8 @@ PARTS = {
     },
 }
 """For each release, its test modules that check public behaviour, in parts that can be selected with `-k`."""
-EXERCISES = {"3aa574fe": range(1, 16), "34d4b522": (1, 7, 13, 15)}
-"""All exercises of the last release, and of the one before it enough to cover everything that they import."""
+EXERCISES = {"c7aea2b5": range(1, 16), "3aa574fe": (1, 5, 7, 13, 15), "34d4b522": (1, 7, 13, 15)}
+"""All exercises of the last release, and of earlier ones enough to cover everything that they import."""
 
 
 @pytest.fixture(scope="module")
