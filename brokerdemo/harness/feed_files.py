@@ -60,7 +60,7 @@ def read_file(path: Path, key_delimiter: str) -> Contents:
     elif "\r" in text:
         warnings.append(f"{path}: a carriage return within a line is part of its record")
     lines = {number: line for number, line in enumerate(text.split("\n"), 1) if line.strip()}
-    if _has_json_across_lines(list(lines.values()), key_delimiter):
+    if _has_json_across_lines(list(lines.values()), key_delimiter, is_named_json=path.suffix.lower() == ".json"):
         if key_delimiter:
             raise TextFileError(path, "has JSON that spans several lines, but with -K each line is a record")
         values = list(_json_values(text, path))
@@ -68,7 +68,11 @@ def read_file(path: Path, key_delimiter: str) -> Contents:
         return Contents([(None, value.encode()) for value in values], warnings)
     if len(lines) == 1 and not key_delimiter and text.lstrip().startswith("[") and _is_json(text):
         warnings.append(f"{path} is a JSON array on one line, which is one record; indent it to feed its elements")
-    return Contents([_split(line.encode(), key_delimiter, path, number) for number, line in lines.items()], warnings)
+    templates = {number: _split(line.encode(), key_delimiter, path, number) for number, line in lines.items()}
+    others = [number for number, (_, value) in templates.items() if not _is_json(value.decode(errors="replace"))]
+    if others and len(others) < len(templates) / 2 and any(value.startswith(b'{"') for _, value in templates.values()):
+        warnings.append(f"{path}:{others[0]}: this line is not JSON, unlike most others, and is fed as it is")
+    return Contents(list(templates.values()), warnings)
 
 
 def _split(line: bytes, key_delimiter: str, path: Path, number: int | None) -> Template:
@@ -99,7 +103,7 @@ def _is_json(text: str) -> bool:
     return True
 
 
-def _has_json_across_lines(lines: Sequence[str], key_delimiter: str) -> bool:
+def _has_json_across_lines(lines: Sequence[str], key_delimiter: str, *, is_named_json: bool) -> bool:
     """Return True if a line opens a JSON array or object that later lines continue, whether it is valid or not.
 
     A malformed record among complete ones, such as `{"id":`, is not continued. Users feed those on purpose.
@@ -108,7 +112,8 @@ def _has_json_across_lines(lines: Sequence[str], key_delimiter: str) -> bool:
     last_closing = max((index for index, depth in enumerate(depths) if depth < 0), default=-1)
     for index, (line, following) in enumerate(pairwise(lines)):
         value = line.partition(key_delimiter)[2] if key_delimiter else line
-        if depths[index] > 0 and any(_parsable(text).lstrip().startswith(("[", "{")) for text in (line, value)):
+        begins_like_json = any(_parsable(text).lstrip().startswith(("[", "{")) for text in (line, value))
+        if depths[index] > 0 and (begins_like_json or is_named_json):
             is_inner_line = following[0].isspace() or following.rstrip().endswith(",") or line.strip() == "["
             if index < last_closing or is_inner_line:
                 return True

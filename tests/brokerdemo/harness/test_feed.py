@@ -61,7 +61,6 @@ def test_only_lines_that_are_not_utf_8_are_converted_and_with_a_warning(tmp_path
         ('\n[{"id": "]"},\n{"id": 2}]', ['{"id": "]"}', '{"id": 2}']),
         ('{"id": 1}\n{"id":\n2}\n', ['{"id": 1}', '{"id":\n2}']),
         ('{"id":\n{"id": 2}\n{\n', ['{"id":', '{"id": 2}', "{"]),
-        ("{n} [\n]\n", ["100001 [", "]"]),
         ("[1, 2]\n[3]\n", ["[1, 2]", "[3]"]),
         ("[1, 2]\n", ["[1, 2]"]),
         ("[warning] a\n[error] b\n", ["[warning] a", "[error] b"]),
@@ -79,6 +78,7 @@ def test_indented_json_is_one_record_for_each_value(tmp_path, text, expected):
         ('// orders\n[\n  {"id": 1}\n]\n', "", "json:1: not JSON"),
         ('[\n{"id": 1},\n{"id": 2}\n', "", "json:3: not JSON"),
         ("{id: 1,\nname: 2}\n", "", "json:1: not JSON"),
+        ('const orders = [\n  {"id": 1}\n];\n', "", "json:1: not JSON"),
         ("[\n]\n", "", "has no records"),
         ('anna:{"id": 1,\n"price": 2}\n', ":", "spans several lines"),
     ],
@@ -87,6 +87,12 @@ def test_json_is_never_split_into_fragments(tmp_path, text, key_delimiter, error
     (path := tmp_path / "orders.json").write_text(text)
     with pytest.raises(ClusterError, match=error):
         Feed.read(path, key_delimiter)
+
+
+def test_a_line_that_is_not_json_among_json_lines_causes_a_warning(tmp_path):
+    (path := tmp_path / "orders.jsonl").write_text('{"id": 1}\n// old\n{"id": {n}}\n')
+    values, warning = values_of(path)
+    assert (values[1], "jsonl:2: this line is not JSON" in warning) == (b"// old", True)
 
 
 def test_an_array_on_one_line_causes_a_warning(tmp_path):
