@@ -268,7 +268,8 @@ class _Certification:
             within_s = self._within_s
             if name in (KILL_PROGRAM, SECOND_INSTANCE) and self._options.within_ms is None:
                 within_s += history.takeover_ns / NS_PER_S
-            outcome.missing = outcome.missing or await self._resumes(within_s)
+            if not outcome.missing:
+                outcome.missing, outcome.waited_s = await self._resumes(within_s), within_s
             if not outcome.ended:
                 self._note_exit(outcome)
         await self._judge(outcome, used, since)
@@ -367,7 +368,7 @@ class _Certification:
         elif not any(member.first_ns > started_ns for group in groups for member in group.members.values()):
             outcome.skipped = "the second instance did not join the group of the first"
         elif second.runs():
-            outcome.missing = await self._resumes(self._within_s)
+            outcome.missing, outcome.waited_s = await self._resumes(self._within_s), self._within_s
         if outcome.skipped:
             await second.stop(self._options.stop_within_ms / 1000)
             if setting:  # the first instance is fenced
@@ -397,7 +398,7 @@ class _Certification:
             return
         injected_ns = next((event["t_ns"] for event in events if event["event"] == "fault_injected"), history.fault_ns)
         injected_ns = max(injected_ns, self._started_ns)
-        if not history.has_worked_since(injected_ns) and not (runs and history.has_routine):
+        if not history.has_worked_since(injected_ns) and not (runs and history.was_active):
             outcome.not_judged = "it did nothing regularly before the fault, and nothing after it"
         elif outcome.fault == "kill_leader_ahead" and used.weakest_write and used.weakest_write.acks != ACKS_ALL:
             outcome.not_judged = f"it writes with acks={used.weakest_write.acks}, but the fault hit no such write"

@@ -19,6 +19,8 @@ class Outcome:
     findings: Findings = field(default_factory=Findings)
     missing: list[str] = field(default_factory=list)
     """The activities that the program did not resume after the fault, such as "to write a record"."""
+    waited_s: float = 0
+    """How long the program had to resume its work."""
     exit_code: int | None = None
     """The program's exit code, or None if it was still running."""
     ended: str = ""
@@ -62,9 +64,14 @@ class Outcome:
         """Return lines that describe the failures, or the reason why there is no verdict."""
         if not self.is_judged:
             return [self.skipped or self.not_judged]
-        ended = [self.ended, *(f"  | {line}" for line in self.last_output.splitlines())] if self.ended else []
-        ended += [f"the check failed: {line}" for line in self.check_failure.splitlines()]
-        return [*ended, *(f"it did not go on {what}" for what in self.missing), *self.findings.lines()]
+        notes = []
+        if self.ended:
+            notes += [self.ended, *(f"  | {line}" for line in self.last_output.splitlines())]
+        notes += [f"the check failed: {line}" for line in self.check_failure.splitlines()]
+        notes += [f"it did not go on {what}" for what in self.missing]
+        if self.missing and self.waited_s:
+            notes.append(f"certify waited {self.waited_s:.0f} s for that; --within allows more time")
+        return [*notes, *self.findings.lines()]
 
     def as_junit(self) -> Case:
         notes = [*self.notes(), *map(str, self.advice)]

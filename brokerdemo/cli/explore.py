@@ -27,6 +27,7 @@ BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000
 """The brokers' session timeout. No explored fault waits for it, so it is long enough for a busy machine."""
 JOBS_PER_CORE, JOBS_MAX = 4, 12
+"""The most runs at once. Each has a cluster, whose CPU time and memory the clean runs do not measure."""
 RECORDS_DEFAULT, RECORDS_MAX = 12, 10_000
 INSTANCES_MAX = 16
 BAR_WIDTH = 24
@@ -79,7 +80,7 @@ def explore(
         str, typer.Option("--within", metavar="DURATION", help="Time without progress that counts as stuck.")
     ] = "15s",
     jobs: Annotated[
-        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (4 per core; 1 with --check).")
+        str, typer.Option("-j", "--jobs", metavar="N", help="Parallel runs (by CPU use; 1 with --check).")
     ] = "",
     host: program_options.Host = "",
     advertise: program_options.Advertise = "",
@@ -93,9 +94,9 @@ def explore(
     A program that uses ZooKeeper gets that address as {zookeeper} and in $ZOOKEEPER_CONNECT.
     """
     from brokerdemo.explore.clean_runs import CleanRuns
+    from brokerdemo.explore.execution import Subject
     from brokerdemo.explore.exploration import Exploration
     from brokerdemo.explore.plan import Plan
-    from brokerdemo.explore.runner import Subject
     from brokerdemo.kafka.request_faults import INPUT
 
     program_options.check_commands(command, check)
@@ -130,7 +131,7 @@ def explore(
         accept=tuple(map(_pattern, accept or ())), first=first, strict=strict,
         jobs=opt.whole_if_given(jobs, "--jobs", 1) or (1 if check else min(JOBS_MAX, JOBS_PER_CORE * _cores())),
         zookeeper_jobs=1 if jobs or re.search(r"\bcd ", command) else min(JOBS_MAX, JOBS_PER_CORE * _cores()),
-        cores=_cores(), odd_input=odd_input,
+        are_jobs_chosen=bool(jobs), cores=_cores(), odd_input=odd_input,
     )  # fmt: skip
     if os.environ.get("ZOOKEEPER_CONNECT"):
         screen.warn(
@@ -199,20 +200,22 @@ class _Display:
         self._has_begun = self._has_drawn = False
 
     def show(self, outcome: "Outcome[Run] | None") -> None:
-        from brokerdemo.explore import report
+        from brokerdemo.explore import failure_details, report
         from brokerdemo.observe import sequence_diagram
 
         exploration, look = self._exploration, screen.look()
         self._draw_bar("")
         if outcome is None:
-            changed = ["another clean run has changed the comparison:"] * self._has_begun
-            lines = [*(look.paint(line, "dim") for line in [*changed, *report.introduction(exploration)]), ""]
+            lines = report.introduction(exploration)
+            if self._has_begun:
+                lines.insert(0, "another clean run has changed the comparison:")
+            lines = [*(look.paint(line, "dim") for line in lines), ""]
             self._has_begun = True
         else:
-            below = report.details(outcome)
+            below = failure_details.details(outcome)
             if exploration.is_failure(outcome) and not self._has_drawn:
                 self._has_drawn = True
-                rows = report.diagram(outcome)
+                rows = failure_details.diagram(outcome)
                 below += [
                     "",
                     *sequence_diagram.render(rows, width=look.width - 4, paint=look.paint, unicode=look.unicode),

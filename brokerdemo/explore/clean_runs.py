@@ -1,61 +1,98 @@
-"""What the clean (fault-free) runs of a program have shown: its habits, and the records that every run must write."""
+"""What the clean (fault-free) runs of a program have shown: its baseline, and the records that every run must write."""
 
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from brokerdemo.durations import NS_PER_MS, NS_PER_S, format_ms
 from brokerdemo.errors import ClusterError, Code
-from brokerdemo.explore.plan import INTERNAL, Habits, Plan
+from brokerdemo.explore.kafka_observations import QUIET_NS, KafkaObservations, with_margin
+from brokerdemo.explore.plan import Baseline, Plan, instalments
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.run_states import State
 from brokerdemo.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.judge.content import masked
 from brokerdemo.judge.matching import TopicRecord, UnknownFieldError
-from brokerdemo.judge.reference import Reference
+from brokerdemo.judge.reference import BY_CHECK, Reference
+from brokerdemo.kafka.request_faults import Point
 from brokerdemo.observe.events import some
 
 _EMPTY_DIRECTORY = "it runs in an empty directory: name its files by path, or begin the command with 'cd . && '"
+CHECK_CANNOT_FAIL = (
+    "the check passes although the program was never started: "
+    "state survives between runs, or the check tests too little"
+)
 
 
 @dataclass(slots=True)
 class CleanRuns:
     plan: Plan
     id_field: str | None = None
-    habits: Habits = field(default_factory=Habits)
+    baseline: Baseline = field(default_factory=Baseline)
     references: list[Reference] = field(default_factory=list)
     zookeeper: ZooKeeperCleanRuns = field(default_factory=ZooKeeperCleanRuns)
+    runs_in_parallel: bool = True
+    """False if the program has crashed beside another clean run."""
+    output_delay_ns: int | None = None
+    """How late the last output came in a run that waited for it, or None if there was no such run."""
+    can_check_fail: bool = True
+    """False if the check has passed without the program."""
     _runs: list[Run] = field(default_factory=list)
 
+    def new_run(self, point: Point | None, sample: int | None = None, linger_ns: int = 0) -> Run:
+        """Prepare a run with a fault, or the clean run number `sample`."""
+        plan = self.plan.with_odd_input(point)
+        if point is None and self.output_delay_ns:
+            linger_ns = max(linger_ns, QUIET_NS + with_margin(self.output_delay_ns))
+        kafka = KafkaObservations(plan, self.baseline, point, instalments(plan, self.baseline, sample), linger_ns)
+        return Run(kafka, self.zookeeper.new_run(plan, point, sample))
+
     def learn(self, run: Run) -> bool:
-        """Learn the program's habits from a run. Return False if it was fed in the wrong way and must be repeated."""
-        if not self.zookeeper.learn(run.zookeeper, check_failed=bool(run.check_failure)):
+        """Update the baseline from a run. Return False if it was made in the wrong way and must be repeated."""
+        has_failed = bool(run.crashes) or run.is_stuck
+        if not self.zookeeper.learn(run.zookeeper, has_failed=has_failed, check_failed=bool(run.check_failure)):
             return False
-        if run.has_crashed or run.is_stuck:
+        if has_failed:
             return True
-        before, learned = run.habits, run.learned(self.habits)
-        is_fed_right = before.starts_at_end == learned.starts_at_end and before.is_finite >= run.has_exited
-        if is_fed_right or not self.plan.inputs:
-            self.habits = learned
-            return True
-        self.habits = replace(self.habits, starts_at_end=learned.starts_at_end, is_finite=learned.is_finite)
-        return False
+        learned = run.learned(self.baseline)
+        was_fed_too_early = learned.starts_at_end and not run.baseline.starts_at_end
+        was_fed_too_late = run.state is State.EXITED and not run.baseline.is_finite
+        if self.plan.inputs and (was_fed_too_early or was_fed_too_late):
+            self.baseline = replace(self.baseline, starts_at_end=learned.starts_at_end, is_finite=learned.is_finite)
+            return False
+        self.baseline = learned
+        return True
+
+    def forget_baseline(self) -> None:
+        self.baseline, self.zookeeper, self.runs_in_parallel = Baseline(), ZooKeeperCleanRuns(), True
+
+    def forget_runs(self) -> None:
+        """Drop the samples, because they were ended too early."""
+        self._runs, self.references, self.zookeeper.runs = [], [], []
 
     def problem(self, run: Run) -> ClusterError | None:
         """Return the error that makes a run unusable as a reference, or None if it is usable."""
         output = run.last_output or "it printed nothing"
-        if run.has_crashed:
-            crash = run.zookeeper.crash
-            what = f"the program ended with exit code {crash.code if crash else run.exit_codes[0]} without any fault"
+        waited = f" in {run.timeout.waited_ns // NS_PER_S} s" if run.timeout else ""
+        if run.crashes:
+            what = f"the program ended with exit code {run.crashes[0].code} without any fault"
             do = _EMPTY_DIRECTORY
-        elif not run.history.requests and not run.zookeeper.is_used:
-            what = "the program sent no request"
+        elif not run.kafka.history.requests and not run.zookeeper.is_used:
+            what = f"the program sent no request{waited}"
             do = "give it the address with {bootstrap} or $KAFKA_BOOTSTRAP_SERVERS, {zookeeper} or $ZOOKEEPER_CONNECT"
-            do = _EMPTY_DIRECTORY if "No such file" in output else do
+            if "No such file" in output:
+                do = _EMPTY_DIRECTORY
+            elif waited:
+                do += ", or allow more time with --within"
         elif run.is_stuck and self.plan.inputs:
-            what = f"the program did not read all of {self.plan.inputs[0].topic} without any fault"
+            what = f"the program did not read all of {self.plan.inputs[0].topic} without any fault,{waited}"
             do = "name its input in the first --topic, or allow more time with --within"
         elif run.is_stuck:
-            what = "the program did not end without any fault"
-            do = "give a service input with --topic orders --feed 12; test an endless producer with brokerdemo certify"
+            what = f"the program did not end without any fault,{waited}"
+            do = (
+                "give a service input with --topic orders --feed 12, or allow more time with --within; "
+                "test an endless producer with brokerdemo certify"
+            )
         elif run.check_failure:
             what, output = "the check failed without any fault", run.check_failure
             do = "the check runs in the program's working directory, and has to exit with 0 if all is well"
@@ -67,20 +104,24 @@ class CleanRuns:
         """Add runs to the samples, and choose the comparison of each topic anew. Raises ClusterError (usage)."""
         self._runs += runs
         self.zookeeper.add(*(run.zookeeper for run in runs))
-        if self.zookeeper.tree or self.plan.instances > 1:
-            self.habits = replace(self.habits, runs_alone="--instances sets the number of instances")
-        shared = set.intersection(*(set(run.history.exclusive_ids) for run in self._runs))
-        if shared or self.habits.is_finite:
-            reason = f"every instance uses {min(shared)}" if shared else "it exits when it has done its work"
-            self.habits = replace(self.habits, runs_alone=self.habits.runs_alone or reason)
+        self.baseline = replace(self.baseline, runs_alone=self._why_it_runs_alone())
         self.references = self.references_for(self.plan.inputs)
+
+    def _why_it_runs_alone(self) -> str:
+        if self.zookeeper.tree or self.plan.instances > 1:
+            return "--instances sets the number of instances"
+        if not self.runs_in_parallel:
+            return "two instances cannot run at once"
+        if shared := set.intersection(*(set(run.kafka.history.exclusive_ids) for run in self._runs)):
+            return f"every instance uses {min(shared)}"
+        return "it exits when it has done its work" if self.baseline.is_finite else ""
 
     def references_for(self, inputs: Sequence[TopicRecord]) -> list[Reference]:
         """Return the expected records of each output topic, for inputs that may have other offsets in some runs."""
-        samples = [run.findings.outputs for run in self._runs]
+        samples, internal = [run.kafka.findings.outputs for run in self._runs], self._internal_topics
         topics = {topic for sample in samples for topic in sample if sample[topic]} - {one.topic for one in inputs[:1]}
         references, errors = [], []
-        for topic in sorted(topics, key=lambda name: (bool(INTERNAL.search(name)), name)):
+        for topic in sorted(topics, key=lambda name: (name in internal, name)):
             records = [sample.get(topic, []) for sample in samples]
             try:
                 references.append(Reference(topic, inputs, records, self.id_field, has_check=self.plan.has_check))
@@ -91,10 +132,89 @@ class CleanRuns:
             raise ClusterError(Code.USAGE, f"--id-field: {errors[0]}", "", "leave it out")
         return references
 
+    def references_of(self, run: Run) -> list[Reference]:
+        return self.references if run.plan is self.plan else self.references_for(run.plan.inputs)
+
+    def compare(self, run: Run) -> None:
+        """Compare a run that has ended with the samples as they are now."""
+        run.zookeeper.reference, run.zookeeper.baseline = self.zookeeper.tree, self.zookeeper.baseline
+        run.compare(self.references_of(run), run.kafka.compared_ns)
+
+    # --- what each topic is for
+
+    @property
+    def _consumed_topics(self) -> set[str]:
+        """The topics that the program fetches from."""
+        consumed = set()
+        for run in self._runs:
+            consumed |= run.kafka.history.reads.topics | {topic for topic, _ in run.kafka.history.positions}
+        return consumed
+
+    @property
+    def _internal_topics(self) -> set[str]:
+        """The undeclared topics that the program reads back, as Kafka Streams does with its own.
+
+        They are compared if possible, but need not be. A changelog is empty at the start, so the program only asks for
+        its end offset.
+        """
+        if not self.plan.inputs:
+            return set()
+        requests = (entry for run in self._runs for entry in run.kafka.history.requests)
+        restored = {topic for entry in requests for topic, _ in entry.latest}
+        return (self._consumed_topics | restored) - set(self.plan.topics)
+
+    @property
+    def _own_topics(self) -> set[str]:
+        """The topics that are no substitute for an output: the program reads them itself, or only repeats a status."""
+        if not self.plan.inputs:
+            return set()
+        status_topics = {topic for run in self._runs for topic in _status_topics(run)}
+        return self._internal_topics | self._consumed_topics | status_topics
+
+    @property
+    def outputs(self) -> list[Reference]:
+        """The references of the topics that hold the program's results."""
+        own = self._own_topics
+        return [reference for reference in self.references if reference.topic not in own]
+
+    @property
+    def _declared_outputs(self) -> set[str]:
+        return set(self.plan.topics) - self._own_topics
+
+    # --- what the clean runs leave open
+
+    @property
+    def inputs_with_output(self) -> int | None:
+        """The number of inputs that have a record in an output topic, or None if the outputs do not tell."""
+        tied = [reference.tied_inputs for reference in self.outputs]
+        known = set[TopicRecord]().union(*(inputs for inputs in tied if inputs))
+        if None in tied and len(known) < len(self.plan.inputs):
+            return None
+        return len(known)
+
+    @property
+    def outputs_written(self) -> int:
+        return sum(reference.size for reference in self.outputs)
+
+    @property
+    def may_have_late_output(self) -> bool:
+        """True if a service has left an input without a record in one of its outputs, or a declared topic empty."""
+        if not self.plan.inputs or self.baseline.is_finite or not self.references:
+            return False
+        if not self.outputs or self._declared_outputs - self.methods.keys():
+            return True
+        return any(reference.is_reduced for reference in self.outputs)
+
+    @property
+    def relies_on_check(self) -> bool:
+        """True if only the check shows that the input was processed."""
+        is_compared = any(reference.method not in ("", BY_CHECK) for reference in self.outputs)
+        return self.plan.has_check and bool(self.plan.inputs) and not is_compared
+
     @property
     def uses_kafka(self) -> bool:
         """False once the clean runs have shown that the program uses only ZooKeeper."""
-        return not self.zookeeper.tree or any(run.history.requests for run in self._runs)
+        return not self.zookeeper.tree or any(run.kafka.history.requests for run in self._runs)
 
     @property
     def methods(self) -> dict[str, str]:
@@ -104,51 +224,57 @@ class CleanRuns:
     @property
     def doubt(self) -> str:
         """Why a missing record might not be noticed, or an empty string."""
-        outputs = {topic: method for topic, method in self.methods.items() if not INTERNAL.search(topic)}
-        if unjudged := [topic for topic, method in outputs.items() if not method]:
+        internal = self._internal_topics
+        required = [reference for reference in self.references if reference.topic not in internal]
+        if unjudged := [reference.topic for reference in required if not reference.method]:
             return f"the clean runs disagree on the records of {', '.join(unjudged)}"
-        if self.plan.ordered and not any(one.shows_order for one in self.references if one.topic in outputs):
+        if self.plan.ordered and not any(reference.shows_order for reference in required):
             return "the order cannot be checked: no key has two outputs that can be told apart in one partition"
-        own = {topic for run in self._runs for topic in _own_topics(run) if self.plan.inputs}
-        declared = self.plan.outputs - {topic for run in self._runs for topic, _ in run.history.positions} - own
-        if self.plan.has_check or (declared or outputs.keys() - own) & outputs.keys():
+        if self.plan.has_check:
+            return "" if self.can_check_fail else CHECK_CANNOT_FAIL
+        declared = self._declared_outputs
+        if declared and declared.isdisjoint(self.methods):
+            return f"no clean run wrote to {', '.join(sorted(declared))}; name each output with --topic"
+        if self.outputs:
             return ""
-        if declared:
-            return f"no clean run wrote to {', '.join(sorted(declared))}"
         if (tree := self.zookeeper.tree) and tree.unjudged:
             return f"the clean runs disagree on the znodes {some(tree.unjudged, 3)}; judge them with --check"
         if tree:
             return "" if tree.size else "it left no znode and wrote no record; judge its effects with --check"
-        return (
-            f"it wrote only to topics of its own: {', '.join(self.methods)}" if self.methods else "it wrote no record"
-        )
+        if self.methods:
+            return f"it wrote only to topics of its own: {', '.join(self.methods)}"
+        return "it wrote no record"
 
     @property
     def notes(self) -> list[str]:
-        notes = {
-            "the program does not commit all of its input, so a run ends when it is idle": (
-                self.plan.inputs and not self.habits.commits_everything
-            ),
-            "the program starts at the end of its input (auto.offset.reset=latest)": self.habits.starts_at_end,
-        }
+        notes = []
+        if self.plan.inputs and not self.baseline.commits_everything:
+            notes.append("the program does not commit all of its input, so a run ends when it is idle")
+        if self.baseline.starts_at_end:
+            notes.append("the program starts at the end of its input (auto.offset.reset=latest)")
+        if not self.runs_in_parallel:
+            notes.append("two instances of the program cannot run at once, so the runs take turns")
+        if self.output_delay_ns:
+            notes.append(f"some outputs come {self.output_delay_ns / NS_PER_S:.1f} s late, so the runs wait for them")
+        elif self.output_delay_ns is not None:
+            notes.append(f"no further output came in {format_ms(self.plan.within_ns / NS_PER_MS)} (--within)")
+        if not self.can_check_fail:
+            notes.append(f"warning: {CHECK_CANNOT_FAIL}")
         if files := sorted({file for run in self._runs for file in run.outside_files}):
-            notes[
+            notes.append(
                 f"warning: the program writes {files[0]}, so its state may leak from one run into the next; give it a "
                 "relative path (Kafka Streams: state.dir=state)"
-            ] = True
-        return [note for note, applies in notes.items() if applies] + self.zookeeper.notes
+            )
+        return notes + self.zookeeper.notes
 
 
-def _own_topics(run: Run) -> set[str]:
-    """Return the topics that are no substitute for an output.
-
-    The program reads some of them itself, as between two stages. In the others it only repeats what it wrote before it
-    had read any input, such as a status.
-    """
-    history, early = run.history, Counter[str]()
+def _status_topics(run: Run) -> set[str]:
+    """Return the topics in which the program only repeats what it wrote before it had read any input."""
+    history, early = run.kafka.history, Counter[str]()
     reads_ns = (entry.t_ns for entry in history.requests if any(one.next_offset for one in entry.fetched))
     first_read_ns = next(reads_ns, 0)
     for batch in history.writes.batches:
-        early[batch.partition[0]] += batch.records if batch.sent_ns[0] < first_read_ns else 0
-    contents = {topic: set(map(masked, records)) for topic, records in run.findings.outputs.items()}
-    return history.reads.topics | {topic for topic in contents if 0 < len(contents[topic]) <= early[topic]}
+        if batch.sent_ns[0] < first_read_ns:
+            early[batch.partition[0]] += batch.records
+    contents = {topic: set(map(masked, records)) for topic, records in run.kafka.findings.outputs.items()}
+    return {topic for topic in contents if 0 < len(contents[topic]) <= early[topic]}

@@ -1,57 +1,92 @@
 """Turns a finished run into evidence for the judge: which of its differences from the clean runs count."""
 
+from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.run import Run
+from brokerdemo.explore.run_states import State
+from brokerdemo.judge.known_bugs import hangs_by_chance
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.verdict import Evidence
-from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action
+from brokerdemo.kafka.request_faults import Action
 
 
 def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
     """Return what a run with a fault has shown. `is_compared` is false if an output topic is not judged."""
-    assert run.point is not None
-    findings, may_exit = run.findings, run.point.is_lasting or run.point.action in SIGNALS_CLIENT
+    findings, has_failed = run.kafka.findings, run.is_stuck or run.gave_up
     is_incomplete = not findings.is_complete and any(one.missing for one in findings.differences)
-    is_finished = not (run.is_stuck or run.gave_up or is_incomplete)
+    is_finished = not has_failed and not is_incomplete
     changed = sum(len(one.changed) for one in findings.differences) + len(surplus(run)) + len(run.wrong_znodes)
     return Evidence(
-        is_triggered=run.is_triggered and not run.skipped,
+        is_triggered=run.is_triggered and not run.fault.skipped,
         is_finished=is_finished,
         is_compared=is_compared and not doubts(run),
         lost=len(findings.gone),
         twice=len(twice(run)),
         changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
-        reordered=len(run.reordered),
-        check_failed=bool(run.check_failure) and not run.is_stuck and not run.zookeeper.crash,
-        has_crashed=run.gave_up or run.second_has_crashed or (bool(run.crashes) and not may_exit),
+        reordered=len(run.kafka.reordered),
+        check_failed=bool(run.check_failure) and not has_failed,
+        has_crashed=run.fault.second_has_crashed or not all(crash.is_allowed for crash in run.crashes),
     )
 
 
+def has_wrong_records(run: Run) -> bool:
+    """Return whether a run has lost, repeated or reordered records, or has written additional ones, so far."""
+    return bool(run.kafka.findings.gone or twice(run) or surplus(run) or run.kafka.reordered)
+
+
+def is_void(run: Run) -> bool:
+    """Return whether a run says nothing about the program, for a reason that another run may not have."""
+    if run.is_stuck and hangs_by_chance(run.kafka.history):
+        return True
+    return run.zookeeper.has_missed_point and not evidence_of(run, is_compared=True).failures
+
+
+def rests_on_timeout(run: Run, evidence: Evidence) -> bool:
+    """Return whether a failure might go away if the program had more time, as it has on an idle machine."""
+    if not evidence.failures:
+        return False
+    if "stuck" in evidence.failures:
+        return True
+    if evidence.has_crashed:
+        return not evidence.is_triggered  # one of its own timeouts may have ended it
+    return run.state is State.FINISHED and not run.kafka.is_all_committed  # we took its silence for the end
+
+
 def may_depend_on_timing(run: Run) -> bool:
-    """Return whether another clean run could show that this run's records differ for another reason than the fault."""
-    has_finished = not run.is_stuck and not run.gave_up
-    may_records = any(one.may_depend_on_timing for one in run.findings.differences) or bool(surplus(run))
-    return (has_finished and may_records) or bool(run.wrong_znodes)
+    """Return whether another clean run could show that this run differs for another reason than the fault."""
+    if run.is_stuck or run.gave_up:
+        return False
+    return any(one.may_depend_on_timing for one in run.kafka.findings.differences) or bool(
+        surplus(run) or run.wrong_znodes
+    )
 
 
 def doubts(run: Run) -> list[str]:
-    return [] if run.plan.has_check else [one.doubt for one in run.findings.differences if one.doubt]
+    if run.plan.has_check:
+        return []
+    return [one.doubt for one in run.kafka.findings.differences if one.doubt]
 
 
 def twice(run: Run) -> list[TopicRecord]:
     """Return the repeated records, if they count."""
-    repeated = (record for one in run.findings.differences for record in one.twice)
-    return sorted(repeated, key=lambda record: record[:3]) if _must_not_repeat(run) else []
+    if not _must_not_repeat(run):
+        return []
+    repeated = (record for one in run.kafka.findings.differences for record in one.twice)
+    return sorted(repeated, key=lambda record: record[:3])
 
 
 def surplus(run: Run) -> list[TopicRecord]:
     """Return the records that no clean run has, if they count."""
-    return [record for one in run.findings.differences for record in one.unexpected] if _must_not_repeat(run) else []
+    if not _must_not_repeat(run):
+        return []
+    return [record for one in run.kafka.findings.differences for record in one.unexpected]
 
 
 def _must_not_repeat(run: Run) -> bool:
     action = run.point and run.point.action
     if action is Action.ABORTED_TRANSACTION:
         return True  # any additional output stems from the aborted record
+    if run.plan.inputs or run.zookeeper.point:
+        return run.plan.once
     # A program without input starts from scratch after a restart.
-    was_killed = len(run.starts_ns) > 1 or action is Action.KILL_CLIENT
-    return run.plan.once and (bool(run.plan.inputs) or not was_killed)
+    was_killed = len(run.instances[FIRST].starts_ns) > 1 or action is Action.KILL_CLIENT
+    return run.plan.once and not was_killed

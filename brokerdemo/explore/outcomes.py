@@ -1,4 +1,4 @@
-"""The outcome of each fault point, the confirmation of failures, and the verdict on a whole exploration.
+"""The outcome of each fault point, and the verdict on a whole exploration.
 
 The command and the pytest marker share this module. They differ only in how they execute a run and gather its evidence.
 """
@@ -8,15 +8,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from fnmatch import fnmatchcase
+from itertools import dropwhile
 from typing import Generic, TypeVar
 
+from brokerdemo.explore.confirmation import VOID_RUNS_MAX, is_same_failure, point_to_confirm, runs_allowed
 from brokerdemo.judge.verdict import Evidence, Verdict
-from brokerdemo.kafka.request_faults import KILL_CLIENT_AFTER_MS, SIGNALS_CLIENT, Action, Point
+from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.plurals import plural
 
-RACING_RUNS = 5
-SHORT_RUN_S = 10
-SPARE_RUNS, SPARE_S = 10, 20
 R = TypeVar("R")
 """The record of one run."""
 
@@ -51,6 +50,13 @@ class Outcome(Generic[R]):
     """The classic cause of a failure, if the requests show it."""
     repeats: Point | None = None
     """The point of an earlier failure with the same cause."""
+    seconds: float = 0
+    is_void: bool = False
+    """True if the run says nothing about the program, for a reason that another run may not have."""
+    rests_on_timeout: bool = False
+    """True if the failure might go away if the program had more time."""
+    was_alone: bool = True
+    """False if another run was active at the same time."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -65,6 +71,8 @@ class Results(Generic[R]):
     accept: Sequence[str] = ()
     strict: bool = False
     """True if known client bugs, failures that cannot be reproduced and differing trees fail the exploration."""
+    spare_s: float = 0
+    """How much time a named point that survives may take for further runs."""
 
     def outcome(self, point: Point, evidence: Evidence, run: R, known_bug: str) -> Outcome[R]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
@@ -74,44 +82,46 @@ class Results(Generic[R]):
             status = Status.NOT_REACHED
         elif not evidence.failures:
             status = Status.NOT_JUDGED
-        elif any(fnmatchcase(_without_numbers(str(point)), _without_numbers(one)) for one in self.accept):
+        elif any(_is_accepted(point, pattern) for pattern in self.accept):
             status = Status.ACCEPTED
         else:
             status = Status.KNOWN_BUG if known_bug else Status.FAILED
         return Outcome(point, point, status, evidence, run, known_bug if status is Status.KNOWN_BUG else "")
 
+    def next_point(self, outcomes: Sequence[Outcome[R]]) -> Point | None:
+        """Return the point to run next, or None if the runs so far establish a result. See `confirmation.py`."""
+        last = outcomes[-1]
+        if last.is_void and sum(one.is_void for one in outcomes) < VOID_RUNS_MAX:
+            return last.point
+        if failure := _since_failure(outcomes):
+            return None if self._counts_at_once(failure[0]) else self.to_repeat(failure)
+        if last.is_void:
+            return None
+        return last.point if self.needs_another_run(last.point, last.evidence, len(outcomes), last.seconds) else None
+
+    def result(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
+        """Return the outcome of a point for which `next_point` asks for no more runs."""
+        failure = _since_failure(outcomes)
+        if not failure:
+            return outcomes[-1]
+        return failure[0] if self._counts_at_once(failure[0]) else self.confirmed(failure)
+
+    def _counts_at_once(self, failure: Outcome[R]) -> bool:
+        """Return whether a failure needs no second run: the user expects it, and other runs cannot have caused it."""
+        return self.are_chosen and (failure.was_alone or not failure.rests_on_timeout)
+
     def needs_another_run(self, point: Point, evidence: Evidence, runs: int, seconds: float) -> bool:
-        """Return whether a run at a point that the user has named may have missed a failure because of a race.
-
-        What the program has done when a signal arrives depends on how its records were batched. That race is rarely
-        decisive, so it is worth another run only if the last one took few `seconds`.
-        """
-        is_racing = _is_timed(point) or point.nth > 2 or 0 < point.ms < KILL_CLIENT_AFTER_MS
-        is_racing |= point.action in SIGNALS_CLIENT and seconds < SHORT_RUN_S
-        may_differ = is_racing or (point.nth > 1 and not evidence.is_triggered)
-        return self.are_chosen and may_differ and not evidence.failures and runs < RACING_RUNS
-
-    def has_time_for_another_run(self, evidence: Evidence, runs: int, seconds: float) -> bool:
-        """Return whether another run of a named point that has survived fits into `SPARE_RUNS` and `SPARE_S`.
-
-        A failure at any point may depend on how the records were batched, so a single run can miss it.
-        """
-        is_cheap = runs < SPARE_RUNS and (runs + 1) * seconds <= SPARE_S
-        return self.are_chosen and is_cheap and evidence.verdict is Verdict.PASSED
+        """Return whether a point is run again although none of its `runs` has failed. The last took `seconds`."""
+        if evidence.failures:
+            return False
+        return runs < runs_allowed(point, evidence, seconds, is_named=self.are_chosen, spare_s=self.spare_s)
 
     def to_repeat(self, outcomes: Sequence[Outcome[R]]) -> Point | None:
-        """Return the point to run next in order to reproduce a failure, or None. `outcomes` are the runs so far.
-
-        The first request of its type is tried first, because it gives the shortest reproducer. If it does not fail,
-        the point itself gets two more chances, or more if it has lost records.
-        """
+        """Return the point to run next in order to reproduce the failure of the first of `outcomes`, or None."""
         first, *repeats = outcomes
         if self.confirmed(outcomes).status is not Status.NOT_REPEATED:
             return None
-        if not (self.are_chosen or _is_timed(first.point) or repeats):
-            return replace(first.point, nth=1)
-        chances = RACING_RUNS if first.evidence.lost else 2
-        return first.point if sum(one.point == first.point for one in repeats) < chances else None
+        return point_to_confirm(first.point, first.evidence, [one.point for one in repeats], is_named=self.are_chosen)
 
     def confirmed(self, outcomes: Sequence[Outcome[R]]) -> Outcome[R]:
         """Return the outcome of the point of the first run.
@@ -123,8 +133,7 @@ class Results(Generic[R]):
             return first
         if earlier := next((one for one in self.failures if first.cause and one.cause == first.cause), None):
             return replace(first, repeats=earlier.point)
-        is_alike = not set(first.evidence.failures).isdisjoint(last.evidence.failures)
-        if len(outcomes) > 1 and last.status is Status.FAILED and is_alike:
+        if len(outcomes) > 1 and last.status is Status.FAILED and is_same_failure(first.evidence, last.evidence):
             return replace(last, point=first.point)
         return replace(first, status=Status.NOT_REPEATED)
 
@@ -156,7 +165,9 @@ class Results(Generic[R]):
 
     @property
     def verdict(self) -> Verdict:
-        return Verdict.FAILED if self.failures else Verdict.NOT_JUDGED if self.doubt else Verdict.PASSED
+        if self.failures:
+            return Verdict.FAILED
+        return Verdict.NOT_JUDGED if self.doubt else Verdict.PASSED
 
     def row(self, outcome: Outcome[R]) -> tuple[str, str]:
         """Return the point, padded to the width of its column, and the label of its outcome."""
@@ -164,11 +175,19 @@ class Results(Generic[R]):
         return f"{outcome.point!s:<{width}}", "FAILED" if self.is_failure(outcome) else outcome.status.value
 
 
-def _is_timed(point: Point) -> bool:
-    """Return whether the request is periodic, so that what the program has done by the nth one depends on timing."""
-    return point.request in ("Fetch", "Heartbeat", "ConsumerGroupHeartbeat")
+def _since_failure(outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
+    """Return the first failure and the outcomes after it. A void run counts only if it is the last."""
+    valid = [outcome for outcome in outcomes if not outcome.is_void or outcome is outcomes[-1]]
+    return list(dropwhile(lambda outcome: not outcome.evidence.failures, valid))
+
+
+def _is_accepted(point: Point, pattern: str) -> bool:
+    """Return whether a pattern of `--accept` matches a point. A path may contain the characters of a pattern."""
+    text, pattern = _without_numbers(str(point)), _without_numbers(pattern)
+    return fnmatchcase(text, pattern) or fnmatchcase(text, pattern.replace("[", "[[]"))
 
 
 def _without_numbers(point: str) -> str:
     """Remove `#NTH` and the duration, which `--accept` ignores."""
-    return re.sub(r"#\d+|=[^@]*", "", point)
+    fault, at, path = point.partition("@")
+    return re.sub(r"#\d+|=.*", "", fault) + at + path

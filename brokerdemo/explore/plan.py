@@ -1,15 +1,15 @@
-"""What is known before a run: the user's input and promises, and the program's habits from its clean runs."""
+"""What is known before a run: the user's input and promises, and the baseline from the program's clean runs."""
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.kafka.request_faults import INPUT, Action, Point
 
-INTERNAL = re.compile("changelog|repartition")
-"""The internal topics of Kafka Streams and similar frameworks. They are compared if possible, but need not be."""
-_DEAD_LETTERS = re.compile("dl[qt]|dead|error|fail|invalid|park|poison|quarantin|reject|retry", re.IGNORECASE)
+FIRST = "instance 1"
+"""The instance that the faults hit."""
+SPLITS_TRIED = 10
+"""How many sizes around the middle are tried for the first instalment, so that neither instalment becomes tiny."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,35 +29,42 @@ class Plan:
     instances: int = 1
 
     @property
-    def outputs(self) -> set[str]:
-        """The declared topics of which a clean run should write to at least one, as far as their names tell."""
-        return {topic for topic in self.topics if not INTERNAL.search(topic) and not _DEAD_LETTERS.search(topic)}
+    def names(self) -> list[str]:
+        """The names of the instances."""
+        return [f"instance {number + 1}" for number in range(self.instances)]
 
     @property
     def half(self) -> int:
         """The size of the first instalment: about half of the input, but so that some key occurs on both sides."""
         keys, middle = [record.key for record in self.inputs], len(self.inputs) // 2
-        sizes = sorted(range(1, len(keys)), key=lambda size: abs(size - middle))[:10]
-        return next((size for size in sizes if not set(keys[:size]).isdisjoint(keys[size:])), middle)
+        sizes = sorted(range(1, len(keys)), key=lambda size: abs(size - middle))[:SPLITS_TRIED]
+        for size in sizes:
+            if not set(keys[:size]).isdisjoint(keys[size:]):
+                return size
+        return middle
 
     def with_odd_input(self, point: Point | None) -> "Plan":
         """Return the plan with the offsets that the inputs get if `point` puts odd input at the index `half // 2`."""
         if point is None or point.request != INPUT or not self.inputs:
             return self
-        index, gap = self.half // 2, 2 if point.action is Action.ABORTED_TRANSACTION else 1
-        partition = self.inputs[index].partition
-        moved = [one._replace(offset=one.offset + gap * (one.partition == partition)) for one in self.inputs[index:]]
-        return replace(self, inputs=[*self.inputs[:index], *moved])
+        inputs, first = list(self.inputs), self.half // 2
+        gap = 2 if point.action is Action.ABORTED_TRANSACTION else 1  # a record and its abort marker
+        for index, record in enumerate(self.inputs[first:], first):
+            if record.partition == self.inputs[first].partition:
+                inputs[index] = record._replace(offset=record.offset + gap)
+        return replace(self, inputs=inputs)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Habits:
+class Baseline:
     """How the program behaves without a fault. The defaults hold until a clean run shows otherwise."""
 
     starts_at_end: bool = False
     """True if the program skips existing input, so that it is fed only while it is fetching."""
     is_finite: bool = False
     """True if the program exits when it has done its work, so that it gets all input before it starts."""
+    exiting: frozenset[str] = frozenset()
+    """The instances that exit when they have done their work."""
     runs_alone: str = ""
     """Why there can be no second instance of the program, if there is a reason."""
     commits: bool = True
@@ -71,7 +78,7 @@ class Habits:
     """The time from the last commit to the last write."""
 
 
-def instalments(plan: Plan, habits: Habits, sample: int | None) -> list[int]:
+def instalments(plan: Plan, baseline: Baseline, sample: int | None) -> list[int]:
     """Return the sizes of the input after each instalment, for the clean run number `sample` or a run with a fault.
 
     Each clean run splits the input differently, so that outputs which depend on batching do not agree by accident. A
@@ -79,5 +86,10 @@ def instalments(plan: Plan, habits: Habits, sample: int | None) -> list[int]:
     """
     records = len(plan.inputs)
     splits = [plan.half, records - 1, records, 1]
-    first = [] if habits.is_finite else splits[:2] if sample is None else [splits[sample % len(splits)]]
-    return sorted({size for size in (*first, records) if 0 < size <= records})
+    if baseline.is_finite:
+        sizes = {records}
+    elif sample is None:
+        sizes = {plan.half, records - 1, records}
+    else:
+        sizes = {splits[sample % len(splits)], records}
+    return sorted(size for size in sizes if 0 < size <= records)

@@ -32,13 +32,15 @@ COMMON_ERRORS: Final = (
     "NOT_COORDINATOR", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_LEADER_OR_FOLLOWER", "FENCED_LEADER_EPOCH",
 )  # fmt: skip
 DELAY_MS: Final = 2500
+"""How late a request or a response is: beyond the timeouts of 1 or 2 s that programs commonly set."""
 OUTAGE_MS: Final = 4000
 """How long a retriable error persists: longer than five retries with the usual backoff."""
 LONG_HOLD_MS: Final = 6000
 """How long to hold a Produce request so that a program times out, as with `flush(5)`, and commits anyway."""
 MID_BATCH_MS: Final = 50
-"""How soon after a fetch to kill a program, so that it is still processing the records."""
+"""How soon after a fetch to kill a program, so that it is still processing the records: one poll of ours."""
 KILL_CLIENT_AFTER_MS_MAX: Final = 10_000
+"""The longest hold of a write. It covers two automatic commits, and stays below the request timeouts of clients."""
 
 
 def points_of(
@@ -98,9 +100,13 @@ class _Points:
 
     def at_latest_output(self, comparisons: Sequence[Comparison]) -> Iterator[Point]:
         """Yield a crash at the write that came longest after the commit of its input, as from a slow worker thread."""
-        at_risk = (one for comparison in comparisons for one in comparison.at_risk)
-        delays_ns = {b: b.sent_ns[0] - one.committed_ns for one in at_risk if (b := one.output and one.output.batch)}
-        if delays_ns and delays_ns[batch := max(delays_ns, key=delays_ns.__getitem__)] > MID_BATCH_MS * NS_PER_MS:
+        delays_ns = {}
+        for comparison in comparisons:
+            for violation in comparison.at_risk:
+                if violation.output and violation.output.batch:
+                    delays_ns[violation.output.batch] = violation.output.batch.sent_ns[0] - violation.committed_ns
+        if max(delays_ns.values(), default=0) > MID_BATCH_MS * NS_PER_MS:
+            batch = max(delays_ns, key=delays_ns.__getitem__)
             topic = batch.partition[0] if batch.partition[0] in self._topics else ""
             nth = sum(one.t_ns <= batch.sent_ns[0] for one in self._sent_to("Produce", topic))
             yield Point("Produce", Action.KILL_CLIENT, nth=nth, topic=topic)
@@ -158,9 +164,10 @@ class _Points:
             yield from self._at(request, Action.KILL_BROKER, after=True)
             yield from self._at(request, Action.DROP, after=True)
             for after, errors in ((True, LEGAL_ERRORS[request].after), (False, LEGAL_ERRORS[request].before)):
-                # A commit meets an unknown topic only if that was deleted, which is no transient fault.
-                for error in (one for one in errors if one != "UNKNOWN_TOPIC_OR_PARTITION" or request == "Produce"):
-                    yield from self._at(request, Action.ERROR, after=after, error=error)
+                for error in errors:
+                    # A commit meets an unknown topic only if that was deleted, which is no transient fault.
+                    if error != "UNKNOWN_TOPIC_OR_PARTITION" or request == "Produce":
+                        yield from self._at(request, Action.ERROR, after=after, error=error)
             yield from self._at(request, Action.DROP)
         yield from self._at("Produce", Action.KILL_LEADER_AHEAD, after=True)
         for request in WRITES[:2]:
@@ -197,7 +204,8 @@ class _Points:
         The fault targets the second request if that has a successor, so that it has a predecessor too. For Fetch it
         always targets the first, which may return the entire input.
         """
-        for topic in self._topics if request == "Produce" else [""]:
+        topics = self._topics if request == "Produce" else [""]
+        for topic in topics:
             if sent := self._sent_to(request, topic):
                 nth = 2 if len(self._early(sent)) > 1 and request != "Fetch" else 1
                 yield Point(request, action, after, nth, error, ms, topic)

@@ -1,62 +1,29 @@
-"""The faults that take several steps after their request, such as a pause during which a second instance takes over.
+"""The faults at a Kafka request that take several steps, such as a pause during which a second instance takes over.
 
-Each is a generator that yields the runner's next step whenever the run is polled. It is abandoned if the program exits.
+Each is a generator that yields the next step whenever the run is polled. It is abandoned if the program exits.
 """
 
-from collections.abc import Callable, Iterator
-from enum import Enum, auto
-from typing import Final, Protocol
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from math import ceil
+from typing import Final
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.plan import Habits
-from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.explore.kafka_observations import STARTUP_NS, KafkaObservations
+from brokerdemo.explore.run_states import Step
+from brokerdemo.judge.reads import Member
 from brokerdemo.kafka.request_faults import REBALANCE_ERRORS, Action, Point
 
 HAND_OVER_NS: Final = 100 * NS_PER_MS
-"""How long a client library gets to hand fetched records to the program."""
+"""How long a client library gets to hand fetched records to the program: the usual timeout of one poll."""
 FETCHED_WITHIN_NS: Final = NS_PER_S
-"""How long to wait for a fetch of new input, which may not come while another request is held."""
-STARTS_WITHIN_NS: Final = 60 * NS_PER_S
+"""How long to wait for a fetch of new input, which may not come while a request is held: twice `fetch.max.wait.ms`."""
 RARE_COMMIT_NS: Final = 10 * NS_PER_S
-"""A program that commits less often than this is stopped after a rejected write, to see what it commits on closing."""
+"""A program that commits less often than this is stopped after a rejected write, to see what it commits on closing.
 
-
-class Step(Enum):
-    """What the runner has to do next."""
-
-    WAIT = auto()
-    FEED = auto()
-    RELEASE = auto()
-    """Release the request that the fault holds."""
-    KILL = auto()
-    TERMINATE = auto()
-    PAUSE = auto()
-    """Send SIGSTOP, and remove the program from its groups, as its session timeout would."""
-    RESUME = auto()
-    START_SECOND = auto()
-    STOP_SECOND = auto()
-    RESTART = auto()
-    END = auto()
-
-
-class Progress(Protocol):
-    """The part of a `Run` that these faults observe."""
-
-    habits: Habits
-    history: ProgramHistory
-    now_ns: int
-    second_exit_code: int | None
-    skipped: str
-
-    @property
-    def pause_ns_max(self) -> int: ...
-
-    @property
-    def has_read_everything(self) -> bool: ...
-
-    @property
-    def has_settled(self) -> bool: ...
-
+It is twice the default interval of automatic commits, which a run can afford to wait for.
+"""
+_NEED_A_SECOND_INSTANCE: Final = (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE)
 
 Steps = Iterator[Step]
 
@@ -70,91 +37,154 @@ def is_held(point: Point, *, ordered: bool) -> bool:
     return (point.request == "Heartbeat" and point.error in REBALANCE_ERRORS) or (ordered and is_rejected_once)
 
 
-def steps_of(point: Point, run: Progress, *, ordered: bool) -> Steps:
-    """Return the steps that follow the request at which a fault was triggered."""
-    is_rejected = point.request == "Produce" and point.is_lasting
-    if point.action is Action.KILL_CLIENT:
-        yield from _wait(run, point.duration_ms * NS_PER_MS, since_ns=_struck_ns(run))
+@dataclass(slots=True, eq=False)
+class ProcessFault:
+    """The steps that follow the Kafka request at which a fault was triggered, and the second instance that they use."""
+
+    _kafka: KafkaObservations
+    skipped: str = ""
+    """Why the fault could not be carried out, although its request arrived."""
+    is_in_steps: bool = False
+    second_started_ns: int = 0
+    second_exit_code: int | None = None
+    """Set if the second instance has exited without being told to."""
+    second_has_crashed: bool = False
+    _steps: Steps | None = None
+    _now_ns: int = 0
+
+    def next_step(self, now_ns: int) -> Step | None:
+        """Return the next step of the triggered fault, or None if it has no more."""
+        self._now_ns = now_ns
+        if self._steps is None:
+            self._steps = self._all_steps()
+        step = next(self._steps, None)
+        if step is None and self.is_in_steps:
+            self._kafka.disturbed(now_ns)  # until now the program has been waiting for us
+        self.is_in_steps = step is not None
+        return step
+
+    def abandon(self) -> None:
+        """Drop the remaining steps, because the program has exited."""
+        self._steps, self.is_in_steps = iter(()), False
+
+    def second_ended(self, code: int, output: str, *, lacks_port: bool) -> None:
+        """Record that the second instance has exited by itself."""
+        self.second_exit_code = code
+        if lacks_port or not any(member.assigned_ns for member in self.second_members.values()):
+            self.skipped = f"a second instance ended with exit code {code}: {''.join(output.splitlines()[-1:])}"
+        elif self._point.action is Action.SECOND_INSTANCE:  # beside a paused instance, it may find a file locked
+            self.second_has_crashed = True
+
+    @property
+    def second_members(self) -> Mapping[str, Member]:
+        """The group members of the second instance, by member id."""
+        if not self.second_started_ns:
+            return {}
+        return self._kafka.history.members_since(self.second_started_ns)
+
+    @property
+    def next_instalment(self) -> range:
+        """The indexes of the records that the next `FEED` step writes. The last record is left for after the fault."""
+        plan, fed = self._kafka.plan, self._kafka.records_fed
+        # A second instance gets a share of its own, after the one that is in flight when it joins.
+        shares = 4 if self._point.action is Action.SECOND_INSTANCE else 2
+        end = min(fed + ceil((len(plan.inputs) - plan.half) / shares), len(plan.inputs) - 1)
+        return range(fed, max(fed, end))
+
+    @property
+    def _point(self) -> Point:
+        assert self._kafka.point is not None
+        return self._kafka.point
+
+    def _all_steps(self) -> Steps:
+        kafka, point = self._kafka, self._point
+        if point.action in _NEED_A_SECOND_INSTANCE:
+            self.skipped = kafka.baseline.runs_alone
+        is_rejected_for_good = point.request == "Produce" and point.is_lasting and not point.ms
+        if point.action is Action.KILL_CLIENT:
+            assert kafka.history.strike is not None
+            yield from self._wait(point.duration_ms * NS_PER_MS, since_ns=kafka.history.strike.t_ns)
+            yield Step.KILL
+        elif point.action is Action.STOP_CLIENT:
+            yield from self._stop()
+        elif is_rejected_for_good and kafka.baseline.pause_ns > RARE_COMMIT_NS:
+            yield from self._wait(FETCHED_WITHIN_NS)
+            yield from self._stop()
+        elif self.skipped or point.action is Action.HOLD or is_held(point, ordered=kafka.plan.ordered):
+            yield from self._release_with_input_in_flight()
+        elif point.action is Action.PAUSE_CLIENT:
+            yield from self._pause()
+        elif point.action is Action.SECOND_INSTANCE:
+            yield from self._scale_out_and_in()
+
+    def _stop(self) -> Steps:
+        yield Step.TERMINATE
+        yield from self._wait(self._point.duration_ms * NS_PER_MS)
+        yield Step.RELEASE
+        yield from self._wait(self._kafka.pause_ns_max)
         yield Step.KILL
-    elif point.action is Action.STOP_CLIENT:
-        yield from _stop(point, run)
-    elif is_rejected and not point.ms and run.habits.pause_ns > RARE_COMMIT_NS:
-        yield from _wait(run, FETCHED_WITHIN_NS)
-        yield from _stop(point, run)
-    elif point.action is Action.PAUSE_CLIENT and not run.skipped:
-        yield from _pause(point, run)
-    elif point.action is Action.SECOND_INSTANCE and not run.skipped:
-        yield from _scale_out_and_in(run)
-    elif is_held(point, ordered=ordered) or point.action in (Action.HOLD, Action.PAUSE_CLIENT, Action.SECOND_INSTANCE):
-        yield from _release_with_input_in_flight(run)
 
+    def _release_with_input_in_flight(self) -> Steps:
+        yield Step.FEED
+        yield from self._wait(FETCHED_WITHIN_NS, lambda: self._kafka.has_read_everything)
+        yield from self._wait(HAND_OVER_NS)
+        yield Step.RELEASE
 
-def _stop(point: Point, run: Progress) -> Steps:
-    yield Step.TERMINATE
-    yield from _wait(run, point.duration_ms * NS_PER_MS)
-    yield Step.RELEASE
-    yield from _wait(run, run.pause_ns_max)
-    yield Step.KILL
+    def _scale_out_and_in(self) -> Steps:
+        reads, within_ns = self._kafka.history.reads, self._kafka.pause_ns_max
+        yield from self._start_second()
+        yield from self._release_with_input_in_flight()
+        released_ns = self._now_ns
+        yield from self._wait(within_ns, lambda: self.skipped or reads.assigned_ns > released_ns)
+        yield from self._wait(within_ns, lambda: self.skipped or self._has_second_worked())
+        yield Step.FEED  # the first instance gets its partitions back after the second has worked on them
+        yield from self._wait(within_ns, lambda: self.skipped or self._has_second_worked())
+        yield Step.STOP_SECOND
 
+    def _pause(self) -> Steps:
+        paused_ns = self._now_ns
+        yield Step.PAUSE
+        yield from self._start_second()
+        yield Step.FEED
 
-def _release_with_input_in_flight(run: Progress) -> Steps:
-    yield Step.FEED
-    yield from _wait(run, FETCHED_WITHIN_NS, lambda: run.has_read_everything)
-    yield from _wait(run, HAND_OVER_NS)
-    yield Step.RELEASE
+        def has_taken_over() -> bool:
+            # The open transaction of the paused instance may keep the second one from reading its offsets.
+            is_blocked = any(entry.locked_groups for entry in self._kafka.history.sent("OffsetFetch", paused_ns))
+            return self.second_exit_code is not None or is_blocked or self._has_second_worked()
 
+        yield from self._wait(self._kafka.pause_ns_max, has_taken_over)
+        yield from self._wait(self._point.ms * NS_PER_MS, since_ns=paused_ns)
+        yield Step.RESUME
+        yield Step.RELEASE
+        yield from self._wait(FETCHED_WITHIN_NS)  # the time for it to act on what it knew before the pause
+        yield Step.STOP_SECOND
 
-def _scale_out_and_in(run: Progress) -> Steps:
-    yield from _start_second(run)
-    yield from _release_with_input_in_flight(run)
-    released_ns = run.now_ns
-    yield from _wait(run, run.pause_ns_max, lambda: run.skipped or run.history.reads.assigned_ns > released_ns)
-    yield from _wait(run, run.pause_ns_max, lambda: run.skipped or run.has_settled)
-    yield Step.FEED  # the first instance gets its partitions back after the second has worked on them
-    yield from _wait(run, run.pause_ns_max, lambda: run.skipped or run.has_settled)
-    yield Step.STOP_SECOND
+    def _start_second(self) -> Steps:
+        self.second_started_ns = self._now_ns
+        yield Step.START_SECOND
+        yield from self._wait(STARTUP_NS, self._has_second_joined)
+        if not self._has_second_joined():
+            self.skipped = f"the second instance did not join the group in {STARTUP_NS // NS_PER_S} s"
 
-
-def _pause(point: Point, run: Progress) -> Steps:
-    paused_ns = run.now_ns
-    yield Step.PAUSE
-    yield from _start_second(run)
-    yield Step.FEED
-
-    def has_taken_over() -> bool:
-        # The open transaction of the paused instance may keep the second one from reading its offsets.
-        is_blocked = any(entry.locked_groups for entry in run.history.sent("OffsetFetch", paused_ns))
-        return run.second_exit_code is not None or is_blocked or run.has_settled
-
-    yield from _wait(run, run.pause_ns_max, has_taken_over)
-    yield from _wait(run, point.ms * NS_PER_MS, since_ns=paused_ns)
-    yield Step.RESUME
-    yield Step.RELEASE
-    yield from _wait(run, FETCHED_WITHIN_NS)  # the time for it to act on what it knew before the pause
-    yield Step.STOP_SECOND
-
-
-def _start_second(run: Progress) -> Steps:
-    started_ns, history = run.now_ns, run.history
-    yield Step.START_SECOND
-
-    def has_joined() -> bool:
+    def _has_second_joined(self) -> bool:
+        history = self._kafka.history
+        if self.second_exit_code is not None or self.second_members:
+            return True
+        if not history.joining_until_ns:
+            return False
         # A classic member's first JoinGroup only obtains a member id, and its second one waits for the rebalance.
-        is_waiting = history.joining_until_ns and history.sent("JoinGroup")[-1].t_ns + HAND_OVER_NS // 2 < run.now_ns
-        return bool(run.second_exit_code is not None or is_waiting or history.members_since(started_ns))
+        return history.sent("JoinGroup")[-1].t_ns + HAND_OVER_NS // 2 < self._now_ns
 
-    yield from _wait(run, STARTS_WITHIN_NS, has_joined)
-    if not has_joined():
-        run.skipped = "the second instance did not join the group"
+    def _has_second_worked(self) -> bool:
+        """Return whether the input so far is committed, or has been read since a rebalance and nothing has followed."""
+        kafka = self._kafka
+        if kafka.is_committed:
+            return True
+        is_idle = kafka.idle_ns(self._now_ns) > kafka.settling_ns
+        return kafka.has_read_everything and is_idle and kafka.history.reads.assigned_ns > self.second_started_ns
 
-
-def _wait(run: Progress, within_ns: int, until: Callable[[], object] = bool, since_ns: int = 0) -> Steps:
-    """Yield `WAIT` until a condition holds, or at most for `within_ns` from `since_ns` or from now."""
-    deadline_ns = (since_ns or run.now_ns) + within_ns
-    while not until() and run.now_ns < deadline_ns:
-        yield Step.WAIT
-
-
-def _struck_ns(run: Progress) -> int:
-    assert run.history.strike is not None
-    return run.history.strike.t_ns
+    def _wait(self, within_ns: int, until: Callable[[], object] = lambda: False, since_ns: int = 0) -> Steps:
+        """Yield `WAIT` until a condition holds, or at most for `within_ns` from `since_ns` or from now."""
+        deadline_ns = (since_ns or self._now_ns) + within_ns
+        while not until() and self._now_ns < deadline_ns:
+            yield Step.WAIT

@@ -1,12 +1,15 @@
-"""Isolates the files of each run in an empty working directory, and notices files that escape from it."""
+"""Isolates the files of each run in an empty working directory, and notices changes and files that escape from it."""
 
 import os
 import re
 import shlex
 import stat
+import time
 from contextlib import suppress
 from pathlib import Path
 
+IDLE_PER_SCAN = 10
+"""After a scan of the working directory, we wait this many times as long, so that scans take a tenth of a core."""
 _WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^\s'";&|<>()])+""")
 _FOLLOWED_BY_A_PATH = ("cd", "-cp", "-classpath", "--class-path")
 _NOT_STATE = re.compile(r"^/(dev|proc|sys)/|/hsperfdata_|\.log$| \(deleted\)$")
@@ -50,12 +53,38 @@ def environment_for(command: str, origin: Path) -> dict[str, str]:
     return {"PYTHONPATH": os.pathsep.join(filter(None, [os.fspath(origin), os.environ.get("PYTHONPATH")]))}
 
 
+class FileWatcher:
+    """Notices changes in a directory by scanning it. A scan blocks, so it belongs in a thread."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._versions: dict[str, tuple[int, int]] = {}
+        self._due_s = 0.0
+
+    @property
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._due_s
+
+    def has_changed(self) -> bool:
+        """Return whether a file has been created, written or removed since the last call."""
+        began_s, before, self._versions = time.monotonic(), self._versions, {}
+        for parent, directories, files in os.walk(self._directory):
+            for name in (*directories, *files):
+                with suppress(OSError):  # it has just been removed
+                    status = os.lstat(path := os.path.join(parent, name))
+                    self._versions[path] = status.st_mtime_ns, status.st_size
+        self._due_s = time.monotonic() + IDLE_PER_SCAN * (time.monotonic() - began_s)
+        return self._versions != before
+
+
 def files_open_outside(process_group: int, directory: Path) -> list[str]:
     """Return the files outside `directory` that a process group has open for writing. This needs Linux's /proc."""
     files = set()
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            for descriptor in (process / "fd").iterdir() if os.getpgid(int(process.name)) == process_group else ():
+            if os.getpgid(int(process.name)) != process_group:
+                continue
+            for descriptor in (process / "fd").iterdir():
                 if descriptor.lstat().st_mode & stat.S_IWUSR and descriptor.is_file():
                     files.add(os.readlink(descriptor))
     return sorted(

@@ -168,14 +168,16 @@ def uses_our_python(command: str) -> bool:
     return any(path and _is_of_uvx(os.path.dirname(path)) for path in found)
 
 
-async def run_check(check: Program) -> str:
+async def run_check(check: Program, within_s: float = CHECK_WITHIN_S) -> str:
     """Run the user's `--check` command. Return its last output if it fails, or else an empty string."""
     try:
         await check.start()
-        with trio.move_on_after(CHECK_WITHIN_S):
+        with trio.move_on_after(within_s) as waiting:
             await check.wait()
     finally:
         await check.kill()
+    if waiting.cancelled_caught:
+        return f"{check.last_output()}\nthe check had not ended after {within_s:g} s".lstrip()
     return "" if check.exit_code == 0 else check.last_output() or f"exit code {check.exit_code}"
 
 

@@ -89,8 +89,11 @@ class ZooKeeperPoint(Point):
 
     def as_python(self, client: str = "") -> str:
         """Return the line of a test that injects this fault, or "" if the fixture does not offer it."""
-        selection = [json.dumps(self.request), *[f"path={json.dumps(self.topic)}"] * bool(self.topic)]
-        selection += [f"nth={self.nth}"] * (self.nth > 1)
+        selection = [json.dumps(self.request)]
+        if self.topic:
+            selection.append(f"path={json.dumps(self.topic, ensure_ascii=False)}")
+        if self.nth > 1:
+            selection.append(f"nth={self.nth}")
         call = {
             Action.DROP: "drop_reply()" if self.after else "drop_request()",
             Action.DELAY: f'delay("{format_ms(self.ms)}")',

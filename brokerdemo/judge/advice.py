@@ -26,7 +26,9 @@ from brokerdemo.plurals import plural
 AUTO_COMMIT_S = 5.0
 """The default auto-commit interval of most clients. Any other interval may be the program's own timer."""
 AT_ONCE_NS = NS_PER_S // 10
+"""Requests this close together belong to one action of a client, whose shortest backoff is 100 ms."""
 CAUSED_WITHIN_NS = NS_PER_S // 2
+"""A client that commits on closing or in a rebalance sends its next request within one `fetch.max.wait.ms`."""
 SILENCE_NS = NS_PER_S
 """Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
 TIMEOUT_NS_MIN = 500 * NS_PER_MS
@@ -34,8 +36,10 @@ TIMEOUT_NS_MIN = 500 * NS_PER_MS
 RECORDS_FOR_A_PATTERN = 20
 """Fewer records may have had equally many attempts only because they were written at about the same time."""
 IDLE_SCAN_NS = 300 * NS_PER_MS
+"""A reconnection later than this was not a retry, but librdkafka's scan for brokers once a second."""
 KAFKA_SESSION_TIMEOUT_MS_MIN = 6_000
 KAFKA_TIMESTAMP_AFTER_MS_MAX = 3_600_000
+"""The defaults of Apache Kafka 4."""
 
 Event = Mapping[str, Any]
 
@@ -52,7 +56,8 @@ class Advice(NamedTuple):
 
 def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event]) -> list[Advice]:
     """Return advice for the findings of one fault. `events` are the cluster's events since the fault began."""
-    advice = [*_on_losses(findings, history), *_read_again(findings.activity.read_twice, history)]
+    advice = [*_on_missing_records(findings, history), *_on_retries(findings)]
+    advice += _read_again(findings.activity.read_twice, history)
     if (wait := findings.activity.longest_wait) is not None:
         advice += [
             *_open_transaction(wait, history),
@@ -62,23 +67,36 @@ def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event])
     return _for_their_libraries(advice, history)
 
 
-def advise_on_losses(findings: Findings, history: ProgramHistory) -> list[Advice]:
-    """Return only the advice about records that were lost or stored twice."""
-    return _for_their_libraries(_on_losses(findings, history), history)
+def advise_on_symptoms(findings: Findings, history: ProgramHistory, symptoms: Sequence[str]) -> list[Advice]:
+    """Return only the advice that explains one of the symptoms of a failed run, as `verdict.py` names them."""
+    advice = []
+    if "lost" in symptoms:
+        advice += _on_missing_records(findings, history)
+    if "changed" in symptoms:
+        advice += _on_wrong_results(findings, history)
+    if "twice" in symptoms:
+        advice += _on_retries(findings)
+    return _for_their_libraries(advice, history)
 
 
-def _on_losses(findings: Findings, history: ProgramHistory) -> list[Advice]:
+def _on_missing_records(findings: Findings, history: ProgramHistory) -> list[Advice]:
     advice = [*_lost(findings.lost, history), *_given_up(findings.given_up, history), *_skipped(findings, history)]
     for comparison in findings.comparisons:
         advice += _commits(comparison, history, is_explained=bool(advice))
-    if history.killed_ns and any(one.changed for one in findings.differences):
+    return advice
+
+
+def _on_wrong_results(findings: Findings, history: ProgramHistory) -> Iterator[Advice]:
+    if history.killed_ns and any(one.has_wrong_results for one in findings.differences):
         why = "the values are wrong after a restart"
         if findings.activity.read_twice:
             why += f", at which {records_were(findings.activity.read_twice)} read again"
-        advice.append(Advice("", f"{why}: store the state atomically with the offsets, and restore both"))
+        yield Advice("", f"{why}: store the state atomically with the offsets, and restore both")
+
+
+def _on_retries(findings: Findings) -> Iterator[Advice]:
     if twice := findings.stored_twice_by_retries:
-        advice.append(Advice("enable.idempotence=true", f"{records_were(twice)} sent again and stored twice"))
-    return advice
+        yield Advice("enable.idempotence=true", f"{records_were(twice)} sent again and stored twice")
 
 
 def _for_their_libraries(advice: Iterable[Advice], history: ProgramHistory) -> list[Advice]:
@@ -191,7 +209,7 @@ def _commits(comparison: Comparison, history: ProgramHistory, *, is_explained: b
 
     If `is_explained` is true, the missing outputs already have a known cause, and only late ones are considered.
     """
-    violations = [*comparison.at_risk, *([] if is_explained else comparison.gone)]
+    violations = comparison.at_risk if is_explained else [*comparison.at_risk, *comparison.gone]
     if (group := comparison.group) is None or not violations or not violations[0].committed_ns:
         return
     times_ns = comparison.commits_ns
@@ -250,7 +268,9 @@ def _commits_automatically(group: Group) -> bool:
 
 
 def _read_again(records: int, history: ProgramHistory) -> Iterator[Advice]:
-    for group in history.reads.groups.values() if records else ():
+    if not records:
+        return
+    for group in history.reads.groups.values():
         if not any(t_ns > history.fault_ns for cursor in group.cursors.values() for t_ns in cursor.rewinds_ns):
             continue
         again, lifetime_s = f"{records_were(records)} read again", (group.last_ns - group.first_ns) / NS_PER_S

@@ -7,11 +7,12 @@ from typing import Literal
 
 from brokerdemo.judge.matching import TopicRecord, texts_of
 
-Units = Mapping[Hashable, list[TopicRecord]]
+Groups = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
 Field = tuple[str, Literal["exact", "masked", "present"]]
 """The key, a header, a JSON field or a word of other text, and how much of it is compared."""
 _SEPARATORS = re.compile(rb"[,;|\s]+")
+_SMALL_NUMBER = re.compile(rb"\d{1,9}(\.\d+)?")
 _VOLATILE = re.compile(rb"(?i)\d{4}-\d\d-\d\d[T ][\d:.]+|\d{10,}(\.\d+)?|([\da-f]{8}(-[\da-f]{4}){3}-)?[\da-f]{12,}")
 
 
@@ -35,7 +36,8 @@ def fields(record: TopicRecord, only: Container[Field] | None = None) -> frozens
         data = text.encode(errors="replace")
         found += [((f"{part} {place}", "exact"), word) for place, word in _words(part, name, data)]
         found += [((f"{part} {place}", "masked"), word) for place, word in _words(part, name, _VOLATILE.sub(b"", data))]
-        found += [((f"{part} {name}", "present"), b"")] if part == "field" else []
+        if part == "field":
+            found.append(((f"{part} {name}", "present"), b""))
     return frozenset(one for one in found if only is None or one[0] in only)
 
 
@@ -43,16 +45,41 @@ def _words(part: str, name: str, data: bytes) -> Iterable[tuple[object, bytes]]:
     return enumerate(_SEPARATORS.split(data)) if part == "value" else [(name, data)]
 
 
-def stable_fields(samples: Sequence[Units]) -> set[Field]:
-    """Return the fields in which the clean runs agree for every unit."""
+def stable_fields(samples: Sequence[Groups]) -> set[Field]:
+    """Return the fields in which the clean runs agree for every group."""
     first, *others = map(_columns, samples)
     return {name for name, column in first.items() if all(other.get(name) == column for other in others)}
 
 
-def result_fields(samples: Sequence[Units]) -> set[Field]:
+def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:
+    """Return the fields that have the same content in every record of the clean runs, with that content.
+
+    A masked field counts only if no digit is left in it, because that digit may belong to a time or a random id.
+    """
+    records = [record for groups in samples for group in groups.values() for record in group]
+    if not records:
+        return {}
+    common = frozenset.intersection(*map(fields, records))
+    exact_ones = {name: text for name, text in common if name[1] == "exact"}
+    masked_ones = {name: text for name, text in common if name[1] == "masked" and re.fullmatch(rb"\D+", text)}
+    return exact_ones | masked_ones
+
+
+def keeps_constants(record: TopicRecord, constants: Mapping[Field, bytes]) -> bool:
+    """Return whether a record has these constants. A 0 or a 1 may have grown, as the number of an attempt does."""
+    found = fields(record, constants.keys())
+    for name, text in constants.items():
+        numbers = (other for its_name, other in found if its_name == name and _SMALL_NUMBER.fullmatch(other))
+        has_grown = text in (b"0", b"1", b"0.0") and any(float(number) > float(text) for number in numbers)
+        if (name, text) not in found and not has_grown:
+            return False
+    return True
+
+
+def result_fields(samples: Sequence[Groups]) -> set[Field]:
     """Return the stable fields that depend on the input, and the presence of the others.
 
-    A fault may rightly change the others: a constant such as an attempt number, or a counter that restarts at 1.
+    The others are constants, which `keeps_constants` compares, and counters, which may rightly restart at 1.
     """
     records = sum(map(len, samples[0].values()))
     columns = {name: {text for _, text in column} for name, column in _columns(samples[0]).items()}
@@ -60,11 +87,11 @@ def result_fields(samples: Sequence[Units]) -> set[Field]:
     return {name for name in stable_fields(samples) if name in results or name[1] == "present"}
 
 
-def _columns(units: Units) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
+def _columns(groups: Groups) -> Mapping[Field, set[tuple[Hashable, bytes]]]:
     columns = defaultdict(set)
-    for unit, records in units.items():
+    for group, records in groups.items():
         for name, text in (one for record in records for one in fields(record)):
-            columns[name].add((unit, text))
+            columns[name].add((group, text))
     return columns
 
 

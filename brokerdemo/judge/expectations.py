@@ -147,7 +147,9 @@ def outputs_in(topic: str, history: ProgramHistory, logs: Mapping[TopicPartition
     """Return the records of a topic with the time at which each was safe, which is infinite in an open transaction."""
     outputs: dict[TopicRecord, Output] = {}
     for partition, log in sorted(logs.items()):
-        for stored, is_open in log.data_batches if partition[0] == topic else ():
+        if partition[0] != topic:
+            continue
+        for stored, is_open in log.data_batches:
             output = Output()
             if (batch := history.writes.origin(partition, stored.header)) is not None:
                 # Without an acknowledgement, the client may have found out in another way that the batch was stored.
@@ -197,9 +199,13 @@ def _add_skipped_by_successor(
     groups = history.reads.groups.values()
     pairs = [(old, new) for old in groups for new in groups if comparison.group in (old, new)]
     restarts = [(old, new) for old, new in pairs if old.last_ns < new.first_ns]
+    if not restarts:
+        return
     committed = {one.record for one in comparison.gone}
-    for record in _left_out(matching, outputs, inf) if restarts else ():
-        for old, new in restarts if record not in committed else ():
+    for record in _left_out(matching, outputs, inf):
+        if record in committed:
+            continue
+        for old, new in restarts:
             before, after = old.cursors.get(record[:2]), new.cursors.get(record[:2])
             if before and after and before.committed <= record.offset < (after.start or 0):
                 comparison.gone.append(Violation(record, 0, None))

@@ -53,9 +53,10 @@ class Findings:
         for comparison in self.comparisons:
             inputs.update(one.record for one in comparison.gone)
             without_output[comparison.expectation.output_topics[0]] += len(comparison.gone)
-        for difference in self.differences if self.is_complete else ():
-            inputs.update(difference.missing)
-            without_output[difference.topic] = len(difference.missing)
+        if self.is_complete:
+            for difference in self.differences:
+                inputs.update(difference.missing)
+                without_output[difference.topic] = len(difference.missing)
         outputs = []
         failed = [] if self.outputs else self.given_up  # the clean runs or the check show which records are needed
         for record in (record for batch in [*self.lost, *failed] for record in batch.named_records()):
@@ -155,20 +156,26 @@ class Judge:
         """
         writes, reads = self.history.writes, self.history.reads
         findings = Findings(self.history.activity)
-        for expectation in self.expectations if reads.topics or writes.batches else ():
-            comparison = self._compare(expectation, logs, until_ns)
-            gone = [one for one in comparison.gone if (expectation, one.record) not in self._reported]
-            at_risk = [one for one in comparison.at_risk if (expectation, one.record) not in self._reported]
-            findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
+        if reads.topics or writes.batches:
+            for expectation in self.expectations:
+                comparison = self._compare(expectation, logs, until_ns)
+                gone = [one for one in comparison.gone if (expectation, one.record) not in self._reported]
+                at_risk = [one for one in comparison.at_risk if (expectation, one.record) not in self._reported]
+                findings.comparisons.append(replace(comparison, gone=gone, at_risk=at_risk))
         if self.references is not None:
             self._compare_with_clean_runs(self.references, logs, until_ns, findings)
         for batch in writes.lost(logs, until_ns):
             # A batch with acks=0 was never acknowledged, so the clean runs decide whether its records are needed.
             is_needed = batch.acks or self.references is None or self._matters(batch, findings)
-            findings.lost += [batch] if is_needed and _identity(batch) not in self._reported else []
+            if is_needed and _identity(batch) not in self._reported:
+                findings.lost.append(batch)
         for batch in writes.given_up(logs, pending):
-            if batch.sent_ns[0] <= until_ns and _identity(batch) not in self._reported:
-                (findings.given_up if self._matters(batch, findings) else findings.redone).append(batch)
+            if batch.sent_ns[0] > until_ns or _identity(batch) in self._reported:
+                continue
+            if self._matters(batch, findings):
+                findings.given_up.append(batch)
+            else:
+                findings.redone.append(batch)
         for group in reads.groups.values():
             skipped = [
                 record
@@ -205,8 +212,8 @@ class Judge:
         surplus = findings.outputs | {one.topic: one.unexpected for one in findings.differences}
         rejected = {batch.partition[0] for batch in history.writes.batches if not batch.acked_ns and batch.acks}
         for reference, difference in zip(references, findings.differences, strict=True):
-            for topic, records in surplus.items() if reference.topic in rejected else ():
-                if topic != reference.topic and records and difference.missing:
+            for topic, records in surplus.items():
+                if reference.topic in rejected and topic != reference.topic and records and difference.missing:
                     diverted = reference.divert(difference, records)
                     surplus[topic] = [record for record in records if record not in diverted]
             matches = [one for one in difference.matches if one.inputs]

@@ -17,11 +17,19 @@ from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult, TopicPartition
 
 ALIVE_NS = 3 * NS_PER_S
-"""If a program wrote or fetched within this time before a fault, it must do so again after the fault."""
+"""If a program wrote or fetched within this time before a fault, it must do so again after the fault.
+
+It spans several idle fetches, and the writes of a program that writes every second or two.
+"""
 RESUMED_NS_MIN = 500 * NS_PER_MS
+"""An activity must recur for this long to count as resumed. An idle fetch takes as long (`fetch.max.wait.ms`)."""
 BUSY_NS = 3 * NS_PER_S
-"""A group that has been committing for this long has resumed its work, even if it cannot catch up with its input."""
+"""A group that has been committing for this long has resumed its work, even if it cannot catch up with its input.
+
+It is longer than a client takes to drain its buffers.
+"""
 SIGNS_MIN = 3
+"""Three occurrences give two pauses, the fewest from which a usual pause can be told."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +59,7 @@ class Activity:
     longest_wait: Wait | None = None
 
 
-class Rhythm:
+class Recurrence:
     """The times of a recurring activity, such as writing, and its longest pause before the first fault."""
 
     def __init__(self) -> None:
@@ -115,6 +123,8 @@ class ProgramHistory:
         self.activity = Activity()
         self.writes = Writes()
         self.reads = Reads()
+        self.observed_until_ns = 0
+        """When the test that these requests belong to has ended, or 0."""
         self._run_ns = start_ns
         self._claims_ns: defaultdict[str, dict[object, int]] = defaultdict(dict)
         """For each `transactional.id=...` or `group.instance.id=...` in use, when each client first used it."""
@@ -125,8 +135,8 @@ class ProgramHistory:
         """The clients that set their own record timestamps, which therefore do not show when a record was created."""
         self._previous: dict[tuple[str, TopicPartition], SentBatch] = {}
         self._first_sent_ns: dict[tuple[TopicPartition, int], int] = {}
-        self._writing = Rhythm()
-        self._fetching: defaultdict[TopicPartition, Rhythm] = defaultdict(Rhythm)
+        self._writing = Recurrence()
+        self._fetching: defaultdict[TopicPartition, Recurrence] = defaultdict(Recurrence)
         self._expects_writes = False
         self._expected_fetches: list[TopicPartition] = []
         self._expects_commits = False
@@ -272,12 +282,16 @@ class ProgramHistory:
             if batch.is_delivered:
                 ends[batch.partition] = max(ends.get(batch.partition, 0), batch.offset + batch.records)
         topics = {topic for topic, _ in inputs}
-        return any(topics & group.committed_topics for group in self.groups) and all(
-            group.cursors.get(partition, Cursor()).committed >= end
-            for group in self.groups
-            for partition, end in ends.items()
-            if (partition[0] in group.committed_topics if partition in inputs else partition in group.cursors)
-        )
+        if not any(topics & group.committed_topics for group in self.groups):
+            return False
+        for group in self.groups:
+            for partition, end in ends.items():
+                is_consumed = partition in group.cursors
+                if partition in inputs:
+                    is_consumed = partition[0] in group.committed_topics
+                if is_consumed and group.cursors.get(partition, Cursor()).committed < end:
+                    return False
+        return True
 
     # --- waits
 
@@ -304,7 +318,8 @@ class ProgramHistory:
     def note_open_waits(self, given_up: Iterable[SentBatch], now_ns: int, *, runs: bool) -> None:
         """Record the waits that have not ended. An abandoned record counts as waiting until its last attempt failed."""
         open_writes = [(batch, max(batch.sent_ns[-1], batch.answered_ns)) for batch in given_up]
-        open_writes += [(batch, now_ns) for batch in self.writes.unsettled(now_ns) if runs]
+        if runs:
+            open_writes += [(batch, now_ns) for batch in self.writes.unsettled(now_ns)]
         for batch, end_ns in open_writes:
             self._note(Wait("write", batch.partition, self.wanted_ns(batch), end_ns, False, batch.client_id))
         if not runs:
@@ -320,7 +335,7 @@ class ProgramHistory:
     def started(self, now_ns: int) -> None:
         """Reset the program's baseline after a start. Its behaviour until the next fault counts as normal."""
         self.fault_ns, self._run_ns = 0, now_ns
-        self._writing = Rhythm()
+        self._writing = Recurrence()
         self._fetching.clear()
         self.positions.clear()
         self._expects_writes, self._expected_fetches, self._expects_commits = False, [], False
@@ -350,7 +365,7 @@ class ProgramHistory:
             return False  # the first commit may take some seconds
         if (must_write or self._writing.last_ns) and not self._writing.is_known:
             return False
-        return bool(self.groups) or all(rhythm.is_known for rhythm in self._fetching.values())
+        return bool(self.groups) or all(fetches.is_known for fetches in self._fetching.values())
 
     def begin(self, now_ns: int) -> None:
         """Mark the start of a fault: reset the counters, and note which activities the program must resume."""
@@ -361,7 +376,7 @@ class ProgramHistory:
         self._expects_commits = any(group.committed_topics for group in self.groups)
 
     @property
-    def has_routine(self) -> bool:
+    def was_active(self) -> bool:
         """True if the program was regularly writing, fetching or committing before the fault."""
         return self._expects_writes or self._expects_commits or bool(self._expected_fetches)
 

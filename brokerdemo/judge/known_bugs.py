@@ -6,10 +6,14 @@ A failure is attributed to a bug only if the library, its version, the symptom a
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from brokerdemo.durations import NS_PER_S
 from brokerdemo.judge.history import ProgramHistory
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.kafka.request_log_entry import LogEntry
+
+HANG_NS: Final = 3 * NS_PER_S
+"""A client that has not retried a request for this long hangs: clients back off for at most 1 s by default."""
 
 
 class KnownBug(NamedTuple):
@@ -22,6 +26,8 @@ class KnownBug(NamedTuple):
     """Returns the id of the client whose requests show the bug, given the fault and the request that triggered it."""
     message: str = ""
     """Text that must appear in the program's output."""
+    is_proved_by_requests: bool = False
+    """True if only the library can have caused the pattern of requests, so that its version does not matter."""
 
 
 def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
@@ -32,7 +38,9 @@ def _offsets_are_never_fetched_again(point: Point, strike: LogEntry, history: Pr
 
 def _sequence_is_reused_after_abort(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
     aborts_ns = [end.asked_ns for end in history.sent("EndTxn", strike.t_ns) if not end.commits]
-    later = (batch for batch in history.writes.batches if aborts_ns and batch.sent_ns[0] > aborts_ns[0])
+    if not aborts_ns:
+        return None
+    later = (batch for batch in history.writes.batches if batch.sent_ns[0] > aborts_ns[0])
     return next((batch.client_id for batch in later if history.writes.reuses_sequence(batch)), None)
 
 
@@ -56,7 +64,14 @@ def _offsets_are_never_sent(point: Point, strike: LogEntry, history: ProgramHist
     added = next(reversed(history.sent("AddOffsetsToTxn")), None)
     if not point.kills_broker or added is None or added.error or history.sent("TxnOffsetCommit", added.arrived_ns):
         return None
-    return added.client_id if history.sent("FindCoordinator", added.arrived_ns) else None
+    return added.client_id
+
+
+def _offsets_are_never_sent_after_lookup(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
+    client_id = _offsets_are_never_sent(point, strike, history)
+    if client_id is None or not history.sent("FindCoordinator", history.sent("AddOffsetsToTxn")[-1].arrived_ns):
+        return None
+    return client_id
 
 
 def _split_batch_is_never_finished(point: Point, strike: LogEntry, history: ProgramHistory) -> str | None:
@@ -87,7 +102,7 @@ def hangs_by_chance(history: ProgramHistory) -> bool:
 _TRANSACTION_REQUESTS = ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
 KNOWN_BUGS: Final = (
     KnownBug(
-        "librdkafka", ((2, 16), (2, 16)), "stuck",
+        "librdkafka", ((2, 0), (2, 16)), "stuck",
         "librdkafka reads nothing more after NOT_COORDINATOR at OffsetFetch, as its issue 5586 reports",
         _offsets_are_never_fetched_again,
     ),
@@ -95,13 +110,18 @@ KNOWN_BUGS: Final = (
         "librdkafka", ((2, 16), (2, 16)), "lost",
         "librdkafka reuses a sequence number after it aborts a transaction whose stored batch awaits a retry, so the "
         "broker drops the next batch as a duplicate, as Apache Kafka 4.3 does",
-        _sequence_is_reused_after_abort,
+        _sequence_is_reused_after_abort, is_proved_by_requests=True,
+    ),
+    KnownBug(
+        "librdkafka", ((2, 16), (2, 16)), "stuck",
+        "librdkafka stalls after AddOffsetsToTxn if the group's coordinator has been down, as it does on Apache Kafka",
+        _offsets_are_never_sent, is_proved_by_requests=True,
     ),
     KnownBug(
         "aiokafka", ((0, 14), (0, 15)), "lost",
         "aiokafka commits a transaction although one of its records was rejected; awaiting the result of each send() "
         "inside the transaction avoids it",
-        _commit_follows_rejection,
+        _commit_follows_rejection, is_proved_by_requests=True,
     ),
     KnownBug(
         "aiokafka", ((0, 14), (0, 14)), "crashed",
@@ -116,7 +136,7 @@ KNOWN_BUGS: Final = (
     KnownBug(
         "kafka-python", ((3, 0), (3, 0)), "stuck",
         "kafka-python hangs in send_offsets_to_transaction() after a broker has died",
-        _offsets_are_never_sent,
+        _offsets_are_never_sent_after_lookup,
     ),
     KnownBug(
         "kafka-python", ((3, 0), (3, 0)), "stuck",
@@ -134,20 +154,36 @@ KNOWN_BUGS: Final = (
 def known_bug(history: ProgramHistory, symptoms: Sequence[str], output: str) -> str:
     """Return the description of the client bug that explains all symptoms of a failed run, or an empty string.
 
-    `output` is the program's last output. A failed check may follow from any bug, so it needs no explanation.
+    `output` is the program's last output. A failed check may follow from the bug's own symptom.
     """
     if (strike := history.strike) is None:
         return ""
     for bug in KNOWN_BUGS:
         client_id = bug.shown_by(Point.parse(strike.struck), strike, history)
-        if client_id is not None and set(symptoms) <= {bug.symptom, "check"} and bug.message in output:
-            (first, last), (name, version) = bug.versions, history.library(client_id)
-            # aiokafka reveals its version only in the default client id of a consumer.
-            version = version or max(
-                one.library.version for one in history.clients.values() if one.library.name == name
-            )
-            if name == bug.library and (first <= version <= last or (name, version) == ("aiokafka", ())):
-                return "{} (seen in {})".format(
-                    bug.text, " to ".join("{}.{}".format(*v) for v in sorted({first, last}))
-                )
+        if client_id is None or bug.message not in output or not set(symptoms) <= {bug.symptom, "check"}:
+            continue
+        # The requests show a loss, and the output a crash. A hang needs a client that has been waited for.
+        if bug.symptom == "stuck" and "stuck" not in symptoms and not _has_hung(client_id, strike, history):
+            continue
+        if _is_affected(bug, client_id, history):
+            versions = " to ".join(f"{major}.{minor}" for major, minor in sorted(set(bug.versions)))
+            return f"{bug.text} (seen in {versions})"
     return ""
+
+
+def _has_hung(client_id: str, strike: LogEntry, history: ProgramHistory) -> bool:
+    """Return whether a test has waited for a client that was at work, as a group member or in a transaction."""
+    requests = [entry for entry in history.requests if entry.client_id == client_id]
+    is_at_work = any(entry.member or entry.transactional_id for entry in requests)
+    return is_at_work and history.observed_until_ns > strike.t_ns + HANG_NS
+
+
+def _is_affected(bug: KnownBug, client_id: str, history: ProgramHistory) -> bool:
+    name, version = history.library(client_id)
+    if name != bug.library:
+        return False
+    # aiokafka reveals its version only in the default client id of a consumer.
+    version = version or max(one.library.version for one in history.clients.values() if one.library.name == name)
+    if bug.is_proved_by_requests or (name == "aiokafka" and not version):
+        return True
+    return bug.versions[0] <= version <= bug.versions[1]

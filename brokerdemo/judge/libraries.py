@@ -15,6 +15,7 @@ _REQUEST_VERSIONS: Final = (
     ("aiokafka", {("Metadata", 5), ("Fetch", 11)}),
     ("aiokafka", {("Metadata", 1), ("Fetch", 11)}),
     ("aiokafka", {("InitProducerId", 0), ("Produce", 7)}),
+    ("aiokafka", {("JoinGroup", 5), ("Fetch", 4)}),
     ("KafkaJS", {("Metadata", 6), ("FindCoordinator", 2)}),
 )
 """Combinations of request versions that are peculiar to a library that reports no software name."""
@@ -31,7 +32,11 @@ _REPLACED: Final = {
 """What each of `_LIBRARIES` has in place of a setting of the Java client: None for the same, and "" for nothing."""
 _SPELLED: Final = {
     "acks=all": ("Producer.RequiredAcks = WaitForAll", "RequiredAcks(AllISRAcks())", "acks: -1"),
-    "enable.idempotence=true": ("Producer.Idempotent = true", "no DisableIdempotentWrite()", "idempotent: true"),
+    "enable.idempotence=true": (
+        "Producer.Idempotent = true, Producer.RequiredAcks = WaitForAll and Net.MaxOpenRequests = 1",
+        "no DisableIdempotentWrite()",
+        "idempotent: true",
+    ),
     "enable.auto.commit=false": ("Consumer.Offsets.AutoCommit.Enable", "DisableAutoCommit()", "autoCommit: false"),
     "auto.offset.reset=earliest": ("Consumer.Offsets.Initial", "ConsumeResetOffset", "fromBeginning: true"),
     "auto.commit.interval.ms": ("Consumer.Offsets.AutoCommit.Interval", "AutoCommitInterval", "autoCommitInterval"),
@@ -83,6 +88,8 @@ class Client:
             return Library("librdkafka", _version(version.rpartition("rdkafka")[2]))
         if name:
             return Library(_NAMES.get(name, name), _version(version))
+        if self.client_id.startswith("aiokafka-") and ("Metadata", 0) in self.request_versions:
+            return Library("aiokafka", _version(self.client_id))  # up to 0.12, it produces as kafka-python 2.0 does
         name = next((name for name, versions in _REQUEST_VERSIONS if versions <= self.request_versions), "")
         return Library(name, _version(self.client_id) if name and self.client_id.startswith(name) else ())
 

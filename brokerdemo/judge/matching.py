@@ -26,6 +26,7 @@ KEY_CHARACTERS_SHOWN = 40
 SETTLED_OUTPUTS = 200
 """Once a `Matcher` has seen this many outputs, it keeps its choice of identifier instead of choosing again."""
 _SAMPLE = 200
+"""About how many outputs are used to rank the candidates, so that ranking stays fast for a large topic."""
 _WORD = re.compile(r"\w(?:[\w.-]*\w)?")
 _NUMBER = re.compile(r"([\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}|\b(?=\d*[a-f])[\da-f]{16,}\b)|0*(\d+)")
 """A random id counts as one number, because the digits within it would match small identifiers by chance."""
@@ -153,13 +154,13 @@ ANYWHERE = -1
 class _Place(NamedTuple):
     """A location in a record that may hold an identifier, such as the key or the second word of a JSON field.
 
-    `part` is "key", "value", "header" or "field", and `name` names the header or field. If `unit` is "word" or
+    `part` is "key", "value", "header" or "field", and `name` names the header or field. If `token` is "word" or
     "number", the location is only the word or number at `position` within that part.
     """
 
     part: str
     name: str
-    unit: str = ""
+    token: str = ""
     position: int = 0
 
     def is_field(self, name: str) -> bool:
@@ -170,7 +171,7 @@ class _Place(NamedTuple):
         text = whole.get(self.part, f"the {self.part}")
         if self.position == ANYWHERE:
             return f"any word in {text}"
-        return f"{self.unit} {self.position + 1} in {text}" if self.unit else text
+        return f"{self.token} {self.position + 1} in {text}" if self.token else text
 
 
 _Contents: TypeAlias = Mapping[TopicRecord, Mapping[_Place, Sequence[str]]]
@@ -187,12 +188,14 @@ def _contents(record: TopicRecord, only: _Place | None = None) -> Mapping[_Place
         if only is not None and only.position != ANYWHERE and (part, name) != (only.part, only.name):
             continue
         contents[_Place(part, name)].append(text)
-        if only is not None and not only.unit:
+        if only is not None and not only.token:
             continue
         words, numbers = _WORD.findall(text), ["".join(groups) for groups in _NUMBER.findall(text)]
-        for unit, pieces in (("word", words), ("number", numbers)):
-            for position, piece in enumerate(pieces[:WORDS_MAX] if pieces != [text] else ()):
-                contents[_Place(part, name, unit, position)].append(piece)
+        for token, pieces in (("word", words), ("number", numbers)):
+            if pieces == [text]:
+                continue
+            for position, piece in enumerate(pieces[:WORDS_MAX]):
+                contents[_Place(part, name, token, position)].append(piece)
         if part != "header":
             contents[_Place("key" if part == "key" else "value", "", "word", ANYWHERE)] += {*words, *numbers}
     return contents
@@ -289,7 +292,7 @@ class _Candidate:
             _singular(inputs[0].topic) in target.name.casefold(),
             bool(source.name) and target.is_field(source.name),
             self.shared,
-            -bool(source.unit) - bool(target.unit),
+            -bool(source.token) - bool(target.token),
         )
 
 
@@ -332,15 +335,19 @@ def _candidates(
                 continue
             matched = sum(values[one] for one in shared)
             candidate = _Candidate(source, target, len(shared), uniqueness, matched / len(outputs))
-            is_copied = source == target and not source.unit
-            is_whole = source.part in ("key", "value") and not source.unit
-            if id_field or (
-                (candidate.explained >= 0.5 or 2 * len(shared) > len(inputs))
-                and (len(identifiers) > 1 or len(inputs) == 1)
-                and (uniqueness > 0.5 or len(shared) >= 20 or is_copied or is_whole)
-                and matched <= FAN_OUT_MAX * sum(identifiers[one] for one in shared)
-                and (is_copied or max(map(len, shared)) > 5 or _keeps_order(candidate.pairs(inputs, outputs, contents)))
-            ):
+            if id_field:
+                yield candidate
+                continue
+            is_copied = source == target and not source.token
+            is_whole = source.part in ("key", "value") and not source.token
+            covers_most = candidate.explained >= 0.5 or 2 * len(shared) > len(inputs)
+            is_constant = len(identifiers) == 1 and len(inputs) > 1
+            is_distinctive = uniqueness > 0.5 or len(shared) >= 20 or is_copied or is_whole
+            is_category = matched > FAN_OUT_MAX * sum(identifiers[one] for one in shared)
+            if not covers_most or is_constant or not is_distinctive or is_category:
+                continue
+            may_agree_by_chance = not is_copied and max(map(len, shared)) <= 5
+            if not may_agree_by_chance or _keeps_order(candidate.pairs(inputs, outputs, contents)):
                 yield candidate
 
 

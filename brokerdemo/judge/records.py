@@ -330,14 +330,20 @@ class Writes:
         before, after = set[int](), set[int]()
         for content in set(failed.fields.contents):
             for batch in self._by_content[failed.partition[0], content]:
-                if batch.is_delivered:
-                    (after if batch.sent_ns[0] > failed.sent_ns[0] else before).add(content)
+                if not batch.is_delivered:
+                    continue
+                if batch.sent_ns[0] > failed.sent_ns[0]:
+                    after.add(content)
+                else:
+                    before.add(content)
         return after - before
 
     def stored_twice(self, partition: TopicPartition, log: Log) -> Iterator[tuple[SentBatch, int]]:
         """Yield each batch that stored duplicates of earlier records, with the number of duplicates."""
         unacknowledged, copies = Counter[int](), Counter[tuple[Signature, int]]()
-        for stored, _ in log.data_batches if partition in self.partitions else ():
+        if partition not in self.partitions:
+            return
+        for stored, _ in log.data_batches:
             header, signature = stored.header, _signature(stored.header)
             if not (sent := self._stored_as(partition, header)):
                 continue

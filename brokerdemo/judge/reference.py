@@ -1,8 +1,8 @@
 """Compares the output topics of a run with those of the clean (fault-free) runs.
 
-A method of comparison groups the records of a topic into *units*: by the input that caused them, by their content, or
-as the last value of a key. Each topic gets the first method that passes a self-test: every clean run must pass, and
-must fail once one record is removed from it. A topic without such a method is not judged.
+A method of comparison groups the records of a topic: by the input that caused them, by their content, or as the last
+value of a key. The methods are tried from the strongest down, with a self-test: every clean run must pass, and must
+fail once one record is removed from it. A topic for which no method passes the self-test is not judged.
 """
 
 from collections import Counter, defaultdict
@@ -11,7 +11,16 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import cycle, pairwise
 
-from brokerdemo.judge.content import Units, exact, fields, masked, result_fields, stable_fields
+from brokerdemo.judge.content import (
+    Groups,
+    constant_fields,
+    exact,
+    fields,
+    keeps_constants,
+    masked,
+    result_fields,
+    stable_fields,
+)
 from brokerdemo.judge.matching import Match, Matcher, TopicRecord, match
 
 Records = Sequence[TopicRecord]
@@ -35,6 +44,8 @@ class Difference:
     """Additional records that no clean run wrote."""
     changed: list[tuple[TopicRecord, TopicRecord]] = field(default_factory=list)
     """Records with the wrong content, each with the record that the clean runs wrote instead."""
+    has_wrong_results: bool = False
+    """True if a record differs in more than the fields that are constant in the clean runs."""
     doubt: str = ""
     """Why the comparison proves nothing for this run."""
     may_depend_on_timing: bool = False
@@ -44,11 +55,11 @@ class Difference:
 @dataclass(frozen=True, slots=True)
 class _Method:
     name: str
-    units: Callable[[Records], Units]
+    groups: Callable[[Records], Groups]
     is_by_input: bool = False
-    """True if each unit is one input record."""
+    """True if each group is one input record."""
     is_counted: bool = False
-    """True if a unit holds different records, which are only counted."""
+    """True if a group holds different records, which are only counted."""
 
 
 _NO_METHOD = _Method("", lambda _: {})
@@ -70,22 +81,59 @@ class Reference:
         """True for a filter or an aggregate."""
         self._id_field = id_field
         self._is_exact = id_field is None and _agree(map(_by_content, samples))
-        lasts: list[Units] = [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
+        lasts: list[Groups] = [{one.key: [one._replace(headers=())] for one in sample} for sample in samples]
         self._last_fields = stable_fields(lasts)
         self._has_last_values = all(one.key for one in self._clean) and _agree(map(self._last_values, samples))
+        self._by_input = _by_identifier(inputs, self._clean, id_field)
+        self._constants = {} if id_field else constant_fields(list(map(_by_content, samples)))
         for method in self._methods(only_by_input=has_check and bool(inputs)):
             self._method = method
-            self._sample_units, self._clean_units = list(map(method.units, samples)), method.units(self._clean)
-            self._results = lru_cache(8 * len(self._clean))(partial(fields, only=result_fields(self._sample_units)))
+            self._sample_groups, self._clean_groups = list(map(method.groups, samples)), method.groups(self._clean)
+            self._results = lru_cache(8 * len(self._clean))(partial(fields, only=result_fields(self._sample_groups)))
             self._clean_results = {result for one in self._clean for result in self._results(one)}
             if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in samples):
                 self.method = BY_CONTENT if self._is_exact and method.is_by_input else method.name
                 return
-        self._method, self.method = _NO_METHOD, BY_CHECK if has_check else ""
+        self._method = _NO_METHOD
+        self.method = BY_CHECK if has_check and not self._do_samples_contradict else ""
+
+    @property
+    def size(self) -> int:
+        """The number of records in the clean run that has the most."""
+        return len(self._clean)
+
+    @property
+    def tied_inputs(self) -> set[TopicRecord] | None:
+        """The inputs that have a record in this topic, or None if the records do not show their inputs."""
+        return self._inputs_of(self._clean)
+
+    @property
+    def is_reduced(self) -> bool:
+        """True if some input may have no record in this topic."""
+        tied = self.tied_inputs
+        return self._is_reduced or (tied is not None and len(tied) < len(self._inputs))
+
+    @property
+    def shows_duplicates(self) -> bool:
+        return self._method is not _NO_METHOD and self._method.name != BY_LAST_VALUE
+
+    def _inputs_of(self, records: Records) -> set[TopicRecord] | None:
+        if self._by_input is None or not self._by_input.is_by_input:
+            return None
+        return {group for group in self._by_input.groups(records) if isinstance(group, TopicRecord)}
+
+    @property
+    def _do_samples_contradict(self) -> bool:
+        """True if one clean run has processed inputs that another has not, which no batching explains."""
+        if not self._inputs:
+            return False
+        if self.is_reduced:  # the output of a batch may name only one of its inputs
+            return self.tied_inputs is not None and not all(self._samples)
+        return any(not sample or self._inputs_of(sample) != self.tied_inputs for sample in self._samples)
 
     def _methods(self, *, only_by_input: bool) -> Iterator[_Method]:
         """Yield the methods in order of their strength."""
-        by_input = _by_identifier(self._inputs, self._clean, self._id_field)
+        by_input = self._by_input
         if by_input and by_input.is_by_input:
             yield by_input
         if only_by_input and (by_input is None or self._is_reduced):
@@ -113,10 +161,12 @@ class Reference:
         if self._method.name == BY_LAST_VALUE:
             victims = [_by_content(sample)[exact(last)] for last in _last_of_each_key(sample)]
         else:
-            units = [(unit, records) for unit, records in self._method.units(sample).items() if records]
-            # The number of copies of an input's output may vary, as long as there is one.
-            with_copies = self._method.is_by_input
-            victims = [one if with_copies and unit is not None else one[:1] for unit, one in units[:1] + units[-1:]]
+            groups = [(group, records) for group, records in self._method.groups(sample).items() if records]
+            victims = []
+            for group, records in groups[:1] + groups[-1:]:
+                # The number of copies of an input's output may vary, as long as there is one.
+                with_copies = self._method.is_by_input and group is not None
+                victims.append(records if with_copies else records[:1])
         differences = (self.compare([one for one in sample if one not in lost]) for lost in victims[:20])
         return bool(victims) and all(one.missing or one.changed for one in differences)
 
@@ -124,21 +174,27 @@ class Reference:
         difference = Difference(self.topic, self._method.is_counted)
         if (method := self._method) is _NO_METHOD:
             return difference
-        actual, clean = method.units(records), self._sample_units
-        for unit in {unit: None for units in (*clean, actual) for unit in units}:
-            found, counts = actual.get(unit, []), [len(units.get(unit, ())) for units in clean]
-            names = max((units.get(unit, []) for units in clean), key=len)
-            if method.is_by_input and isinstance(unit, TopicRecord) and names:
-                names = [unit] * (max(counts) if len(set(counts)) == 1 else 1)
+        actual, clean, wrong_constants = method.groups(records), self._sample_groups, []
+        for group in {group: None for groups in (*clean, actual) for group in groups}:
+            found, counts = actual.get(group, []), [len(groups.get(group, ())) for groups in clean]
+            names = max((groups.get(group, []) for groups in clean), key=len)
+            if method.is_by_input and isinstance(group, TopicRecord) and names:
+                required = max(counts) if len(set(counts)) == 1 else 1
+                names = [group] * required
                 difference.matches.append(Match(names, found))
             difference.missing += names[len(found) :]
-            difference.twice += names[:1] * (len(found) - max(counts))
-            difference.unexpected += [] if names else found
-            is_tied = method.is_counted or (method.is_by_input and unit is not None)
-            if is_tied and self._clean_units.get(unit) and len(found) >= len(names):
-                difference.changed += self._wrong_contents(unit, found)
+            if len(found) > max(counts):
+                difference.twice += names[:1] * (len(found) - max(counts))
+            if not names:
+                difference.unexpected += found
+            is_tied = method.is_counted or (method.is_by_input and group is not None)
+            if is_tied and self._clean_groups.get(group) and len(found) >= len(names):
+                difference.changed += self._wrong_contents(group, found)
+                wrong_constants += self._wrong_constants(group, found, needed=len(names))
         if self._has_last_values and not difference.changed and not (self._id_field and method.is_by_input):
             self._compare_last_values(difference, records)
+        difference.has_wrong_results = bool(difference.changed)
+        difference.changed = difference.changed or wrong_constants
         if method.is_counted and difference.twice and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
         elif method.name == BY_COUNTING and len(self._clean) % (len(self._inputs) or 1) and not self._are_distinct:
@@ -154,18 +210,18 @@ class Reference:
 
     @property
     def _are_distinct(self) -> bool:
-        """True if the content tells the records of each unit apart, so that no copy can stand in for another record."""
-        return all(len(self._needed(unit, self._results)) == len(one) for unit, one in self._clean_units.items())
+        """True if the content tells the records of each group apart, so that no copy can stand in for another."""
+        return all(len(self._needed(group, self._results)) == len(one) for group, one in self._clean_groups.items())
 
-    def _needed(self, unit: Hashable, content: Content) -> dict[Hashable, TopicRecord]:
-        """Map each content that all clean runs wrote for a unit, such as one input, to a record that has it."""
-        common = set.intersection(*(set(map(content, units.get(unit, ()))) for units in self._sample_units))
-        return {content(one): one for one in self._clean_units[unit] if content(one) in common}
+    def _needed(self, group: Hashable, content: Content) -> dict[Hashable, TopicRecord]:
+        """Map each content that all clean runs wrote for a group, such as one input, to a record that has it."""
+        common = set.intersection(*(set(map(content, groups.get(group, ()))) for groups in self._sample_groups))
+        return {content(one): one for one in self._clean_groups[group] if content(one) in common}
 
-    def _wrong_contents(self, unit: Hashable, found: Records) -> list[tuple[TopicRecord, TopicRecord]]:
-        """Return the records of a unit whose content is wrong, each with the record that should have been written."""
+    def _wrong_contents(self, group: Hashable, found: Records) -> list[tuple[TopicRecord, TopicRecord]]:
+        """Return the records of a group whose content is wrong, each with the record that the clean runs have."""
         content = exact if self._is_exact else self._results
-        written, needed = set(map(content, found)), self._needed(unit, content)
+        written, needed = set(map(content, found)), self._needed(group, content)
         # With an id field, only a copy of one output in place of another is certain to be wrong.
         if self._id_field and not written <= needed.keys():
             return []
@@ -173,12 +229,19 @@ class Reference:
         if lacking := [one for key, one in needed.items() if key not in written]:
             return list(zip(cycle(wrong), lacking, strict=False))
         # A copy may repeat a later result, but a result that no clean run has shows that its input was applied twice.
-        return [(one, self._clean_units[unit][0]) for one in found if not self._results(one) <= self._clean_results]
+        return [(one, self._clean_groups[group][0]) for one in found if not self._results(one) <= self._clean_results]
+
+    def _wrong_constants(self, group: Hashable, found: Records, needed: int) -> list[tuple[TopicRecord, TopicRecord]]:
+        """Return the records of a group that lack a constant of the clean runs, unless they are only extra copies."""
+        wrong = [record for record in found if not keeps_constants(record, self._constants)]
+        if len(found) - len(wrong) >= needed:
+            return []
+        return [(record, self._clean_groups[group][0]) for record in wrong]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
         return record.key, record.value is None, fields(record, self._last_fields)
 
-    def _last_values(self, records: Records) -> Units:
+    def _last_values(self, records: Records) -> Groups:
         return {self._last_content(last): [last] for last in _last_of_each_key(records)}
 
     def _compare_last_values(self, difference: Difference, records: Records) -> None:
@@ -193,7 +256,9 @@ class Reference:
             done = {key for key, last in expected.items() if self._last_content(last) in written}
             allowed = {self._last_content(one) for one in self._clean if one.key in done}
         wrong = [
-            last for unit, (last,) in self._last_values(records).items() if unit not in allowed and last.key in expected
+            last
+            for group, (last,) in self._last_values(records).items()
+            if group not in allowed and last.key in expected
         ]
         if self._method.is_by_input:
             wrong = [last for last in wrong if last not in difference.unexpected]
@@ -221,12 +286,12 @@ class Reference:
         """Return, for each key and partition, the inputs or clean records in the order of their first copies."""
         if self._method is _NO_METHOD or self._method.name == BY_LAST_VALUE:
             return ()
-        clean, lanes = self._clean_units, defaultdict(list)
+        clean, lanes = self._clean_groups, defaultdict(list)
         firsts = [
-            (copies[0], unit) for unit, copies in self._method.units(records).items() if clean.get(unit) and copies
+            (copies[0], group) for group, copies in self._method.groups(records).items() if clean.get(group) and copies
         ]
-        for first, unit in sorted(firsts, key=lambda pair: pair[0].offset):
-            origin = unit if self._method.is_by_input and isinstance(unit, TopicRecord) else clean[unit][0]
+        for first, group in sorted(firsts, key=lambda pair: pair[0].offset):
+            origin = group if self._method.is_by_input and isinstance(group, TopicRecord) else clean[group][0]
             lanes[origin.topic, origin.key, origin.partition, first.partition].append(origin)
         return lanes.values()
 
@@ -253,27 +318,27 @@ def _by_identifier(anchors: Records, outputs: Records, id_field: str | None) -> 
         return None
     matcher.settle()
 
-    def units(records: Records) -> Units:
+    def groups(records: Records) -> Groups:
         matched: dict[Hashable, list[TopicRecord]]
         matched = {one.inputs[0]: one.outputs for one in matcher.match(anchors, records).matches if one.outputs}
-        known = {record for unit in matched.values() for record in unit}
+        known = {record for group in matched.values() for record in group}
         return matched | {None: [record for record in records if record not in known]}
 
     is_unique = all(len(one.inputs) == 1 for one in matching.matches if one.outputs)
-    return _Method(matching.method, units, is_by_input=is_unique, is_counted=not is_unique)
+    return _Method(matching.method, groups, is_by_input=is_unique, is_counted=not is_unique)
 
 
-def _by_content(records: Records, content: Content = exact) -> Units:
-    units: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
+def _by_content(records: Records, content: Content = exact) -> Groups:
+    groups: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
     for record in records:
-        units[content(record)].append(record)
-    return dict(units)
+        groups[content(record)].append(record)
+    return dict(groups)
 
 
 def _last_of_each_key(records: Records) -> Records:
     return list({record.key: record for record in records}.values())
 
 
-def _agree(samples: Iterable[Units]) -> bool:
-    first, *others = (Counter({unit: len(records) for unit, records in units.items()}) for units in samples)
+def _agree(samples: Iterable[Groups]) -> bool:
+    first, *others = (Counter({group: len(records) for group, records in groups.items()}) for groups in samples)
     return all(other == first for other in others)

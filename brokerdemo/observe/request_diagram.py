@@ -29,13 +29,14 @@ def request_diagram(
     """Return the diagram's messages for these log entries. Times count from the fault, or else from the first message.
 
     Each client id gets its own column, unless `one_program` is set. A single program has a single fault, which is shown
-    from its first request on. `notes` are extra rows for the program, each with
-    its time in ns.
+    from its first request on. `notes` are extra rows for the program, each with its time in ns. All of them are shown,
+    also those that lie outside the requests around the fault.
     """
     requests: defaultdict[tuple[int, str, int], list[LogEntry]] = defaultdict(list)
     for entry in _around_last_fault(entries):
         requests[entry.request].append(entry)
-    messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in notes]
+    note_messages = [Message(PROGRAM, "", text, Kind.NOTE, t_ns / NS_PER_MS) for t_ns, text in notes]
+    messages = note_messages.copy()
     for request in requests.values():
         messages += _messages(request, PROGRAM if one_program else request[0].client_id or "client")
     messages.sort(key=lambda message: message.ms or 0)
@@ -45,6 +46,8 @@ def request_diagram(
     origin_ms = (messages[strikes[-1] if strikes else first].ms or 0) if shown else 0
     while shown and shown[0].kind is Kind.RESPONSE:
         del shown[0]  # start with a request, so that the client's column comes first
+    shown += [note for note in note_messages if note not in shown]
+    shown.sort(key=lambda message: message.ms or 0)
     return [replace(message, ms=(message.ms or 0) - origin_ms) for message in shown]
 
 

@@ -2,12 +2,14 @@
 
 import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
+from brokerdemo.client import real_time as time
 from brokerdemo.cluster import state_dir
+from brokerdemo.explore.open_transactions import has_had_its_chance, left_open
 from brokerdemo.explore.points import points_of
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.request_faults import RequestFault
@@ -16,7 +18,9 @@ from brokerdemo.harness.service import forget_dead_clients
 from brokerdemo.harness.synchronous_cluster import Brokers
 from brokerdemo.harness.waiting import run_in_real_time
 from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.judge.records import RETRY_NS
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
+from brokerdemo.kafka.request_log_entry import LogEntry
 
 POLL_S = 0.02
 _ENDS_SERVICE = (Action.KILL_CLIENT, Action.STOP_CLIENT)
@@ -46,6 +50,12 @@ def explored_run(brokers: Brokers, point: Point | None, client: str, history: Pr
         for entry in tail.read():
             if client in ("", entry.client_id):
                 history.add(entry)
+        history.observed_until_ns = time.monotonic_ns()
+
+    def forget_dead_clients_of(is_selected: Callable[[LogEntry], bool]) -> None:
+        selection = ProgramHistory(0)
+        selection.requests.extend(filter(is_selected, history.requests))
+        run_in_real_time(forget_dead_clients, parse_bootstrap(brokers.aio.bootstrap), selection)
 
     def restart_services(point: Point, fault: RequestFault) -> None:
         while not fault.struck:
@@ -58,13 +68,22 @@ def explored_run(brokers: Brokers, point: Point | None, client: str, history: Pr
         if point.action is Action.STOP_CLIENT:
             release.start()
         for service in services:
-            (service.kill if point.action is Action.KILL_CLIENT else service.stop)()
+            if point.action is Action.KILL_CLIENT:
+                service.kill()
+            else:
+                service.stop()
         release.cancel()
         record_requests()
-        run_in_real_time(forget_dead_clients, parse_bootstrap(brokers.aio.bootstrap), history)
+        killed_ns = time.monotonic_ns()
+        forget_dead_clients_of(lambda entry: not entry.transactional_id)
         fault.release()
         for service in services:
             service.start()
+        while (open_ids := left_open(history, killed_ns)) and not has_ended.wait(POLL_S):
+            if has_had_its_chance(history, killed_ns, time.monotonic_ns() - RETRY_NS):
+                break
+            record_requests()
+        forget_dead_clients_of(lambda entry: entry.transactional_id in open_ids and not entry.member)
 
     with ExitStack() as stack:
         stack.callback(record_requests)

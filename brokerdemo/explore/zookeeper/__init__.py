@@ -1,7 +1,8 @@
 """What `explore` needs for programs that use ZooKeeper, or that run as several instances.
 
     tree.py          compares the final tree with those of the clean runs
-    run.py           the record of one run, and the decision when it is over
+    ownership.py     who owns which ephemeral znode, who waits for it, and who has deleted it
+    observations.py  what the ZooKeeper requests show about a run
     points.py        the fault points to try, derived from the clean runs
     clean_runs.py    what the clean runs have shown
     causes.py        names the classic cause of a failure
@@ -9,5 +10,9 @@
     instances.py     runs the instances behind the proxy
     interference.py  makes them contend, and injects the fault
 
-The first five modules do no I/O.
+The first six modules do no I/O.
 """
+
+from coordination.moved_modules import keep_importable
+
+keep_importable(__name__, {"brokerdemo.explore.zookeeper.observations": "run"})

@@ -1,70 +1,75 @@
-"""What the clean runs have shown about a program's use of ZooKeeper: its habits, its requests and its final tree."""
+"""What the clean runs have shown about a program's use of ZooKeeper: its baseline, its requests and its final tree."""
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
-from brokerdemo.explore.plan import Plan
-from brokerdemo.explore.zookeeper.points import lead_for
-from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperHabits, ZooKeeperRun
+from brokerdemo.explore.plan import FIRST, Plan
+from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
+from brokerdemo.explore.zookeeper.points import winner_for
 from brokerdemo.explore.zookeeper.tree import TreeReference
 from brokerdemo.harness.zookeeper_points import ZooKeeperPoint
 from brokerdemo.kafka.request_faults import Point
 
 SLOW_SAMPLE = 2
-"""The number of the clean run in which instance 1 is as late as a fault can make it."""
+"""The number of the clean run in which instance 1 is as late as a fault can make it: the first additional one."""
 
 
 @dataclass(slots=True)
 class ZooKeeperCleanRuns:
-    habits: ZooKeeperHabits = field(default_factory=ZooKeeperHabits)
-    runs: list[ZooKeeperRun] = field(default_factory=list)
+    baseline: ZooKeeperBaseline = field(default_factory=ZooKeeperBaseline)
+    runs: list[ZooKeeperObservations] = field(default_factory=list)
     tree: TreeReference | None = None
     """None unless the program uses ZooKeeper."""
     needs_first_ahead: bool = False
     """True if the program failed without a fault when instance 2 got ahead."""
 
-    def new_run(self, plan: Plan, point: Point | None, sample: int | None) -> ZooKeeperRun:
-        """Prepare a run with a fault, or the clean run number `sample`. The instances take turns as the lead."""
-        run = ZooKeeperRun(plan.instances, plan.within_ns, self.habits, self.tree)
-        run.is_clean, run.has_check = point is None, plan.has_check
+    def new_run(self, plan: Plan, point: Point | None, sample: int | None) -> ZooKeeperObservations:
+        """Prepare a run with a fault, or the clean run number `sample`. The instances take turns as the winner."""
+        run = ZooKeeperObservations(plan, self.baseline, self.tree)
         if isinstance(point, ZooKeeperPoint):
-            run.point, run.lead = point, lead_for(point, self.runs)
-        elif point is not None:
-            run.may_exit = set(run.names if point.is_lasting else ())  # any instance may have sent the Kafka request
+            run.point, run.winner = point, winner_for(point, self.runs)
         elif sample in (1, SLOW_SAMPLE) and plan.instances > 1 and not self.needs_first_ahead:
-            run.lead, run.is_first_slow = run.names[1], sample == SLOW_SAMPLE
+            run.winner, run.is_first_slow = plan.names[1], sample == SLOW_SAMPLE
         return run
 
-    def learn(self, run: ZooKeeperRun, *, check_failed: bool) -> bool:
-        """Learn the program's habits from a clean run. Return False if the run must be repeated with them."""
-        has_failed = bool(run.crash) or run.is_stuck or check_failed
+    def learn(self, run: ZooKeeperObservations, *, has_failed: bool, check_failed: bool) -> bool:
+        """Update the baseline from a clean run. Return False if the run must be repeated with it."""
         if not run.is_used:
-            self.habits = replace(self.habits, exiting=self.habits.exiting | run.exited)
-        if not run.is_used or (has_failed and self.runs):
             return True
-        if has_failed and run.lead != FIRST:
+        if has_failed or check_failed:
+            return not self._has_another_way_to_run(run, check_failed=check_failed)
+        self.baseline = run.learned(self.baseline)
+        if run.baseline.is_known:
+            return True
+        # This run was ended in the middle of periodic work, or its instances were not made to contend.
+        has_contended = run.plan.instances == 1 or self.baseline.has_ephemerals
+        return has_contended and not self.baseline.periodic
+
+    def _has_another_way_to_run(self, failed: ZooKeeperObservations, *, check_failed: bool) -> bool:
+        """Choose how to repeat one of the first clean runs after it has failed, and return whether there is a way."""
+        if self.runs:
+            return False
+        if failed.winner != FIRST:
             self.needs_first_ahead = True
-        elif check_failed and len(run.exited) < run.instances and not run.habits.is_checked_late:
-            self.habits = ZooKeeperHabits(is_checked_late=True)
-        elif has_failed:
             return True
-        else:
-            self.habits = habits = run.learned(self.habits)
-            return run.habits.is_known or not (habits.routine or (run.instances > 1 and not habits.has_ephemerals))
+        is_service = len(failed.exited) < failed.plan.instances
+        if check_failed and is_service and not failed.baseline.is_checked_late:
+            self.baseline = ZooKeeperBaseline(is_checked_late=True)
+            return True
         return False
 
-    def add(self, *runs: ZooKeeperRun) -> None:
+    def add(self, *runs: ZooKeeperObservations) -> None:
         self.runs += runs
-        if self.habits.is_known:
-            self.tree = TreeReference([run.tree for run in self.runs], runs[0].instances, self.habits.changing)
+        if self.baseline.is_known:
+            trees = [run.tree for run in self.runs]
+            self.tree = TreeReference(trees, self.runs[0].plan.instances, self.baseline.changing)
 
     @property
     def notes(self) -> list[str]:
-        notes = {
-            "the program does not exit, so a run ends when it has settled": (
-                self.habits.is_known and not self.habits.is_finite
-            ),
-            "warning: the program failed without a fault when instance 2 got ahead, so instance 1 always leads": (
-                self.needs_first_ahead
-            ),
-        }
-        return [note for note, applies in notes.items() if applies]
+        notes = []
+        if self.tree and self.baseline.exits < self.runs[0].plan.instances:
+            notes.append("the program does not exit, so a run ends when it has settled")
+        if self.needs_first_ahead:
+            notes.append(
+                "warning: the program failed without a fault when instance 2 got ahead, so instance 1 always leads"
+            )
+        return notes

@@ -1,8 +1,8 @@
 """The proxy's hooks in one run: they make the instances contend in a fixed order, and inject the ZooKeeper fault.
 
-Left alone, one instance is often done before another has started. So the others wait until the lead has made its first
-*claim*, an ephemeral create (any write, in a program without those), and the lead gets its reply only when they have
-made the same claim. Each of these waits ends early if the instance that is waited for does something else.
+Left alone, one instance is often done before another has started. So the others wait until the winner has made its
+first *claim*, an ephemeral create (any write, in a program without those), and the winner gets its reply only when they
+have made the same claim. Each of these waits ends early if the instance that is waited for does something else.
 """
 
 import signal
@@ -15,7 +15,8 @@ from pathlib import Path
 import trio
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
+from brokerdemo.explore.plan import FIRST
+from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.tree import parent_pattern
 from brokerdemo.harness.program import Program
 from brokerdemo.harness.zookeeper_history import SERVER, Call, Step
@@ -24,18 +25,21 @@ from brokerdemo.harness.zookeeper_proxy import Lose, Proxy
 from brokerdemo.kafka.request_faults import Action
 
 TURN_NS = 400 * NS_PER_MS
-"""An instance has had its turn when it has sent no new kind of request for this long."""
+"""An instance has had its turn when it has sent no new kind of request for this long: four polls of 100 ms."""
 TAKEOVER_NS = 3 * NS_PER_S
-"""How long a pause lasts if the other instances show no reaction to it. They may poll for the leadership."""
+"""How long a pause lasts if the other instances show no reaction to it. They may poll every second or two."""
 UNAWARE_S = 0.3
-"""How long a paused instance runs again before its connection closes, so that it acts on what it knew."""
+"""How long a paused instance runs again before its connection closes, so that it acts on what it knew.
+
+That covers a step or two of its work. A longer time would only delay every run with a pause.
+"""
 _POLL_S = 0.01
 
 
 class Interference:
     def __init__(
         self,
-        run: ZooKeeperRun,
+        run: ZooKeeperObservations,
         proxy: Proxy,
         first: Program,
         nursery: trio.Nursery,
@@ -55,26 +59,28 @@ class Interference:
 
     async def _before_request(self, call: Call) -> None:
         run, name = self._run, call.program
-        if name not in run.names:
+        if name not in run.plan.names:
             return
         run.requested(call, time.monotonic_ns())
         is_first = not self._first_sent_ns[name]
         self._first_sent_ns[name].setdefault(_kind(call), time.monotonic_ns())
-        if is_first and name != run.lead:
-            await self._let_run([run.lead], lambda lead: run.struck or (self._claims[lead] and not run.is_first_slow))
-        if name != run.lead and self._is_new_claim(call):
-            await self._let_run([run.lead], lambda lead: run.struck or _kind(call) in self._claims[lead])
+        if is_first and name != run.winner:
+            await self._let_run(
+                [run.winner], lambda winner: run.struck or (self._claims[winner] and not run.is_first_slow)
+            )
+        if name != run.winner and self._is_new_claim(call):
+            await self._let_run([run.winner], lambda winner: run.struck or _kind(call) in self._claims[winner])
         await self._inject(call, after=False)
 
     async def _before_reply(self, call: Call) -> None:
         run, name = self._run, call.program
-        if name not in run.names:
+        if name not in run.plan.names:
             return
         run.replied(call, time.monotonic_ns())
         if self._is_new_claim(call) and call.error != "NoNode":  # the claim is repeated once its parent exists
             self._claims[name].add(_kind(call))
-            if name == run.lead and not run.is_first_slow:
-                await self._let_run(run.names, lambda other: run.struck or _kind(call) in self._claims[other])
+            if name == run.winner and not run.is_first_slow:
+                await self._let_run(run.plan.names, lambda other: run.struck or _kind(call) in self._claims[other])
         await self._inject(call, after=True)
 
     async def _after_reply(self, call: Call) -> None:
@@ -82,19 +88,22 @@ class Interference:
             self._nursery.start_soon(self._pause, point)
 
     def _is_new_claim(self, call: Call) -> bool:
-        is_claim = any(one.ephemeral for one in call.requested) if self._run.habits.has_ephemerals else call.is_write
+        is_claim = call.is_write
+        if self._run.baseline.has_ephemerals:
+            is_claim = any(one.ephemeral for one in call.requested)
         return is_claim and _kind(call) not in self._claims[call.program]
 
     async def _let_run(self, names: Iterable[str], is_done: Callable[[str], object]) -> None:
         """Wait until each of these instances is done, has exited, or has had its turn."""
         run, began_ns = self._run, time.monotonic_ns()
+        turn_ns = 3 * TURN_NS if run.is_first_slow else TURN_NS
 
         def is_busy(name: str, now_ns: int) -> bool:
-            turn_ends_ns = max(began_ns, *self._first_sent_ns[name].values(), 0) + TURN_NS * (1 + 2 * run.is_first_slow)
+            turn_ends_ns = max(began_ns, *self._first_sent_ns[name].values(), 0) + turn_ns
             is_starting = name in run.starting_ns and run.is_starting(now_ns)
             return name not in run.exited and not is_done(name) and (is_starting or now_ns < turn_ends_ns)
 
-        await _wait_while(lambda now_ns: any(is_busy(name, now_ns) for name in names), run.within_ns)
+        await _wait_while(lambda now_ns: any(is_busy(name, now_ns) for name in names), run.plan.within_ns)
 
     async def _inject(self, call: Call, *, after: bool) -> None:
         run = self._run
@@ -114,7 +123,7 @@ class Interference:
         run.history.steps.append(Step(*ends, text, is_fault=True, is_lost=point.action is not Action.DELAY))
         with trio.CancelScope(shield=True):  # the connection may end first
             if point.action is Action.DROP:
-                await self._let_run(run.names[1:], lambda _other: False)  # they overtake the retry
+                await self._let_run(run.plan.names[1:], lambda _other: False)  # they overtake the retry
             elif point.action is Action.EXPIRE:
                 await self._proxy.expire(call.session)
             else:
@@ -153,11 +162,14 @@ class Interference:
 
             def are_others_busy(now_ns: int) -> bool:
                 active_ns = max(run.progress_ns.values(), default=0)
-                idle_from_ns = active_ns if active_ns > paused_ns else paused_ns + TAKEOVER_NS * bool(run.ephemerals)
-                is_busy = now_ns < max(paused_ns, idle_from_ns) + run.quiet_ns or run.is_starting(now_ns)
-                return is_busy and not run.exited.issuperset(run.names[1:])
+                idle_from_ns = max(active_ns, paused_ns)
+                if active_ns <= paused_ns and run.ephemerals:
+                    idle_from_ns += TAKEOVER_NS
+                is_busy = now_ns < idle_from_ns + run.quiet_ns or run.is_starting(now_ns)
+                return is_busy and not run.exited.issuperset(run.plan.names[1:])
 
-            await _wait_while(are_others_busy, TAKEOVER_NS + run.quiet_ns + 2 * run.habits.work_ns)
+            await _wait_while(are_others_busy, TAKEOVER_NS + run.quiet_ns + 2 * run.baseline.work_ns)
+            run.resumed_ns = time.monotonic_ns()
             self._first.send_signal(signal.SIGCONT)
             run.history.note(FIRST, "resumes")
             await trio.sleep(UNAWARE_S)

@@ -1,5 +1,6 @@
 """Derives the ZooKeeper fault points from the requests of instance 1 in the clean runs."""
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -7,7 +8,8 @@ from itertools import zip_longest
 from typing import Final
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
+from brokerdemo.explore.plan import FIRST
+from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern
 from brokerdemo.harness.zookeeper_history import Call
 from brokerdemo.harness.zookeeper_points import ZooKeeperPoint, name_and_path
@@ -27,21 +29,22 @@ PAUSE_AFTER_MS_MIN, PAUSE_AFTER_MS_MAX = 5, 50
 """A second pause begins halfway to the next request, within these limits. It lands between a read and a write of a
 resource that ZooKeeper does not see."""
 SIBLINGS_MAX: Final = 3
+"""Siblings that the program treats alike show the same bugs, so a first, a middle and a later one are enough."""
 NTH_MAX: Final = 3
 """Later occurrences of a request depend on polling and conflicts, and would often not be reached."""
 
 
-def zookeeper_points(runs: Sequence[ZooKeeperRun]) -> list[ZooKeeperPoint]:
+def zookeeper_points(runs: Sequence[ZooKeeperObservations]) -> list[ZooKeeperPoint]:
     """Return the points at the first request of each kind: by name, path pattern, flags and success of a write."""
     found: dict[object, ZooKeeperPoint] = {}
-    for run in sorted(runs, key=lambda run: run.lead):
+    for run in sorted(runs, key=lambda run: run.winner):
         for kind, point in _points(run):
             found.setdefault(kind, point)
     order = [fault[:2] for fault in FAULTS]
     return sorted(dict.fromkeys(found.values()), key=lambda point: order.index((point.action, point.after)))
 
 
-def _points(run: ZooKeeperRun) -> Iterator[tuple[object, ZooKeeperPoint]]:
+def _points(run: ZooKeeperObservations) -> Iterator[tuple[object, ZooKeeperPoint]]:
     calls, kinds = run.history.calls[FIRST], set()
     has_writes, skipped = any(call.is_write for call in calls), _further_siblings(calls)
     for index, (call, following) in enumerate(zip_longest(calls, calls[1:])):
@@ -51,9 +54,10 @@ def _points(run: ZooKeeperRun) -> Iterator[tuple[object, ZooKeeperPoint]]:
             continue
         kinds.add(kind)
         for action, after, is_for_reads in FAULTS:
-            point = ZooKeeperPoint(name, action, after, topic=pattern(path))
+            point = ZooKeeperPoint(name, action, after, topic=_printable(pattern(path)))
             nth = _count(point, calls[: index + 1])
-            if not (call.is_write or is_for_reads or not has_writes) or not point.selects(call) or nth > NTH_MAX:
+            is_applicable = call.is_write or is_for_reads or not has_writes
+            if not is_applicable or not point.selects(call) or nth > NTH_MAX:
                 continue
             yield (kind, action, after), replace(point, nth=nth)
             gap_ms = (run.times_ns[following] - run.times_ns[call]) // NS_PER_MS if following else 1000
@@ -71,10 +75,15 @@ def _further_siblings(calls: Sequence[Call]) -> set[str]:
     return {path for paths in siblings.values() for path in paths[SIBLINGS_MAX:]}
 
 
+def _printable(path: str) -> str:
+    """Replace with `*` the characters of a path that would not survive being printed and pasted."""
+    return "".join(character if character.isprintable() else "*" for character in re.sub(r" +$", "*", path))
+
+
 def _count(point: ZooKeeperPoint, calls: Sequence[Call]) -> int:
     return sum(map(point.selects, calls))
 
 
-def lead_for(point: ZooKeeperPoint, runs: Sequence[ZooKeeperRun]) -> str:
-    """Return the instance that must lead for instance 1 to send the request, which may be one of a waiter."""
-    return min((run.lead for run in runs if _count(point, run.history.calls[FIRST]) >= point.nth), default=FIRST)
+def winner_for(point: ZooKeeperPoint, runs: Sequence[ZooKeeperObservations]) -> str:
+    """Return the instance that must win for instance 1 to send the request, which may be one of a waiter."""
+    return min((run.winner for run in runs if _count(point, run.history.calls[FIRST]) >= point.nth), default=FIRST)

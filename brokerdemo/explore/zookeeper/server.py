@@ -1,9 +1,9 @@
-"""The coordination server of one runner. It starts when a program first connects, and is emptied for each run."""
+"""The coordination server of one runner. It starts on first use, and is emptied for each run."""
 
 import secrets
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from subprocess import DEVNULL, PIPE
 
@@ -104,8 +104,8 @@ class Server:
 class LazyProxy(Proxy):
     """A proxy that starts its server on the first connection, so that a program without ZooKeeper needs none."""
 
-    def __init__(self, server: Server, history: History, nursery: trio.Nursery) -> None:
-        super().__init__("", history, nursery)
+    def __init__(self, server: Server, history: History, nursery: trio.Nursery, on_change: Callable[[], None]) -> None:
+        super().__init__("", history, nursery, on_change)
         self._server = server
 
     async def connect_to_server(self) -> trio.SocketStream:

@@ -58,7 +58,10 @@ class TreeReference:
         """The patterns of the znodes on whose names or values the clean runs disagree."""
         samples = [_by_pattern(tree) for tree in trees]
         for name in sorted({name for sample in samples for name in sample}):
-            for level in range(len(self._masks)) if name not in changing else ():
+            if name in changing:
+                self.unjudged.append(name)
+                continue
+            for level in range(len(self._masks)):
                 first, *others = (self._masked(sample[name], level) for sample in samples)
                 if all(other == first for other in others):
                     self._expected[name] = level, first
@@ -113,4 +116,6 @@ def _by_pattern(tree: Iterable[Znode]) -> defaultdict[str, list[Znode]]:
 
 
 def _shown(znode: Znode) -> str:
-    return repr(znode.value[:VALUE_SHOWN_MAX] + "..." * (len(znode.value) > VALUE_SHOWN_MAX))
+    if len(znode.value) > VALUE_SHOWN_MAX:
+        return repr(f"{znode.value[:VALUE_SHOWN_MAX]}...")
+    return repr(znode.value)

@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.explore.points import points_of
-from brokerdemo.explore.process_faults import Step
+from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.known_bugs import hangs_by_chance
 from tests.brokerdemo.explore.test_run import Service, faulty, healthy
 from tests.brokerdemo.judge.clients import Clients
@@ -25,7 +25,7 @@ def test_a_sink_with_its_own_offsets_is_not_awaited_to_commit_and_its_points_pre
     done_ns = service.now_ns
     assert (service.wait(), service.waited_s) == (Step.FEED, 6)
     service.feed_next()
-    assert service.run.first_part_done_ns == done_ns + 1
+    assert service.run.kafka.first_part_done_ns == done_ns + 1
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_the_first_point_is_the_write_that_came_longest_after_its_commit(late_ms
         service.now_ms += late_ms
         service.write("invoices", f"invoice {order}", key=None)
     service.compare()
-    assert str(points_of(service.history, comparisons=service.run.findings.comparisons)[0]) == first
+    assert str(points_of(service.history, comparisons=service.run.kafka.findings.comparisons)[0]) == first
 
 
 @pytest.mark.parametrize(

@@ -17,9 +17,10 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.errors import ClusterError
+from brokerdemo.explore.plan import FIRST
 from brokerdemo.explore.zookeeper.interference import UNAWARE_S
+from brokerdemo.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.explore.zookeeper.points import zookeeper_points
-from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperRun
 from brokerdemo.external.commands import parse_bootstrap
 from brokerdemo.harness.cluster import Cluster
 from brokerdemo.harness.convergence import converged, observe
@@ -59,7 +60,7 @@ class Brokers:
         self.proxy.before_request = partial(self._inject, after=False)
         self.proxy.before_reply = partial(self._inject, after=True)
         self.cluster = self.trigger = self.nursery = None
-        self.run = ZooKeeperRun()
+        self.run = ZooKeeperObservations()
         self._broker_of = {}
 
     async def _inject(self, call, *, after):
@@ -148,7 +149,7 @@ async def try_every_point(brokers, cluster, operation):
         if point and point.action is Action.EXPIRE:  # a known fault in between, or `status` reports a fencing loop
             await cluster.pause(1)
             await cluster.resume(1)
-        brokers.run, brokers.trigger, has_effect = ZooKeeperRun(), point and Trigger(point), None
+        brokers.run, brokers.trigger, has_effect = ZooKeeperObservations(), point and Trigger(point), None
         async with trio.open_nursery() as brokers.nursery:
             try:
                 has_effect = await operation(cluster, next(numbers))
@@ -158,7 +159,8 @@ async def try_every_point(brokers, cluster, operation):
             with suppress(NotInTime):
                 await cluster.until(has_effect or bool, within="1s")
             await observe(cluster)  # the requests that follow the acknowledgement
-            trigger, brokers.trigger, requests, brokers.run = brokers.trigger, None, brokers.run, ZooKeeperRun()
+            trigger, requests = brokers.trigger, brokers.run
+            brokers.trigger, brokers.run = None, ZooKeeperObservations()
         await cluster.heal()
         await converged(cluster, before, emptied=(1, 2, 3), within_s=60)
         assert has_effect is None or has_effect(await cluster.refresh()), "an acknowledged operation had no effect"

@@ -170,5 +170,37 @@ def test_the_doubt_counts_the_points_that_were_not_judged():
     ],
 )
 def test_a_chosen_point_that_survives_is_repeated_while_that_is_cheap(are_chosen, run, runs, seconds, repeats):
-    results = Results(are_chosen=are_chosen)
-    assert results.has_time_for_another_run(outcome(results, CRASH, run).evidence, runs, seconds) is repeats
+    results = Results(are_chosen=are_chosen, spare_s=20)
+    assert results.needs_another_run(DROP, outcome(results, DROP, run).evidence, runs, seconds) is repeats
+
+
+@pytest.mark.parametrize(
+    ("are_chosen", "runs", "status"),
+    [
+        (False, "ok", "survived"),
+        (False, "missed,void missed,void missed,void", "not reached"),
+        (False, "missed,void lost lost", "failed"),
+        (False, "stuck,void ok", "survived"),
+        (False, "stuck stuck,void stuck", "failed"),
+        (False, "stuck,timeout ok ok", "not repeated"),
+        (False, "bug", "known client bug"),
+        (True, "ok ok", "survived"),
+        (True, "ok lost", "failed"),
+        (True, "lost,crowded", "failed"),
+        (True, "stuck,timeout", "failed"),
+        (True, "stuck,timeout,crowded stuck", "failed"),
+        (True, "stuck,timeout,crowded ok ok", "not repeated"),
+    ],
+)
+def test_a_point_is_run_until_its_result_is_established(are_chosen, runs, status):
+    results, point, outcomes = Results(are_chosen=are_chosen, spare_s=20), DROP, []
+    for run, *flags in (word.split(",") for word in runs.split()):
+        assert point is not None, "it had stopped earlier"
+        facts = {
+            "is_void": "void" in flags,
+            "rests_on_timeout": "timeout" in flags,
+            "was_alone": "crowded" not in flags,
+        }
+        outcomes.append(replace(outcome(results, point, run), seconds=10, **facts))
+        point = results.next_point(outcomes)
+    assert (point, results.result(outcomes).status) == (None, status)

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.durations import NS_PER_S
-from brokerdemo.explore.process_faults import Step
+from brokerdemo.explore.run_states import Step
 from brokerdemo.judge.matching import TopicRecord
-from tests.brokerdemo.explore.test_run import clean_runs, faulty, restart, with_habits
+from tests.brokerdemo.explore.test_run import clean_runs, faulty, restart, with_baseline
 
 STOPPED, PAUSED, JOINED = (
     "Produce:before:stop_client",
@@ -67,7 +67,7 @@ def test_no_step_waits_for_ever_for_a_silent_program(point, ordered, expected):
     ],
 )
 def test_a_service_that_commits_rarely_is_stopped_only_after_a_write_was_rejected_for_good(point, expected):
-    assert steps(with_habits(point, pause_ns=20 * NS_PER_S), expected.count(",") + 1) == expected
+    assert steps(with_baseline(point, pause_ns=20 * NS_PER_S), expected.count(",") + 1) == expected
 
 
 def test_the_delay_of_a_kill_counts_from_its_request():
@@ -78,7 +78,11 @@ def test_the_delay_of_a_kill_counts_from_its_request():
 
 def test_a_held_request_is_released_once_new_input_was_fetched_and_more_input_follows():
     service = faulty("Produce:before:hold")
-    assert (service.wait(), service.run.next_instalment, service.run.second_members) == (Step.FEED, range(6, 9), {})
+    assert (service.wait(), service.run.next_instalment, service.run.fault.second_members) == (
+        Step.FEED,
+        range(6, 9),
+        {},
+    )
     service.feed_next()
     service.read(0, 9)
     assert (steps(service, 2), service.fed) == ("RELEASE 0.1, FEED 0.5", 12)
@@ -91,27 +95,27 @@ def test_any_exit_after_sigterm_is_allowed_but_a_dropped_buffer_is_not(skip, ver
     assert service.wait() is Step.TERMINATE
     service.bill(0, skip=skip)
     assert service.run.next_step(service.now_ns) is Step.WAIT
-    assert service.exit(code) is Step.RESTART
+    assert service.exit(code) is Step.START
     restart(service, 6)
     assert service.run.next_instalment == range(6, 12)
     service.feed_next()
     service.work(6)
     assert (service.failures(), service.run.crashes) == (verdict, [])
     ending = "killed with SIGKILL" if code == -9 else f"ends with exit code {code}"
-    assert [note for _, note in service.run.notes] == ["gets SIGTERM", ending, "started again"]
+    assert [note for _, note in service.run.notes] == ["its process group gets SIGTERM", ending, "started again"]
 
 
 @pytest.mark.parametrize(("commits", "expected"), [(True, "FEED"), (False, "FEED 3.5")])
 def test_a_second_instance_is_stopped_once_the_group_has_rebalanced_and_worked(commits, expected):
     service = with_second_instance(JOINED)
-    service.run.habits = replace(service.run.habits, pause_ns=2 * NS_PER_S)
+    service.run.kafka.baseline = replace(service.run.baseline, pause_ns=2 * NS_PER_S)
     assert steps(service, 2) == "FEED, RELEASE 1.1"
     service.bill(0, commits=commits)
     service.now_ms += 1000
     assert service.run.next_step(service.now_ns) is Step.WAIT, "no partitions were assigned yet"
     service.now_ms += 1
     service.step("assigned", member="m2")
-    assert (steps(service, 1), list(service.run.second_members)) == (expected, ["m2"])
+    assert (steps(service, 1), list(service.run.fault.second_members)) == (expected, ["m2"])
     service.bill(8)
     assert (steps(service, 1), service.fed) == ("STOP_SECOND", 10)
     service.work()
@@ -131,7 +135,7 @@ def test_a_join_that_waits_for_the_held_member_shows_that_the_second_instance_ha
     service.now_ms += 1000
     assert service.wait() is Step.START_SECOND
     service.ask("JoinGroup", asked_ns=0, session_timeout_ms=6000)
-    assert (steps(service, 1), service.run.skipped) == ("FEED 0.1", "")
+    assert (steps(service, 1), service.run.fault.skipped) == ("FEED 0.1", "")
 
 
 @pytest.mark.parametrize(
@@ -147,7 +151,7 @@ def test_a_second_instance_that_exits_has_crashed_only_if_it_could_work(point, i
     service = with_second_instance(point)
     if is_assigned:
         service.step("assigned", member="m2")
-    service.run.second_ended(1, "starting\nno\nKeyError", lacks_port=lacks_port)
+    service.run.fault.second_ended(1, "starting\nno\nKeyError", lacks_port=lacks_port)
     service.feed_next()
     service.bill(0)
     assert service.failures() != "passed", "input is left"
@@ -156,8 +160,7 @@ def test_a_second_instance_that_exits_has_crashed_only_if_it_could_work(point, i
     service.feed_next()
     service.work()
     assert service.failures() == verdict
-    assert service.run.skipped.endswith("exit code 1: KeyError") is (verdict == "not judged")
-    assert ("KeyError" in service.run.last_output) is (verdict == ["crashed"])
+    assert service.run.fault.skipped.endswith("exit code 1: KeyError") is (verdict == "not judged")
 
 
 @pytest.mark.parametrize(
@@ -165,7 +168,7 @@ def test_a_second_instance_that_exits_has_crashed_only_if_it_could_work(point, i
     [
         ("", lambda service: service.bill(0), ""),
         ("", lambda service: service.ask("OffsetFetch", locked_groups=["billing"]), ""),
-        ("", lambda service: service.run.second_ended(1, "", lacks_port=True), ""),
+        ("", lambda service: service.run.fault.second_ended(1, "", lacks_port=True), ""),
         ("", lambda service: service.ask("OffsetFetch"), " 15.1"),
         ("=5s", lambda service: service.bill(0), " 3"),
     ],
@@ -190,7 +193,10 @@ def test_a_program_with_a_fixed_transactional_id_gets_no_second_instance_and_no_
     service = faulty(point, clean_runs(work))
     assert steps(service, 2) == "FEED, RELEASE 1.1"
     service.work()
-    assert (service.failures(), service.run.skipped) == ("not judged", "every instance uses transactional.id=billing")
+    assert (service.failures(), service.run.fault.skipped) == (
+        "not judged",
+        "every instance uses transactional.id=billing",
+    )
 
 
 def test_a_second_instance_that_never_joins_proves_nothing():
@@ -203,8 +209,8 @@ def test_a_second_instance_that_never_joins_proves_nothing():
 @pytest.mark.parametrize(("records", "fed", "share"), [(40, 20, range(20, 25)), (12, 10, range(10, 11))])
 def test_a_second_instance_gets_a_quarter_of_the_later_input_but_never_the_last_record(records, fed, share):
     service = faulty(JOINED)
-    service.run.plan = replace(service.run.plan, inputs=[TopicRecord("orders", 0, at) for at in range(records)])
-    service.run.fed(range(fed), service.now_ns)
+    service.run.kafka.plan = replace(service.run.plan, inputs=[TopicRecord("orders", 0, at) for at in range(records)])
+    service.run.kafka.fed(range(fed), service.now_ns)
     assert (service.wait(), service.run.next_instalment) == (Step.START_SECOND, share)
 
 
@@ -218,5 +224,5 @@ def test_a_held_request_waits_until_the_program_has_been_handed_the_new_input():
 
 @pytest.mark.parametrize(("pause_ms", "step"), [(9_500, Step.FEED), (10_500, Step.TERMINATE)])
 def test_a_rejected_write_stops_a_program_that_commits_less_often_than_every_ten_seconds(pause_ms, step):
-    service = with_habits("Produce:before:MESSAGE_TOO_LARGE", pause_ns=pause_ms * NS_PER_S // 1000)
+    service = with_baseline("Produce:before:MESSAGE_TOO_LARGE", pause_ns=pause_ms * NS_PER_S // 1000)
     assert service.wait() is step

@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.explore.report import _change
+from brokerdemo.explore.failure_details import _change
 from brokerdemo.judge.matching import TopicRecord
 
 

@@ -9,9 +9,9 @@ from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.errors import ClusterError, Code
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing, surplus, twice
-from brokerdemo.explore.plan import Habits, Plan, instalments
-from brokerdemo.explore.process_faults import Step
-from brokerdemo.explore.run import Run
+from brokerdemo.explore.plan import FIRST, Baseline, Plan, instalments
+from brokerdemo.explore.run_states import Step
+from brokerdemo.harness.zookeeper_points import parse_point
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.matching import TopicRecord
 from brokerdemo.judge.reference import BY_CHECK, BY_CONTENT, Difference
@@ -25,33 +25,35 @@ REJECTED, DROPPED, KILLED = "Produce:before:MESSAGE_TOO_LARGE", "Produce:after:d
 class Service(Clients):
     """Plays both the program and the runner. A method that waits returns the first step that is not `WAIT`."""
 
-    def __init__(self, clean, point=None, sample=None):
+    def __init__(self, clean, point=None, sample=None, run=None):
         super().__init__()
         self.now_ms = 1_000_000  # the monotonic clock does not begin with the run
         self.clean = clean
-        sizes = instalments(clean.plan, clean.habits, sample)
-        self.run = Run(clean.plan, clean.habits, point and Point.parse(point), sizes, history=self.history)
+        self.run = run or clean.new_run(point and parse_point(point), sample)
+        self.run.kafka.history = self.history
+        self.starts_ns = self.run.instances[FIRST].starts_ns
         self.fed = 0
-        if not clean.habits.starts_at_end:
+        if not clean.baseline.starts_at_end:
             self.feed_next()
         self.start()
 
     def feed_next(self):
         if indexes := self.run.next_instalment:
             self.feed(*(100_001 + index for index in indexes))
-            self.run.fed(indexes, self.now_ns)
+            self.run.kafka.fed(indexes, self.now_ns)
             self.fed = indexes.stop
 
     def start(self):
-        if self.run.starts_ns:
+        if self.starts_ns:
             self.history.killed(self.now_ns)
-        self.run.started(self.now_ns)
+        for name in list(self.run.to_start):
+            self.run.started(name, self.now_ns)
         self.now_ms += 1
 
     def wait(self):
         began_ms, is_compared = self.now_ms, False
         while True:
-            if not is_compared and (is_compared := self.run.needs_comparison(self.now_ns)):
+            if not is_compared and (is_compared := self.run.kafka.needs_comparison(self.now_ns)):
                 self.compare()
             if (step := self.run.next_step(self.now_ns)) is not Step.WAIT:
                 self.waited_ms = self.now_ms - began_ms
@@ -59,12 +61,13 @@ class Service(Clients):
                 return step
             self.now_ms += 100
 
-    def exit(self, code):
-        return self.run.ended(code, self.now_ns)
+    def exit(self, code, name=FIRST):
+        self.run.ended(name, code, self.now_ns)
+        return self.run.next_step(self.now_ns)
 
     def bill(self, begin, end=None, *, skip=(), topic="invoices", commits=True):
         end = self.fed if end is None else end
-        self.read(begin, end, connection=f"process {len(self.run.starts_ns)}")
+        self.read(begin, end, connection=f"process {len(self.starts_ns)}")
         if values := [f"invoice {100_001 + offset}" for offset in range(begin, end) if offset not in skip]:
             self.write(topic, *values, key=None)
         if commits:
@@ -75,12 +78,15 @@ class Service(Clients):
         while True:
             self.bill(begin, **how)
             begin = self.fed
-            if self.wait() is Step.END:
+            while (step := self.wait()) is Step.INSPECT:
+                self.compare()
+                self.run.inspected(self.now_ns)
+            if step is Step.END:
                 return
             self.feed_next()
 
     def compare(self):
-        self.run.logs = self.read_logs()
+        self.run.kafka.logs = self.read_logs()
         self.run.compare(self.clean.references, self.now_ns)
 
     def failures(self):
@@ -117,9 +123,9 @@ def faulty(point, clean=None, **plan):
     return service
 
 
-def with_habits(point, *, strikes=True, **habits):
-    """Return a service with these habits that has joined its group, in a clean run if there is no point."""
-    service = Service(replace(healthy(), habits=replace(Habits(), **habits)), point, None if point else 0)
+def with_baseline(point, *, strikes=True, **baseline):
+    """Return a service with these baseline that has joined its group, in a clean run if there is no point."""
+    service = Service(replace(healthy(), baseline=replace(Baseline(), **baseline)), point, None if point else 0)
     service.join()
     if point and strikes:
         service.strike(point)
@@ -135,8 +141,8 @@ def restart(service, offset):
 
 
 def test_every_run_gets_the_same_input_and_each_clean_run_another_split():
-    def sizes(inputs, sample=None, **habits):
-        return instalments(Plan(inputs=inputs, within_ns=0), Habits(**habits), sample)
+    def sizes(inputs, sample=None, **baseline):
+        return instalments(Plan(inputs=inputs, within_ns=0), Baseline(**baseline), sample)
 
     assert [sizes(ORDERS, sample) for sample in (0, 1, 2, 3, None)] == [[6, 12], [11, 12], [12], [1, 12], [6, 11, 12]]
     assert (sizes(ORDERS, is_finite=True), sizes(ORDERS[:1], 0), sizes([])) == ([12], [1], [])
@@ -179,34 +185,35 @@ def test_a_batch_job_is_run_again_with_all_input_at_once():
     service = Service(clean, sample=0)
     assert (service.fed, service.exit(0), clean.learn(service.run)) == (12, Step.END, True)
     clean.add(service.run)
-    assert "exits" in clean.habits.runs_alone
+    assert "exits" in clean.baseline.runs_alone
 
 
 @pytest.mark.parametrize(("code", "is_finite", "is_possible"), [(0, False, True), (1, False, False), (0, True, False)])
 def test_a_service_that_exits_with_0_at_a_fault_may_be_a_batch_job(code, is_finite, is_possible):
-    service = with_habits(DROPPED, is_finite=is_finite)
+    service = with_baseline(DROPPED, is_finite=is_finite)
     service.exit(code)
     assert service.run.may_be_batch_job is is_possible
 
 
 def test_a_program_without_input_is_not_taken_for_a_batch_job():
-    run = Run(Plan(within_ns=0), Habits(), Point.parse(DROPPED), [], exit_codes=[0], crashes=[0])
-    assert not run.may_be_batch_job
+    service = Service(CleanRuns(Plan(within_ns=0)), DROPPED)
+    service.exit(0)
+    assert (len(service.run.crashes), service.run.may_be_batch_job) == (1, False)
 
 
 def test_a_clean_run_may_linger_to_see_whether_the_program_exits():
     service = Service(healthy(), sample=2)
-    service.run.linger_ns = 3 * NS_PER_S
+    service.run.kafka.linger_ns = 3 * NS_PER_S
     service.work()
     assert service.waited_ms == 3000
 
 
-@pytest.mark.parametrize(("committed", "step"), [(12, Step.END), (6, Step.RESTART)])
+@pytest.mark.parametrize(("committed", "step"), [(12, Step.END), (6, Step.START)])
 def test_a_batch_job_that_leaves_input_after_a_fault_gets_a_second_run(committed, step):
-    service = with_habits(DROPPED, is_finite=True)
+    service = with_baseline(DROPPED, is_finite=True)
     service.bill(0, committed)
     assert (service.exit(0), service.run.crashes) == (step, [])
-    if step is Step.RESTART:
+    if step is Step.START:
         service.start()
         assert (service.exit(0), service.failures()) == (Step.END, ["stuck"])
 
@@ -233,7 +240,7 @@ def test_a_dropped_batch_is_lost_once_a_later_commit_covers_it():
     assert service.wait() is Step.FEED
     service.feed_next()
     service.work(6)
-    assert (service.failures(), service.run.findings.gone) == (["lost"], [*ORDERS[:6]])
+    assert (service.failures(), service.run.kafka.findings.gone) == (["lost"], [*ORDERS[:6]])
 
 
 def test_uncommitted_input_is_not_lost():
@@ -274,7 +281,7 @@ def test_a_dead_letter_that_names_no_record_is_not_judged():
     service.write("errors", "something failed")
     service.work(skip=[1])
     assert service.failures() == "not judged"
-    service.run.plan = replace(service.run.plan, has_check=True)
+    service.run.kafka.plan = replace(service.run.plan, has_check=True)
     assert service.failures() == "passed"
 
 
@@ -357,7 +364,7 @@ def test_a_service_that_keeps_writing_without_finishing_is_stuck():
     while service.run.next_step(service.now_ns) is Step.WAIT:
         service.now_ms += 5000
         service.write("heartbeats", "alive")
-    assert (service.failures(), (service.now_ns - service.run.starts_ns[0]) // NS_PER_S) == (["stuck"], 240)
+    assert (service.failures(), (service.now_ns - service.starts_ns[0]) // NS_PER_S) == (["stuck"], 240)
 
 
 def slow(service, begin=0):
@@ -377,7 +384,7 @@ def slow(service, begin=0):
 
 def test_the_time_limits_come_from_the_healthy():
     clean = clean_runs(slow)
-    assert [round(t_ns / NS_PER_S) for t_ns in (clean.habits.startup_ns, clean.habits.pause_ns)] == [40, 30]
+    assert [round(t_ns / NS_PER_S) for t_ns in (clean.baseline.startup_ns, clean.baseline.pause_ns)] == [40, 30]
     service = faulty("OffsetCommit:after:drop", clean)
     slow(service)
     assert service.failures() == "passed"
@@ -396,7 +403,7 @@ def test_a_service_that_keeps_its_offsets_elsewhere_is_judged_when_it_is_idle():
 
 def test_the_program_is_killed_after_the_delay_of_the_point_and_restarted():
     service = faulty(f"{KILLED}=2s")
-    assert (service.wait(), service.waited_s, service.exit(-9)) == (Step.KILL, 2, Step.RESTART)
+    assert (service.wait(), service.waited_s, service.exit(-9)) == (Step.KILL, 2, Step.START)
     restart(service, 0)
     service.work()
     assert service.failures() == "passed"
@@ -407,15 +414,15 @@ def test_the_program_is_killed_after_the_delay_of_the_point_and_restarted():
 def test_a_service_may_exit_only_at_a_fault_that_retries_do_not_overcome(point, verdict, code):
     service = faulty(point)
     assert service.run.next_step(service.now_ns) is Step.WAIT
-    assert service.exit(code) is Step.RESTART
+    assert service.exit(code) is Step.START
     restart(service, 0)
     service.work()
     assert service.failures() == verdict
 
 
 def test_a_program_that_exits_before_its_fault_is_killed_after_the_restart():
-    service = with_habits(KILLED, strikes=False, is_finite=True)
-    assert service.exit(0) is Step.RESTART
+    service = with_baseline(KILLED, strikes=False, is_finite=True)
+    assert service.exit(0) is Step.START
     restart(service, 0)
     service.strike(KILLED)
     assert service.wait() is Step.KILL
@@ -425,7 +432,7 @@ def test_a_program_that_exits_before_its_fault_is_killed_after_the_restart():
 def test_a_crash_after_a_restart_is_a_failure(inputs):
     clean = healthy() if inputs else clean_runs(produce, inputs=())
     service = faulty(KILLED, clean)
-    assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.RESTART)
+    assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.START)
     service.start()
     assert (service.exit(1), service.failures()) == (Step.END, ["crashed"])
 
@@ -446,7 +453,7 @@ def test_a_program_without_input_may_repeat_records_only_if_it_was_killed(point,
 def test_a_program_without_input_starts_from_scratch_and_must_write_everything(numbers, verdict):
     service = faulty(REJECTED, clean_runs(produce, inputs=(), once=True))
     service.write("payments", "payment-0", key=None)
-    assert service.exit(1) is Step.RESTART
+    assert service.exit(1) is Step.START
     service.start()
     produce(service, numbers)
     assert service.failures() == verdict
@@ -455,31 +462,39 @@ def test_a_program_without_input_starts_from_scratch_and_must_write_everything(n
 # --- the clean runs
 
 
+def run_that_wrote(clean, outputs):
+    run = clean.new_run(None, 0)
+    run.kafka.findings = Findings(outputs=outputs)
+    return run
+
+
 def test_clean_runs_that_disagree_on_which_inputs_have_an_output_allow_no_pass():
     skips = iter([(), range(12)])
     assert "disagree" in clean_runs(lambda service: service.work(skip=next(skips))).doubt
 
 
-def test_a_further_clean_run_is_compared_with_the_earlier_ones():
+@pytest.mark.parametrize("skip", [[3], range(12)])
+def test_a_check_does_not_excuse_a_further_clean_run_that_contradicts_the_earlier_ones(skip):
     clean = clean_runs(has_check=True)
     service = Service(clean, sample=2)
-    service.work(skip=[3])
+    service.work(skip=skip)
     service.compare()
     clean.add(service.run)
-    assert clean.methods == {"invoices": BY_CHECK}
+    assert (clean.methods, clean.doubt) == ({"invoices": ""}, "the clean runs disagree on the records of invoices")
 
 
 @pytest.mark.parametrize(
     ("topic", "has_check", "doubt"),
     [
-        ("count-repartition", False, "it wrote only to topics of its own: count-repartition"),
-        ("count-changelog", False, "it wrote only to topics of its own: count-changelog"),
         ("stage", False, "it wrote only to topics of its own: stage"),
-        ("count-repartition", True, ""),
+        ("store", False, "it wrote only to topics of its own: store"),
+        ("price-changelog", False, ""),
+        ("stage", True, ""),
     ],
 )
-def test_an_internal_topic_is_no_substitute_for_an_output(topic, has_check, doubt):
+def test_a_topic_that_the_program_reads_back_is_no_substitute_for_an_output(topic, has_check, doubt):
     def work(service):
+        service.ask("ListOffsets", latest=[["store", 0]])
         service.ask("Fetch", fetched=[{"topic": "stage", "partition": 0, "offset": 0, "next_offset": 1}])
         service.work(topic=topic)
 
@@ -490,29 +505,19 @@ def test_an_internal_topic_is_no_substitute_for_an_output(topic, has_check, doub
     ("outputs", "declared", "doubt"),
     [
         ([dict.fromkeys("ab", ORDERS[:1]), {}], [], "the clean runs disagree on the records of a, b"),
-        ([{}], ["b", "a"], "no clean run wrote to a, b"),
-        (
-            [{"a-changelog": ORDERS, "b-changelog": ORDERS}],
-            [],
-            "it wrote only to topics of its own: a-changelog, b-changelog",
-        ),
+        ([{}], ["b", "a"], "no clean run wrote to a, b; name each output with --topic"),
     ],
 )
 def test_a_doubt_names_all_of_its_topics(outputs, declared, doubt):
     clean = CleanRuns(Plan(topics=declared, within_ns=0))
-    clean.add(*(Run(clean.plan, Habits(), None, [], findings=Findings(outputs=one)) for one in outputs))
+    clean.add(*(run_that_wrote(clean, one) for one in outputs))
     assert clean.doubt == doubt
 
 
 def test_a_declared_output_whose_records_were_all_aborted_is_missing():
     clean = CleanRuns(Plan(inputs=ORDERS, topics=["invoices"], within_ns=0))
-    clean.add(Run(clean.plan, Habits(), None, [], findings=Findings(outputs={"invoices": [], "audit": ORDERS})))
-    assert clean.doubt == "no clean run wrote to invoices"
-
-
-def test_declared_dead_letter_and_internal_topics_are_no_required_outputs():
-    topics = ["invoices", "invoices.DLQ", "retry-1", "count-changelog", "count-repartition"]
-    assert Plan(topics=topics, within_ns=0).outputs == {"invoices"}
+    clean.add(run_that_wrote(clean, {"invoices": [], "audit": ORDERS}))
+    assert clean.doubt.startswith("no clean run wrote to invoices;")
 
 
 def test_a_clean_run_that_has_committed_waits_for_a_declared_output():
@@ -555,7 +560,7 @@ def test_a_topic_that_lacks_the_id_field_is_left_to_the_check():
 
 def test_an_id_field_must_fit_one_of_the_output_topics():
     def work(service):
-        service.write("a-changelog", *(f'{{"order": {100_001 + offset}}}' for offset in range(12)))
+        service.write("receipts", *(f'{{"order": {100_001 + offset}}}' for offset in range(12)))
         service.work()
 
     clean = replace(clean_runs(work), id_field="order")
@@ -578,7 +583,7 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
     ],
 )
 def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events, what, advice):
-    clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=NS_PER_S), habits=Habits(commits=False))
+    clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=NS_PER_S), baseline=Baseline(commits=False))
     service = Service(clean, sample=0)
     for event in events.split():
         if event == "misses":
@@ -589,7 +594,7 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
         else:
             getattr(service, event)(*[3] * (event == "exit"))
     assert clean.learn(service.run)
-    assert clean.habits.commits is ("work" in events), "nothing is learned from a crash or a hang"
+    assert clean.baseline.commits is ("work" in events), "nothing is learned from a crash or a hang"
     error = clean.problem(service.run)
     assert (error.code, error.what.startswith(what), advice in error.do) == (Code.SCENARIO_BROKEN, True, True)
     assert error.why.startswith(service.run.check_failure or service.run.last_output or "it printed nothing")
@@ -662,7 +667,7 @@ def test_a_wrong_value_counts_only_in_a_finished_run(commits, verdict):
 def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
     service = faulty(KILLED, once=True)
     service.bill(0, commits=False)
-    assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.RESTART)
+    assert (service.wait(), service.exit(-9)) == (Step.KILL, Step.START)
     restart(service, 0)
     service.work()
     assert (service.failures(), twice(service.run)) == (["twice"], [*ORDERS[:6]])
@@ -670,7 +675,7 @@ def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
 
 def test_duplicates_are_listed_by_offset_whether_or_not_they_have_a_key():
     run, records = faulty(DROPPED, once=True).run, [ORDERS[1], ORDERS[0], ORDERS[0]._replace(key=None)]
-    run.findings.differences = [Difference("invoices", twice=records)]
+    run.kafka.findings.differences = [Difference("invoices", twice=records)]
     assert [record.offset for record in twice(run)] == [0, 0, 1]
 
 
@@ -714,6 +719,7 @@ def test_odd_input_moves_the_later_records_of_its_partition(point, offsets):
 )
 def test_odd_input_may_have_any_output_unless_it_was_aborted(action, once, extra, skip, verdict):
     service = Service(healthy(once=once), f"Input:before:{action}")
+    service.run.kafka.plan = service.clean.plan  # the simulation feeds no odd record
     service.join()
     for value in extra:
         service.write("invoices", value, key=None)

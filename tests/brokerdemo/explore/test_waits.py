@@ -1,16 +1,14 @@
 """How long a run waits before it feeds more input or ends. The program has 15 s to recover, plus what it needs."""
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from brokerdemo.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.explore.clean_runs import CleanRuns
-from brokerdemo.explore.plan import Habits, Plan
-from brokerdemo.explore.process_faults import Step
-from brokerdemo.explore.run import Run
-from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, healthy, with_habits
+from brokerdemo.explore.plan import Baseline, Plan
+from brokerdemo.explore.run_states import Step
+from tests.brokerdemo.explore.test_run import DROPPED, KILLED, ORDERS, REJECTED, Service, faulty, with_baseline
 
 EXPELLED = "OffsetCommit:before:expel"
 PAUSES, SLOW = {"pause_ns": 2 * NS_PER_S}, {"pause_ns": 20 * NS_PER_S}
@@ -32,8 +30,8 @@ EVENTS = {
 }
 
 
-def after(events, point=None, **habits):
-    service = with_habits(point, strikes=False, **habits)
+def after(events, point=None, **baseline):
+    service = with_baseline(point, strikes=False, **baseline)
     service.group = "billing" if point == EXPELLED else ""
     for event in events.split():
         EVENTS[event](service)
@@ -41,7 +39,7 @@ def after(events, point=None, **habits):
 
 
 @pytest.mark.parametrize(
-    ("point", "habits", "events", "seconds"),
+    ("point", "baseline", "events", "seconds"),
     [
         (None, {}, "write commit", 0),
         (None, {}, "write", 35),
@@ -60,13 +58,13 @@ def after(events, point=None, **habits):
         ("Produce:before:NOT_ENOUGH_REPLICAS=4s", {}, "strike restart write", 0.4),
     ],
 )
-def test_the_wait_before_more_input(point, habits, events, seconds):
-    service = after(events, point, **habits)
+def test_the_wait_before_more_input(point, baseline, events, seconds):
+    service = after(events, point, **baseline)
     assert (service.wait(), service.waited_ms) == (Step.FEED, pytest.approx(seconds * 1000 + 50, abs=50))
 
 
 @pytest.mark.parametrize(
-    ("point", "habits", "events", "seconds", "is_stuck"),
+    ("point", "baseline", "events", "seconds", "is_stuck"),
     [
         (None, {}, "feed write commit", 0.4, False),
         (None, {}, "feed read commit 1s write", 2, False),
@@ -97,8 +95,8 @@ def test_the_wait_before_more_input(point, habits, events, seconds):
         (EXPELLED, {}, "feed write commit-some feed write", 15, True),
     ],
 )
-def test_the_wait_before_the_end(point, habits, events, seconds, is_stuck):
-    service = after(events, point, **habits)
+def test_the_wait_before_the_end(point, baseline, events, seconds, is_stuck):
+    service = after(events, point, **baseline)
     assert (service.wait(), service.run.is_stuck) == (Step.END, is_stuck)
     assert service.waited_ms == pytest.approx(seconds * 1000 + 50, abs=60)
 
@@ -143,7 +141,7 @@ def test_a_program_is_starting_until_it_works_or_has_had_twice_its_usual_time(ev
 
 
 @pytest.mark.parametrize(
-    ("events", "habits"),
+    ("events", "baseline"),
     [
         ("1s write poll 1s 1s commit poll feed write commit", {"startup_ns": 1000, "pause_ns": 2000}),
         ("read commit poll feed read commit poll 1s write", {"pause_ns": 1000, "late_write_ns": 1000}),
@@ -151,13 +149,13 @@ def test_a_program_is_starting_until_it_works_or_has_had_twice_its_usual_time(ev
         ("feed write", {"commits": False, "commits_everything": False}),
     ],
 )
-def test_a_clean_run_shows_the_habits_of_the_program(events, habits):
+def test_a_clean_run_shows_the_baseline_of_the_program(events, baseline):
     service = after(events)
     assert service.wait() is Step.END
-    learned = service.run.learned(Habits())
-    for name in Habits.__slots__:
+    learned = service.run.learned(Baseline())
+    for name in Baseline.__slots__:
         found = getattr(learned, name)
-        expected = habits.get(name, getattr(Habits(), name))
+        expected = baseline.get(name, getattr(Baseline(), name))
         assert found / NS_PER_MS == pytest.approx(expected, abs=20) if name.endswith("_ns") else found == expected
 
 
@@ -167,11 +165,11 @@ def test_a_clean_run_waits_only_once_for_a_commit_that_does_not_come():
     service.feed_next()
     service.bill(6, commits=False)
     assert (service.wait(), service.waited_s) == (Step.END, 6)
-    assert not service.run.learned(Habits()).commits_each_instalment
+    assert not service.run.learned(Baseline()).commits_each_instalment
 
 
 def test_what_one_clean_run_has_shown_is_not_forgotten():
-    known = Habits(runs_alone="a port", commits_each_instalment=False, commits_everything=False)
+    known = Baseline(runs_alone="a port", commits_each_instalment=False, commits_everything=False)
     service = after("feed write commit")
     service.wait()
     assert replace(service.run.learned(known), startup_ns=0) == known
@@ -192,18 +190,18 @@ def test_what_one_clean_run_has_shown_is_not_forgotten():
 )
 def test_the_logs_are_read_only_while_a_run_that_may_be_over_lacks_outputs(point, events, is_needed):
     service = after(events, point)
-    assert service.run.needs_comparison(service.now_ns) is is_needed
+    assert service.run.kafka.needs_comparison(service.now_ns) is is_needed
 
 
 def test_the_first_part_of_the_input_is_done_with_the_last_progress_before_the_second():
     service = after("write commit poll", DROPPED)
     committed_ns = service.history.advanced_ns
-    assert service.run.first_part_done_ns is None
+    assert service.run.kafka.first_part_done_ns is None
     for event in ("1s", "feed", "strike"):
         EVENTS[event](service)
     assert service.run.next_instalment == range(11, 12)
     service.feed_next()
-    assert committed_ns < service.run.first_part_done_ns < committed_ns + NS_PER_MS
+    assert committed_ns < service.run.kafka.first_part_done_ns < committed_ns + NS_PER_MS
 
 
 @pytest.mark.parametrize(("begin", "step"), [(None, Step.WAIT), (0, Step.WAIT), (1, Step.END)])
@@ -211,29 +209,22 @@ def test_a_single_input_record_may_be_unread_read_or_skipped(begin, step):
     service = Service(CleanRuns(Plan(inputs=ORDERS[:1], partitions=1, within_ns=NS_PER_S)), sample=0)
     if begin is not None:
         service.read(begin, 1)
-    assert (service.run.next_step(service.now_ns), service.run.has_read_everything) == (step, begin is not None)
+    assert (service.run.next_step(service.now_ns), service.run.kafka.has_read_everything) == (step, begin is not None)
 
 
 def test_the_order_of_a_topic_that_has_no_records_yet_is_not_wrong():
     service = faulty(DROPPED, ordered=True)
     service.compare()
-    assert (service.run.reordered, service.run.compared_ns) == ([], service.now_ns)
-
-
-def test_a_new_run_has_observed_nothing():
-    run = Run(healthy().plan, Habits(), None, [])
-    assert (run.seconds, run.logs, run.directory) == (0, {}, Path())
-    assert (run.history.wall_clock_ns, run.second_started_ns, run.check_failure, run.last_output) == (0, 0, "", "")
-    assert (run.second_exit_code, run.is_complete, run.plan.strict) == (None, False, False)
+    assert (service.run.kafka.reordered, service.run.kafka.compared_ns) == ([], service.now_ns)
 
 
 def test_a_write_after_the_logs_were_read_is_not_lost_in_a_later_comparison():
     service = faulty(DROPPED)
     service.compare()
-    read_ns = service.run.compared_ns
+    read_ns = service.run.kafka.compared_ns
     service.now_ms += 100
     service.bill(0)
     service.run.compare(service.clean.references, service.now_ns)
-    assert service.run.findings.lost  # the logs are out of date
+    assert service.run.kafka.findings.lost  # the logs are out of date
     service.run.compare(service.clean.references, read_ns)
-    assert not service.run.findings.gone
+    assert not service.run.kafka.findings.gone

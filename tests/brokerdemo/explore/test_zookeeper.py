@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.explore.outcomes import Results
-from brokerdemo.explore.zookeeper.causes import classic_cause, may_be_harmless
-from brokerdemo.explore.zookeeper.points import lead_for, zookeeper_points
-from brokerdemo.explore.zookeeper.run import FIRST, ZooKeeperHabits, ZooKeeperRun
+from brokerdemo.explore.plan import FIRST, Plan
+from brokerdemo.explore.zookeeper.causes import may_be_harmless
+from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
+from brokerdemo.explore.zookeeper.points import winner_for, zookeeper_points
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode, pattern
 from brokerdemo.harness.zookeeper_history import Call, Operation
 from brokerdemo.harness.zookeeper_points import parse_point
@@ -24,9 +25,17 @@ STUCK = Evidence(is_triggered=True, is_finished=False, is_compared=True)
 CHANGED = replace(STUCK, is_finished=True, changed=1)
 
 
+def observations(instances=1, has_check=False, **fields):
+    return ZooKeeperObservations(Plan(within_ns=15 * S, instances=instances, has_check=has_check), **fields)
+
+
+def is_over(run, now_ns, is_complete=True):
+    return run.may_have_settled(now_ns) and (run.has_finished(now_ns, is_complete=is_complete) or run.is_stuck(now_ns))
+
+
 def run_of(*requests, **fields):
     """Return a run in which instance 1 sent requests such as `create /a ephemeral -> NodeExists`, 1 ms apart."""
-    run = ZooKeeperRun(**fields)
+    run = observations(**fields)
     for index, text in enumerate(requests):
         request, _, error = text.partition(" -> ")
         verb, path, *flags = request.split()
@@ -48,9 +57,9 @@ def test_numbers_and_uuids_become_wildcards(path, expected):
     assert pattern(path) == expected
 
 
-def test_each_kind_of_request_gets_its_faults_and_a_waiters_request_needs_another_lead():
+def test_each_kind_of_request_gets_its_faults_and_a_waiters_request_needs_another_winner():
     leader = run_of("create /t/1 -> NoNode", "create /t/1", "create /t/2", "get /t/1", "get /t/2")
-    waiter = run_of("create /t/1 -> NodeExists", "exists /m watch", lead="instance 2")
+    waiter = run_of("create /t/1 -> NodeExists", "exists /m watch", winner="instance 2")
     points = zookeeper_points([waiter, leader])
     assert {str(point) for point in points if point.request != "exists"} == {
         *(f"create#1:after:{fault}@/t/*" for fault in ("drop", "pause_client", "kill_client")),
@@ -59,7 +68,7 @@ def test_each_kind_of_request_gets_its_faults_and_a_waiters_request_needs_anothe
     }
     assert parse_point("exists:after:pause_client=50ms@/m") in points  # no request follows, so it may be working
     assert [parse_point(str(point)) for point in points] == points
-    leads = {point.request: lead_for(point, [waiter, leader]) for point in points}
+    leads = {point.request: winner_for(point, [waiter, leader]) for point in points}
     assert leads == {"create": FIRST, "getData": FIRST, "exists": "instance 2"}
 
 
@@ -95,74 +104,37 @@ def test_trees_are_compared_where_the_clean_runs_agree(clean, other, found, unju
 
 
 def end_of(run, progress_s):
-    """Return when a run ends, in seconds, if it makes progress of each kind at the given times."""
+    """Return the second at which a run ends and whether it is stuck, if it makes progress at the given times."""
     for now_s in range(1, 100):
         for kind in (kind for kind, times_s in progress_s.items() if now_s in times_s):
             run.progressed(kind, now_s * S)
-        if run.may_have_settled(now_s * S) and run.is_over(now_s * S, is_complete=True):
-            run.stopped_ns = now_s * S
-            return now_s
+        if is_over(run, now_s * S):
+            run.stopped(now_s * S)
+            return now_s, run.is_stuck(now_s * S)
     return None
 
 
-def test_a_service_must_resume_its_routine_and_regain_its_ephemeral_znodes():
-    clean = ZooKeeperRun(within_ns=15 * S)
-    assert end_of(clean, {"create /": [1], "set /beat/": range(100)}) == 11
-    habits = clean.learned(ZooKeeperHabits())
-    assert (habits.routine, habits.is_finite) == ({"set /beat/"}, False)
+def test_a_service_must_resume_its_periodic_work_and_regain_its_ephemeral_znodes():
+    clean = observations()
+    assert end_of(clean, {"create /": [1], "set /beat/": range(100)}) == (11, False)
+    baseline = clean.learned(ZooKeeperBaseline())
+    assert (baseline.periodic, baseline.exits) == ({"set /beat/"}, 0)
     reference = TreeReference([tree("~/master")], instances=1)
     cases = [(range(100), "~/master", 3, False), (range(9, 100), "~/master", 9, False), ([1], "~/master", 17, True)]
     for beats_s, znode, end_s, is_stuck in [*cases, (range(100), "/other", 17, True)]:
-        run = ZooKeeperRun(1, 15 * S, habits, reference, tree=tree(znode))
-        assert (end_of(run, {"set /beat/": beats_s}), run.is_stuck) == (end_s, is_stuck)
+        run = observations(baseline=baseline, reference=reference, tree=tree(znode))
+        assert end_of(run, {"set /beat/": beats_s}) == (end_s, is_stuck)
 
 
 def test_a_check_that_passes_excuses_a_missing_ephemeral_znode():
     reference = TreeReference([tree("~/master")], instances=1)
-    run = ZooKeeperRun(1, 15 * S, ZooKeeperHabits(is_known=True), reference, has_check=True)
-    assert (end_of(run, {}), run.is_stuck) == (6, False)
+    run = observations(baseline=ZooKeeperBaseline(is_known=True), reference=reference, has_check=True)
+    assert end_of(run, {}) == (6, False)
 
 
 def test_a_finite_program_that_keeps_writing_is_stuck():
-    run = ZooKeeperRun(1, 15 * S, ZooKeeperHabits(is_known=True, is_finite=True))
-    assert (end_of(run, {"create /lock/": range(100)}), run.is_stuck) == (31, True)
-
-
-@pytest.mark.parametrize(
-    ("point", "exits", "restarts", "crashed"),
-    [
-        ("exists:before:drop", [(FIRST, 1)], [False], FIRST),
-        ("exists:before:drop", [(FIRST, 0)], [False], FIRST),  # it is a service
-        ("exists:before:expire", [(FIRST, 0)], [True], None),
-        ("exists:after:pause_client", [(FIRST, 1), (FIRST, 1)], [True, False], FIRST),
-        ("exists:before:expire", [("instance 2", 1)], [False], "instance 2"),
-    ],
-)
-def test_only_the_instance_that_lost_its_session_may_exit(point, exits, restarts, crashed):
-    run = run_of("exists /a", instances=2, point=parse_point(point), is_clean=False)
-    run.triggered(run.history.calls[FIRST][0], 0)
-    assert [run.ended(name, code, 0) for name, code in exits] == restarts
-    assert (run.crash and run.crash.instance) == crashed
-
-
-@pytest.mark.parametrize(
-    ("point", "requests", "evidence", "cause"),
-    [
-        ("create:after:drop@/m", ["create /m", "create /m -> NodeExists"], STUCK, "the znode is the program's own"),
-        ("create:after:drop@/q-", ["create /q- sequence"] * 2, CHANGED, "a second sequential znode"),
-        ("setData:after:drop@/n", ["set /n", "get /n", "set /n"], CHANGED, "applied twice"),
-        ("delete:after:drop@/q/*", ["delete /q/1", "delete /q/1 -> NoNode"], CHANGED, "the program's own delete"),
-        ("getData:before:drop", ["get /n"], replace(STUCK, has_crashed=True), "exits at a connection loss"),
-        ("exists:before:expire", ["exists /a", "exists /a"], STUCK, "deleted /w/*, and instance 1 did not create"),
-        ("exists:after:pause_client", ["exists /a"], CHANGED, "fencing token"),
-        ("exists:before:expire", ["exists /a", "create /w/2 ephemeral"], STUCK, ""),
-        ("exists:before:drop", ["exists /a", "exists /a"], STUCK, ""),
-    ],
-)
-def test_a_cause_is_named_only_if_the_requests_show_it(point, requests, evidence, cause):
-    run = run_of(*requests, point=parse_point(point), ephemerals=["/w/1"])
-    run.struck = run.history.calls[FIRST][0]
-    assert cause in classic_cause(run, evidence) if cause else not classic_cause(run, evidence)
+    run = observations(baseline=ZooKeeperBaseline(is_known=True, exits=1))
+    assert end_of(run, {"create /lock/": range(100)}) == (31, True)
 
 
 @pytest.mark.parametrize(
@@ -175,7 +147,7 @@ def test_a_cause_is_named_only_if_the_requests_show_it(point, requests, evidence
     ],
 )
 def test_another_value_after_a_crash_is_only_a_warning(fault, found, is_harmless):
-    run = ZooKeeperRun(reference=TreeReference([tree("/n=6")], instances=1), tree=tree(*found))
+    run = ZooKeeperObservations(reference=TreeReference([tree("/n=6")], instances=1), tree=tree(*found))
     assert may_be_harmless(parse_point(f"setData:after:{fault}"), run, CHANGED) == is_harmless
 
 

@@ -7,19 +7,20 @@ import pytest
 from brokerdemo.durations import NS_PER_S
 from brokerdemo.explore.clean_runs import CleanRuns
 from brokerdemo.explore.evidence import evidence_of, may_depend_on_timing
-from brokerdemo.explore.plan import Plan
-from brokerdemo.explore.process_faults import Step
-from brokerdemo.explore.zookeeper.run import FIRST, Crash, ZooKeeperHabits
+from brokerdemo.explore.plan import FIRST, Plan
+from brokerdemo.explore.run_states import Step
+from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.explore.zookeeper.tree import TreeReference, Znode
 from tests.brokerdemo.explore.test_run import DROPPED, Service, clean_runs, faulty, healthy, produce
 from tests.brokerdemo.explore.test_zookeeper import tree
 
-KNOWN = ZooKeeperHabits(is_known=True)
+KNOWN = ZooKeeperBaseline(is_known=True)
 CONFIG = Znode("/config", "on")
 
 
 def using_zookeeper(service):
-    service.run.zookeeper.habits = KNOWN
+    service.run.zookeeper.baseline = KNOWN
+    service.run.zookeeper.starting_ns.clear()
     return service.run.zookeeper
 
 
@@ -29,13 +30,12 @@ def using_zookeeper(service):
 )
 def test_a_missing_znode_counts_unless_a_check_or_another_failure_decides(has_check, ending, verdict):
     service = faulty(DROPPED, has_check=has_check)
-    zookeeper = using_zookeeper(service)
-    zookeeper.reference = TreeReference([[CONFIG], [CONFIG]], 1)
+    using_zookeeper(service).reference = TreeReference([[CONFIG], [CONFIG]], 1)
     if ending == "crash":
-        zookeeper.crash, service.run.check_failure = Crash(FIRST, 1, False), "it is incomplete"
+        service.exit(1)
+        service.run.check_failure = "it is incomplete"
     service.work(commits=not ending)
     assert (service.failures(), may_depend_on_timing(service.run)) == (verdict, verdict == ["changed"])
-    assert service.run.is_complete is (verdict not in (["changed"], ["crashed"]))
 
 
 def test_a_run_is_not_complete_before_its_fault():
@@ -68,7 +68,7 @@ def test_the_last_input_is_held_back_until_a_zookeeper_fault_is_over(is_struck, 
 def test_a_program_is_starting_and_not_idle_until_its_first_zookeeper_request():
     service = faulty(DROPPED)
     zookeeper = using_zookeeper(service)
-    zookeeper.within_ns = 30 * NS_PER_S
+    zookeeper.plan = Plan(within_ns=30 * NS_PER_S)
     zookeeper.started(FIRST, service.now_ns)
     service.feed_next()
     assert service.run.is_starting(service.now_ns)
@@ -101,10 +101,11 @@ def test_a_record_is_progress_and_without_input_the_zookeeper_side_decides_when_
     assert service.run.next_step(service.now_ns) is Step.WAIT
     zookeeper = using_zookeeper(service)
     service.write("payments", "payment-0")
+    written_ns = service.now_ns
     assert (service.wait(), service.run.is_stuck, zookeeper.progress_ns) == (
-        Step.END,
+        Step.INSPECT,
         False,
-        {"record": service.now_ns},
+        {"record": written_ns},
     )
 
 
@@ -123,12 +124,12 @@ def test_a_record_is_progress_and_without_input_the_zookeeper_side_decides_when_
 def test_a_program_without_records_is_judged_by_its_tree_and_gets_no_second_instance(trees, doubt):
     clean = CleanRuns(Plan(within_ns=NS_PER_S))
     assert clean.uses_kafka
-    clean.zookeeper.habits = KNOWN
+    clean.zookeeper.baseline = KNOWN
     for znodes in trees:
         service = Service(clean, sample=0)
         service.run.zookeeper.tree = znodes
         clean.add(service.run)
-    assert (clean.doubt, clean.uses_kafka, "--instances" in clean.habits.runs_alone) == (doubt, False, True)
+    assert (clean.doubt, clean.uses_kafka, "--instances" in clean.baseline.runs_alone) == (doubt, False, True)
 
 
 def test_a_service_whose_check_fails_in_the_first_clean_run_is_run_again_for_longer():
@@ -136,11 +137,14 @@ def test_a_service_whose_check_fails_in_the_first_clean_run_is_run_again_for_lon
     service = Service(clean, sample=0)
     using_zookeeper(service)
     service.run.check_failure = "it is incomplete"
-    assert (clean.learn(service.run), clean.zookeeper.habits.is_checked_late) == (False, True)
+    assert (clean.learn(service.run), clean.zookeeper.baseline.is_checked_late) == (False, True)
 
 
 def test_two_instances_get_no_third_and_the_crash_of_either_spoils_a_clean_run():
     clean = clean_runs(instances=2)
     service = Service(clean, sample=0)
-    service.run.zookeeper.crash = Crash("instance 2", 7, False)
-    assert ("--instances" in clean.habits.runs_alone, "exit code 7" in clean.problem(service.run).what) == (True, True)
+    service.exit(7, "instance 2")
+    assert ("--instances" in clean.baseline.runs_alone, "exit code 7" in clean.problem(service.run).what) == (
+        True,
+        True,
+    )

@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.durations import NS_PER_MS
-from brokerdemo.judge.advice import advise, advise_on_losses, portability_warnings
+from brokerdemo.judge.advice import advise, advise_on_symptoms, portability_warnings
 from brokerdemo.judge.findings import Findings
 from brokerdemo.judge.history import Activity, Wait
 from brokerdemo.judge.matching import TopicRecord
@@ -143,12 +143,15 @@ def test_a_jump_to_the_end_of_the_log_is_explained_by_the_offset_that_the_group_
 )
 def test_wrong_values_are_blamed_on_state_only_after_a_restart(clients, is_killed, is_changed, read_twice, start):
     record = TopicRecord("totals", 0, 0)
-    findings = Findings(differences=[Difference("totals", changed=[(record, record)] * is_changed)])
+    findings = Findings(differences=[Difference("totals", changed=[(record, record)], has_wrong_results=is_changed)])
     findings.activity.read_twice = read_twice
     if is_killed:
         clients.history.killed(clients.now_ns)
-    found = [(one.setting, one.why[: len(start or "")]) for one in advise_on_losses(findings, clients.history)]
+    found = [
+        (one.setting, one.why[: len(start or "")]) for one in advise_on_symptoms(findings, clients.history, ["changed"])
+    ]
     assert found == [("", start)] * bool(start)
+    assert advise_on_symptoms(findings, clients.history, ["stuck"]) == []
 
 
 @pytest.mark.parametrize(

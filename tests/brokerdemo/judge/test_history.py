@@ -87,13 +87,13 @@ def test_a_program_must_resume_only_what_it_did_regularly_before_the_fault(befor
     program = Program(f"{before} fault")
     since_ms = program.now_ms
     program.play("feed")
-    assert (program.unfinished(since_ms), program.history.has_routine) == (unfinished, bool(unfinished))
+    assert (program.unfinished(since_ms), program.history.was_active) == (unfinished, bool(unfinished))
 
 
 @pytest.mark.parametrize("script", ["", f"{COMMITS} {WRITES} fault start"])
-def test_a_program_that_has_just_started_has_no_routine(script):
+def test_a_program_that_has_just_started_has_nothing_to_resume(script):
     program = Program(script)
-    assert (program.history.has_routine, program.unfinished(program.now_ms)) == (False, [])
+    assert (program.history.was_active, program.unfinished(program.now_ms)) == (False, [])
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_a_pause_that_a_fault_caused_is_not_the_usual_one():
     program = Program(f"{WRITES} {FETCHES} fault 9000 write fetch fault")
     since_ms = program.now_ms
     program.play("1 write fetch 500 write fetch")
-    assert (program.history.has_routine, program.unfinished(since_ms)) == (True, [])
+    assert (program.history.was_active, program.unfinished(since_ms)) == (True, [])
 
 
 def test_a_missing_write_is_expected_in_the_partition_of_the_last_one():

@@ -1,5 +1,7 @@
 """Recognising client libraries, their settings and their known bugs."""
 
+from functools import partial
+
 import pytest
 
 from brokerdemo.judge.known_bugs import hangs_by_chance, known_bug
@@ -21,6 +23,7 @@ def as_aiokafka(clients):
     ("software", "is_known"),
     [
         ("librdkafka 2.16.0", True),
+        ("librdkafka 2.6.0", True),
         ("confluent-kafka-python 2.16.2-rdkafka-2.16.0", True),
         ("confluent-kafka-go 2.16.0", True),
         ("confluent-kafka-javascript 1.9.0-librdkafka-2.16.0", True),
@@ -141,6 +144,7 @@ BUGS = {
     "lookup": (dead_coordinator, "aiokafka 0.14", "crashed", "fails for good"),
     "coordinator": (dead_coordinator, "kafka-python 3.0", "stuck", "hangs in a transaction"),
     "offsets": (unsent_offsets, "kafka-python 3.0", "stuck", "send_offsets_to_transaction"),
+    "stall": (partial(unsent_offsets, then=()), "librdkafka 2.16", "stuck", "stalls after AddOffsetsToTxn"),
     "split": (split_batch, "kafka-python 3.0", "stuck", "commit_transaction"),
     "rejoin": (lost_rejoin, "kafka-python 3.0", "stuck", "failed SyncGroup"),
 }
@@ -154,7 +158,7 @@ def test_a_known_bug_explains_its_symptom_and_a_failed_check_and_names_its_versi
     requests(clients)
     found = known_bug(clients.history, [symptom, "check"], TRACEBACK)
     assert text in found
-    assert found.endswith(f"(seen in {clients.software.split()[1]}{' to 0.15' * (name == 'rejection')})")
+    assert clients.software.split()[1] in found.partition("(seen in ")[2]
     assert not known_bug(clients.history, [symptom, "twice"], TRACEBACK)
     assert bool(known_bug(clients.history, [symptom], "KeyError")) is (name != "lookup")
 
@@ -195,13 +199,34 @@ def test_a_failure_with_other_requests_is_the_programs_own(clients, name, differ
     assert not known_bug(clients.history, [symptom], TRACEBACK)
 
 
-@pytest.mark.parametrize(("consumer", "is_known"), [("aiokafka-0.15.1", True), ("aiokafka-0.16.0", False)])
+@pytest.mark.parametrize(("consumer", "is_known"), [("aiokafka-0.14.1", True), ("aiokafka-0.16.0", False)])
 def test_the_version_of_an_aiokafka_producer_is_that_of_its_consumer(clients, consumer, is_known):
     as_aiokafka(clients)
     clients.ask("Metadata", version=5, client_id=consumer)
     clients.ask("Fetch", version=11, client_id=consumer)
-    committed_rejection(clients)
-    assert bool(known_bug(clients.history, ["lost"], "")) is is_known
+    dead_coordinator(clients)
+    assert bool(known_bug(clients.history, ["crashed"], TRACEBACK)) is is_known
+
+
+@pytest.mark.parametrize(("name", "software"), [("sequence", "librdkafka 2.6"), ("rejection", "aiokafka 0.12")])
+def test_a_bug_that_the_requests_prove_is_recognised_in_any_version(clients, name, software):
+    requests, _, symptom, text = BUGS[name]
+    clients.software = software
+    requests(clients)
+    assert text in known_bug(clients.history, [symptom], "")
+
+
+@pytest.mark.parametrize(
+    ("member", "waited_ms", "is_known"), [("m1", 9000, True), ("m1", 100, False), ("", 9000, False)]
+)
+def test_a_hang_excuses_a_failed_test_only_if_the_test_has_waited_for_a_working_client(
+    clients, member, waited_ms, is_known
+):
+    clients.software = "librdkafka 2.16"
+    clients.ask("SyncGroup", member=member)
+    moved_coordinator(clients)
+    clients.history.observed_until_ns = clients.now_ns + waited_ms * 10**6
+    assert bool(known_bug(clients.history, ["check"], "")) is is_known
 
 
 @pytest.mark.parametrize(
@@ -214,6 +239,9 @@ def test_the_version_of_an_aiokafka_producer_is_that_of_its_consumer(clients, co
         ("", "aiokafka-0.14.0", {"Metadata": 5, "Produce": 8}, ("aiokafka", (0, 14))),
         ("", "billing-2.1", {"Metadata": 1, "Fetch": 11}, ("aiokafka", ())),
         ("", "app", {"InitProducerId": 0, "Produce": 7}, ("aiokafka", ())),
+        ("", "aiokafka-0.12.0", {"Metadata": 0, "Fetch": 4}, ("aiokafka", (0, 12))),
+        ("", "aiokafka-producer-1", {"Metadata": 0, "Produce": 7}, ("aiokafka", ())),
+        ("", "app", {"JoinGroup": 5, "Fetch": 4}, ("aiokafka", ())),
         ("", "app", {"Metadata": 6, "FindCoordinator": 2}, ("KafkaJS", ())),
         ("", "aiokafka-0.14.0", {"Metadata": 12, "Produce": 7}, ("", ())),
     ],

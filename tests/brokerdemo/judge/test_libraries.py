@@ -4,7 +4,8 @@ import pytest
 
 from brokerdemo.judge.libraries import Library
 
-SETTINGS = """
+SARAMA_IDEMPOTENCE = "Producer.Idempotent = true, Producer.RequiredAcks = WaitForAll and Net.MaxOpenRequests = 1"
+SETTINGS = f"""
 Java                       | sarama                               | franz-go                    | KafkaJS
 retries                    | Producer.Retry.Max                   | RecordRetries               | retry.retries
 delivery.timeout.ms        | Producer.Retry.Max                   | RecordDeliveryTimeout       | retry.retries
@@ -12,7 +13,7 @@ request.timeout.ms         | Net.ReadTimeout                      | RequestTimeo
 metadata.max.age.ms        | Metadata.RefreshFrequency            | MetadataMaxAge              | metadataMaxAge
 reconnect.backoff.max.ms   |                                      | RetryBackoffFn              |
 acks=all                   | Producer.RequiredAcks = WaitForAll   | RequiredAcks(AllISRAcks())  | acks: -1
-enable.idempotence=true    | Producer.Idempotent = true           | no DisableIdempotentWrite() | idempotent: true
+enable.idempotence=true    | {SARAMA_IDEMPOTENCE}                 | no DisableIdempotentWrite() | idempotent: true
 enable.auto.commit=false   | Consumer.Offsets.AutoCommit.Enable   | DisableAutoCommit()         | autoCommit: false
 auto.offset.reset=earliest | Consumer.Offsets.Initial             | ConsumeResetOffset          | fromBeginning: true
 auto.commit.interval.ms    | Consumer.Offsets.AutoCommit.Interval | AutoCommitInterval          | autoCommitInterval

@@ -69,9 +69,9 @@ def test_a_duplicate_in_a_clean_run_is_not_required():
 
 
 @pytest.mark.parametrize("other", [[], NUMBERS[1:]])
-def test_clean_runs_that_disagree_have_no_method_unless_there_is_a_check(other):
+def test_clean_runs_that_disagree_have_no_method_even_with_a_check(other):
     assert reference(invoices(NUMBERS), invoices(other)).method == ""
-    assert reference(invoices(NUMBERS), invoices(other), has_check=True).method == BY_CHECK
+    assert reference(invoices(NUMBERS), invoices(other), has_check=True).method == ""
 
 
 def test_outputs_that_are_not_tied_to_inputs_are_left_to_the_check():
@@ -171,6 +171,10 @@ def test_a_copy_of_one_output_does_not_replace_another_output_of_the_same_input(
         (lambda order, nth, restarted: {"note": f"{50 * nth} EUR at {time.time()}"}, 6),
         (lambda order, nth, restarted: {"number": f"INV-{nth + 1:03}"}, 0),
         (lambda order, nth, restarted: {"attempt": 1 + restarted}, 0),
+        (lambda order, nth, restarted: {"paid": 1 - restarted}, 6),
+        (lambda order, nth, restarted: {"rate": 19 + restarted}, 6),
+        (lambda order, nth, restarted: {"status": "declined" if restarted else "paid"}, 6),
+        (lambda order, nth, restarted: {"note": f"{'declined' if restarted else 'paid'} at {time.time()}"}, 6),
         (lambda order, nth, restarted: {"host": noise(), "balance": order * 50}, 0),
         (lambda order, nth, restarted: {"host": noise(), "balance": nth * 50}, 6),
     ],
@@ -413,10 +417,10 @@ def test_a_word_that_always_differs_does_not_hide_the_other_words(separator):
     [
         (lambda order, factor: f"{order} {noise()} {factor * order * 10**6}", 12),
         (lambda order, factor: f"{order} {noise()} {factor * order}@{time.time()}", 12),
-        (lambda order, factor: f"{order} {noise()}" + " first attempt" * (factor == 3), 0),
+        (lambda order, factor: f"{order} {noise()}" + " paid" * (factor == 3), 12),
     ],
 )
-def test_a_word_is_compared_with_and_without_its_long_numbers_and_may_be_absent(text, changed):
+def test_a_word_is_compared_with_and_without_its_long_numbers(text, changed):
     def lines(factor):
         return [TopicRecord("out", 0, at, None, text(order, factor).encode()) for at, order in enumerate(NUMBERS)]
 
@@ -453,7 +457,7 @@ def test_a_header_is_compared_if_it_depends_on_the_input():
 
 
 @pytest.mark.parametrize(("key", "rate", "changed"), [(b"a", 2, []), (b"a", None, [0]), (None, 1, [0])])
-def test_a_constant_may_change_but_not_vanish_and_a_key_must_stay(key, rate, changed):
+def test_a_constant_of_1_may_grow_but_not_vanish_and_a_key_must_stay(key, rate, changed):
     def outputs(key=b"a", rate=1):
         rows = topic({"order": n, "rate": rate if n == NUMBERS[0] else 1, "at": noise()} for n in NUMBERS)
         return [one._replace(key=its) for one, its in zip(rows, [key, *[b"a", b"b"] * 6], strict=False)]

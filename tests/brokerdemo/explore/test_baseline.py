@@ -1,8 +1,8 @@
-"""How the habits that a simulated service shows in its clean runs affect the runs with a fault."""
+"""How the baseline that a simulated service shows in its clean runs affect the runs with a fault."""
 
 import pytest
 
-from brokerdemo.explore.process_faults import Step
+from brokerdemo.explore.run_states import Step
 from tests.brokerdemo.explore.test_run import DROPPED, REJECTED, Service, clean_runs, faulty, slow
 
 
@@ -26,9 +26,9 @@ def test_only_a_service_that_commits_rarely_is_stopped_after_a_rejected_write(wo
 @pytest.mark.parametrize(
     ("topics", "doubt"),
     [
-        (["invoices"], "no clean run wrote to invoices"),
+        (["invoices"], "no clean run wrote to invoices; name each output with --topic"),
         (["invoices", "stage"], ""),
-        (["invoices.dlq"], ""),
+        (["failed"], "no clean run wrote to failed; name each output with --topic"),
     ],
 )
 def test_another_topic_is_no_substitute_for_the_declared_outputs(topics, doubt):

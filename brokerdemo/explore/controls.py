@@ -1,0 +1,194 @@
+"""Makes the clean (fault-free) runs of a program, and the control experiments that test what they seem to show.
+
+| the clean runs suggest                         | the control                                       |
+|------------------------------------------------|---------------------------------------------------|
+| the program filters its input                  | a clean run that goes on until nothing more comes |
+| the check proves that the input was processed  | the check, without the program                    |
+| the program is a service, so an exit is a bug  | a clean run that leaves it idle                   |
+| a difference in the output is due to the fault | further clean runs                                |
+| the program is broken                          | a clean run alone, or without $ZOOKEEPER_CONNECT  |
+"""
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import count
+
+import trio
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.errors import ClusterError, Code
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.confirmation import VOID_RUNS_MAX
+from brokerdemo.explore.evidence import is_void, may_depend_on_timing
+from brokerdemo.explore.run import Run
+from brokerdemo.explore.runner_pool import Runner, RunnerPool, cpu_seconds
+from brokerdemo.explore.zookeeper.instances import CONNECT_VARIABLE
+
+EXTRA_CLEAN_RUNS_MAX = 2
+"""With the first two, the clean runs have then split the input in each of the four ways of `instalments`."""
+
+
+class Controls:
+    """Fills `clean` with clean runs, and appends to `notes` what the user should know about them."""
+
+    def __init__(self, pool: RunnerPool, clean: CleanRuns, notes: list[str]) -> None:
+        self.cores_per_run = 0.0
+        """The CPU time of the first clean runs, divided by their duration."""
+        self._pool = pool
+        self._clean = clean
+        self._notes = notes
+        self._samples = count(2)
+        self._extra_clean_runs = 0
+        self._sampling = trio.Lock()
+        self._has_lingered = False
+        self._run_seconds = 0.0
+
+    async def establish_baseline(self) -> Run:
+        """Make two clean runs and their controls, and return the first. Raises ClusterError if there is no verdict."""
+        clean, began_cpu_s = self._clean, cpu_seconds()
+        runs = await self._two_clean_runs()
+        self.cores_per_run = (cpu_seconds() - began_cpu_s) / self._run_seconds
+        if self._may_need_its_own_zookeeper(runs):
+            runs = await self._without_zookeeper_variable(runs)
+        self._add(runs)
+        if clean.may_have_late_output and await self._has_late_output():
+            clean.forget_runs()
+            self._add(runs := await self._two_clean_runs())
+        if clean.relies_on_check:
+            await self._pool.check_without_program(self._pool.runners[0], control := clean.new_run(None, 0))
+            clean.can_check_fail = bool(control.check_failure)
+        if not any(clean.methods.values()) and not clean.plan.has_check and not clean.zookeeper.tree:
+            do = "judge its effects with --check COMMAND"
+            if not clean.plan.inputs:
+                do += ", or give it input with --topic orders --feed 12"
+            what = "a loss could not be noticed in this program's output"
+            raise ClusterError(Code.SCENARIO_BROKEN, what, "\n".join([clean.doubt, *clean.notes]), do)
+        return runs[0]
+
+    def _add(self, runs: Sequence[Run]) -> None:
+        if problem := self._problem(runs):
+            raise problem
+        self._clean.add(*runs)
+
+    def _problem(self, runs: Sequence[Run]) -> ClusterError | None:
+        return next(filter(None, map(self._clean.problem, runs)), None)
+
+    async def _two_clean_runs(self) -> list[Run]:
+        """Run the program twice, at once if there are two runners. A crash or a timeout is confirmed alone."""
+        runners, clean = self._pool.runners, self._clean
+        parallel: dict[int, Run] = {}
+
+        async def run_sample(sample: int) -> None:
+            parallel[sample] = await self._clean_run(runners[sample], sample)
+
+        if len(runners) > 1 and clean.runs_in_parallel:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(run_sample, 0)
+                nursery.start_soon(run_sample, 1)
+        if any(run.crashes for run in parallel.values()):
+            parallel.clear()
+            clean.zookeeper.needs_first_ahead = clean.runs_in_parallel = False
+        runs: list[Run] = []
+        while len(runs) < 2 and not self._problem(runs):
+            run = parallel.get(len(runs))
+            if run is None or (run.is_stuck and run.kafka.history.requests):
+                run = await self._clean_run(runners[0], len(runs))
+            runs.append(run)
+        return runs
+
+    async def _clean_run(self, runner: Runner, sample: int) -> Run:
+        """Make a clean run, and repeat it as long as it shows a better way to run the program."""
+        while True:
+            run = await self._valid_run(runner, sample)
+            if self._clean.learn(run):
+                return run
+
+    async def _valid_run(self, runner: Runner, sample: int, linger_ns: int = 0) -> Run:
+        for _ in range(VOID_RUNS_MAX):
+            run = self._clean.new_run(None, sample, linger_ns)
+            await self._pool.execute(runner, run, self._clean.references)
+            self._run_seconds += run.seconds
+            if not is_void(run):
+                break
+        return run
+
+    def _may_need_its_own_zookeeper(self, runs: Sequence[Run]) -> bool:
+        """Return whether the program has found our empty tree only through the variable, and has not worked with it."""
+        if self._pool.subject.asks_for_zookeeper or os.environ.get(CONNECT_VARIABLE):
+            return False
+        if not any(run.zookeeper.is_used for run in runs):
+            return False
+        has_done_nothing = not any(run.zookeeper.tree or run.kafka.findings.outputs for run in runs)
+        return self._problem(runs) is not None or (has_done_nothing and not self._clean.plan.has_check)
+
+    async def _without_zookeeper_variable(self, failed: list[Run]) -> list[Run]:
+        """Return clean runs without $ZOOKEEPER_CONNECT if those succeed, and otherwise the `failed` ones."""
+        pool, clean = self._pool, self._clean
+        subject, learned = pool.subject, (clean.baseline, clean.zookeeper, clean.runs_in_parallel)
+        pool.subject = replace(subject, gets_zookeeper_variable=False)
+        clean.forget_baseline()
+        runs = await self._two_clean_runs()
+        if not self._problem(runs):
+            self._notes.append(
+                f"the program did not work with the empty tree in ${CONNECT_VARIABLE}, so it runs without that "
+                "variable, and its ZooKeeper requests are not explored"
+            )
+            return runs
+        pool.subject = subject
+        clean.baseline, clean.zookeeper, clean.runs_in_parallel = learned
+        if problem := self._problem(failed):
+            why = f"{problem.why}\n${CONNECT_VARIABLE} named an empty tree; a run without that variable failed too"
+            raise ClusterError(problem.code, problem.what, why, problem.do)
+        return failed
+
+    async def _has_late_output(self) -> bool:
+        """Let a clean run go on until nothing has come for `--within`, and learn the delay of what has come."""
+        run = await self._valid_run(self._pool.runners[0], 0, self._clean.plan.within_ns)
+        self._clean.output_delay_ns = run.kafka.output_delay_ns
+        return bool(run.kafka.output_delay_ns)
+
+    async def allows_parallel_runs(self) -> bool:
+        """Return whether two clean runs pass at once, which suggests that they share no state."""
+        runs = []
+
+        async def run_on(runner: Runner) -> None:
+            runs.append(await self._valid_run(runner, 0))
+
+        await self._pool.add_runner()
+        async with trio.open_nursery() as nursery:
+            for runner in self._pool.runners:
+                nursery.start_soon(run_on, runner)
+        if self._problem(runs):
+            del self._pool.runners[1:]
+            self._notes.append("two runs of the program disturb each other, so the runs take turns")
+            return False
+        return True
+
+    async def is_batch_job(self, runner: Runner, run: Run) -> bool:
+        """Return whether the program exits whenever it lacks input, so that its exit in `run` was no crash.
+
+        The first call finds out with a clean run that leaves the program idle for as long as `run` took.
+        """
+        if not run.may_be_batch_job:
+            return False
+        async with self._sampling:
+            if not self._has_lingered:
+                self._has_lingered = True
+                linger_ns = min(round(run.seconds * NS_PER_S), run.kafka.pause_ns_max)
+                self._clean.learn(await self._valid_run(runner, 0, linger_ns))
+                self._clean.add()
+        return self._clean.baseline.is_finite
+
+    async def compare_with_more_samples(self, runner: Runner, run: Run) -> None:
+        """Compare a run anew, after further clean runs if the earlier ones may have agreed by accident."""
+        if may_depend_on_timing(run):
+            async with self._sampling:  # a sample in progress may explain the difference
+                self._clean.compare(run)
+                while may_depend_on_timing(run) and self._extra_clean_runs < EXTRA_CLEAN_RUNS_MAX:
+                    self._extra_clean_runs += 1
+                    sample = await self._clean_run(runner, next(self._samples))
+                    if not self._clean.problem(sample):
+                        self._clean.add(sample)
+                    self._clean.compare(run)
+        self._clean.compare(run)  # another runner may have added a sample

@@ -1,0 +1,192 @@
+"""Describes one failed run: its symptoms, the evidence for each, its sequence diagram, and how to reproduce it."""
+
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.evidence import doubts, surplus, twice
+from brokerdemo.explore.outcomes import Outcome, Status
+from brokerdemo.explore.plan import FIRST
+from brokerdemo.explore.run import Run
+from brokerdemo.explore.run_states import State
+from brokerdemo.explore.zookeeper.tree import shortened
+from brokerdemo.judge.advice import Advice, advise_on_symptoms
+from brokerdemo.judge.content import mask
+from brokerdemo.judge.matching import TopicRecord
+from brokerdemo.kafka.request_faults import INPUT, Action
+from brokerdemo.observe.events import some
+from brokerdemo.observe.request_diagram import PROGRAM, request_diagram
+from brokerdemo.observe.sequence_diagram import Kind, Message
+from brokerdemo.observe.visible_text import visible_line
+from brokerdemo.observe.waterfall import cut
+from brokerdemo.plurals import plural
+
+RECORDS_NAMED = 3
+VALUE_WIDTH = 60
+ZOOKEEPER_STEPS_SHOWN = 22
+TRANSACTIONS_V2 = {"Java": (4, 0), "franz-go": (1, 19)}
+"""The libraries that use version 2 of the transaction protocol (KIP-890) on Kafka 4, and since which version."""
+
+Lines = Iterator[tuple[str, str]]
+"""Lines of text, each after its label."""
+
+
+def symptoms(outcome: Outcome[Run]) -> str:
+    evidence = outcome.evidence
+    texts = {
+        "lost": f"{plural(evidence.lost, 'record')} lost",
+        "twice": f"{plural(evidence.twice, 'record')} twice",
+        "changed": f"{plural(evidence.changed, 'record')} unexpected",
+        "reordered": f"{plural(evidence.reordered, 'record')} out of order",
+        "check": "the check failed",
+    }
+    if outcome.run.wrong_znodes:
+        texts["changed"] = "the tree differs"
+    return ", ".join(texts.get(name, name) for name in evidence.failures)
+
+
+def details(outcome: Outcome[Run]) -> list[str]:
+    """Return the evidence for a failed run, and how to reproduce it from the shell and in a test."""
+    run = outcome.run
+    if outcome.status is Status.ACCEPTED:
+        return []
+    if not outcome.evidence.failures:
+        lines = [("because", reason) for reason in (run.fault.skipped, *doubts(run))]
+    elif outcome.repeats:
+        lines = [("cause", f"the same as at {outcome.repeats}")]
+    else:
+        lines = [*_on_records(outcome), *_on_process(outcome), *_on_cause(outcome), *_on_reproduction(outcome)]
+    return [f"{label + ':':<11}{visible_line(text)}" for label, text in lines if text]
+
+
+def _on_records(outcome: Outcome[Run]) -> Lines:
+    run, failures, differences = outcome.run, outcome.evidence.failures, outcome.run.kafka.findings.differences
+    for name, records in affected(outcome):
+        yield name, _named(records)
+    for difference in differences:
+        if "lost" in failures and difference.is_counted and difference.missing:
+            yield "note", f"{difference.topic} is only counted, so the lost records may be others than these"
+    for text in run.wrong_znodes[:RECORDS_NAMED]:
+        yield "tree", text
+    if "changed" in failures:
+        changed = [pair for difference in differences for pair in difference.changed]
+        for record, clean in changed[:RECORDS_NAMED]:
+            yield "wrong", _change(record, clean)
+        if any(difference.matches and difference.changed for difference in differences):
+            yield "note", "if this difference is correct, compare only an identifier with --id-field NAME"
+        yield "surplus", _named(surplus(run))
+    for late, early in run.kafka.reordered[:RECORDS_NAMED]:
+        yield "order", f"{late} came before {early}"
+
+
+def _on_process(outcome: Outcome[Run]) -> Lines:
+    run, failures = outcome.run, outcome.evidence.failures
+    if "crashed" in failures:
+        yield "crashed", _crash(run)
+    if "stuck" in failures:
+        yield "stuck", _hang(run)
+    if "stuck" in failures or ("check" in failures and run.state is not State.EXITED):
+        for text in run.zookeeper.explain_ephemerals():
+            yield "tree", text
+    if "check" in failures:
+        for line in run.check_failure.splitlines():
+            yield "check", line
+    if "crashed" in failures or "stuck" in failures:
+        for line in run.last_output.splitlines():
+            yield "output", line
+
+
+def _crash(run: Run) -> str:
+    crashes = [crash for crash in run.crashes if not crash.is_allowed]
+    if not crashes:
+        return f"the second instance, with exit code {run.fault.second_exit_code}"
+    crash = crashes[-1]
+    if crash.is_after_restart:
+        when = "after its restart"
+    elif run.zookeeper.is_used:
+        when = "although the fault did not end its session"
+    elif run.point and run.point.request == INPUT:
+        when = "at odd input"
+    else:
+        when = "at a transient fault"
+    text = f"with exit code {crash.code}, {when}"
+    return f"{crash.instance} {text}" if run.zookeeper.is_used or run.plan.instances > 1 else text
+
+
+def _hang(run: Run) -> str:
+    if run.timeout:
+        return f"{run.timeout.what} after {run.timeout.waited_ns / NS_PER_S:.0f} s; --within allows more time"
+    if run.state is State.EXITED:
+        return "it ended with work left"
+    return "it fell idle with work left; --within allows more time"
+
+
+def _on_cause(outcome: Outcome[Run]) -> Lines:
+    if outcome.known_bug:
+        yield "cause", outcome.known_bug
+    else:
+        for one in advice(outcome):
+            yield "advice", str(one)
+    yield "cause", outcome.cause
+    history = outcome.run.kafka.history
+    libraries = (client.library for client in history.clients.values())
+    has_v2 = any(name in TRANSACTIONS_V2 and version >= TRANSACTIONS_V2[name] for name, version in libraries)
+    if history.strike and outcome.point.action is Action.EXPIRE and has_v2:
+        yield "note", "this is version 1 of the transaction protocol; on Kafka 4 the client uses version 2"
+
+
+def _on_reproduction(outcome: Outcome[Run]) -> Lines:
+    if outcome.status is Status.NOT_REPEATED:
+        yield "warning", f"it did not fail again; the run that failed is in {outcome.run.directory}"
+    elif outcome.status is Status.TREE_DIFFERS:
+        yield "warning", f"this may be harmless; decide with --check and --at {shlex.quote(str(outcome.point))}"
+    else:
+        yield "again", f"--at {shlex.quote(str(outcome.smallest))}"
+        yield "in a test", outcome.smallest.as_python()
+
+
+def advice(outcome: Outcome[Run]) -> list[Advice]:
+    kafka = outcome.run.kafka
+    return advise_on_symptoms(kafka.findings, kafka.history, outcome.evidence.failures)
+
+
+def affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
+    named = (("lost", outcome.run.kafka.findings.gone), ("twice", twice(outcome.run)))
+    return [(name, records) for name, records in named if records]
+
+
+def _change(record: TopicRecord, clean: TopicRecord) -> str:
+    """Describe how a record differs from that of the clean runs. A long value begins at the first differing field."""
+    if mask(record.key) != mask(clean.key):
+        return f"{record} should have {'no key' if clean.key is None else f'the key {_text(clean.key)!r}'}"
+    headers = [[(name, mask(value)) for name, value in one.headers] for one in (record, clean)]
+    if mask(record.value) == mask(clean.value) and headers[0] != headers[1]:
+        return f"{record} has the headers {dict(record.headers)}, not {dict(clean.headers)}"
+    new, old = (re.split(b"(?<=,)", one.value or b"") for one in (record, clean))
+    differing = (at for at, (one, other) in enumerate(zip(new, old, strict=False)) if mask(one) != mask(other))
+    if len(record.value or b"") > VALUE_WIDTH and (first := next(differing, 0)):
+        new[:first] = old[:first] = [b"..."]
+    return f"{record} is {_text(b''.join(new))}, not {_text(b''.join(old))}"
+
+
+def _text(data: bytes, width: int = VALUE_WIDTH) -> str:
+    return cut(data.decode(errors="backslashreplace"), width, unicode=False)
+
+
+def _named(records: Sequence[TopicRecord]) -> str:
+    names = (f"{one} ({_text(one.value, VALUE_WIDTH // 2)})" if one.value else str(one) for one in records)
+    return some(dict.fromkeys(names), RECORDS_NAMED)
+
+
+def diagram(outcome: Outcome[Run]) -> list[Message]:
+    """Return a sequence diagram of the requests around the fault, followed by the affected records."""
+    run = outcome.run
+    if run.zookeeper.point:
+        program, steps = FIRST, run.zookeeper.history.excerpt(ZOOKEEPER_STEPS_SHOWN, run.plan.names)
+        messages = [replace(step, text=shortened(step.text)) for step in steps if step.sender != "check"]
+    else:
+        program, messages = PROGRAM, request_diagram(run.kafka.history.requests, run.notes, one_program=True)
+    results = [f"{name}: {some(dict.fromkeys(records), RECORDS_NAMED)}" for name, records in affected(outcome)]
+    return messages + [Message(program, "", text, Kind.NOTE, marked=True) for text in results or [symptoms(outcome)]]

@@ -1,0 +1,146 @@
+"""Carries out the steps of a run that concern its Kafka cluster: the input, the request fault, and the evictions."""
+
+import time
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+
+import trio
+
+from brokerdemo.broker.request_tally import Tally
+from brokerdemo.client.admin import AdminClient, connected
+from brokerdemo.cluster.up_options import TopicSpec
+from brokerdemo.explore.odd_input import write_odd_input
+from brokerdemo.explore.process_faults import is_held
+from brokerdemo.explore.run import Run
+from brokerdemo.external.commands import parse_bootstrap
+from brokerdemo.harness.cluster import Cluster
+from brokerdemo.harness.feed import Feed
+from brokerdemo.harness.program import client_access
+from brokerdemo.harness.request_faults import RequestFault
+from brokerdemo.harness.request_log_reader import RequestLogs
+from brokerdemo.harness.waiting import NotRecovered
+from brokerdemo.judge.history import ProgramHistory
+from brokerdemo.kafka.request_faults import INPUT, Action, Rule
+
+CLUSTER_WITHIN = "60s"
+"""How long an operation on the cluster may take. It takes milliseconds unless the machine is overloaded."""
+SETTINGS = {"group.initial.rebalance.delay.ms": "100", "auto.leader.rebalance.enable": "false"}
+"""Cluster settings that let groups form quickly, and keep preferred leader elections from disturbing later runs.
+
+kafka-python needs 100 ms to learn of the subscribed topics. In a group that forms sooner, it would have to rejoin.
+"""
+
+
+async def prepare_cluster(cluster: Cluster) -> None:
+    """Create the internal topics, so that the first run sends the same requests as the later ones."""
+    await cluster.configure("cluster", SETTINGS)
+    async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
+        await admin.create_internal_topics()
+
+
+async def reset_cluster(cluster: Cluster, previous: ProgramHistory, topics: Sequence[TopicSpec]) -> None:
+    """Remove the topics, groups and open transactions of the previous run, and create fresh topics."""
+    if (await cluster.refresh()).not_steady():
+        await cluster.heal()
+    async with connected(parse_bootstrap(cluster.bootstrap)) as admin, trio.open_nursery() as nursery:
+        for transactional_id in {entry.transactional_id for entry in previous.requests} - {""}:
+            await admin.fence_producer(transactional_id)
+        for topic in cluster.view.status["topics"]:
+            nursery.start_soon(partial(cluster.delete_topic, topic["name"], within=CLUSTER_WITHIN))
+        for group in previous.group_ids:
+            await admin.remove_group(group)
+    async with trio.open_nursery() as nursery:
+        for spec in topics:
+            create = partial(cluster.create_topic, partitions=spec.partitions, rf=spec.rf, within=CLUSTER_WITHIN)
+            nursery.start_soon(create, spec.name)
+    await cluster.in_sync(within=CLUSTER_WITHIN)
+
+
+@asynccontextmanager
+async def kafka_driver(cluster: Cluster, run: Run, feed: Feed) -> AsyncIterator["KafkaDriver"]:
+    """Connect to the cluster, and make its request logs from now on the Kafka history of `run`."""
+    logs = RequestLogs(cluster, start_ns=time.monotonic_ns(), copy=run.directory / "requests.ndjson")
+    run.kafka.history = logs.history
+    async with connected(parse_bootstrap(cluster.bootstrap)) as admin:
+        yield KafkaDriver(run, feed, cluster, admin, logs)
+
+
+@dataclass(slots=True)
+class KafkaDriver:
+    _run: Run
+    _feed: Feed
+    _cluster: Cluster
+    _admin: AdminClient
+    _logs: RequestLogs
+    _tally: Tally | None = None
+
+    def access(self) -> tuple[str, dict[str, str]]:
+        """Return the bootstrap address and the environment variables of a program."""
+        return client_access(self._cluster)
+
+    def read_requests(self) -> None:
+        self._logs.read()
+
+    async def read_records(self) -> None:
+        self._run.kafka.logs = await self._logs.partition_logs()
+
+    async def feed(self, indexes: range) -> None:
+        """Write these records of the input, and the odd record of an `Input` point among the first ones."""
+        plan, point, first = self._run.plan, self._run.point, indexes.start
+        write = partial(self._feed.write, parse_bootstrap(self._cluster.bootstrap), plan.inputs[0].topic)
+        if point and point.request == INPUT and not first:
+            first = plan.half // 2
+            await write(records=first)
+            _, unused_value = self._feed.record(len(plan.inputs))
+            await write_odd_input(self._admin, point.action, plan.inputs[first], unused_value)
+        await write(records=indexes.stop - first, first=first)
+
+    @asynccontextmanager
+    async def armed(self) -> AsyncIterator[None]:
+        """Arm the fault of the run for the block, if it is at a Kafka request."""
+        run, point = self._run, self._run.point
+        if point is None or point.request == INPUT or run.zookeeper.point:
+            yield
+            return
+        if point.action is Action.KILL_CLIENT and run.plan.instances > 1:
+            # The request may be that of another instance, which survives and needs it. The restart releases it.
+            point = replace(point, action=Action.HOLD, ms=0)
+        fault = RequestFault(Rule(point), None, self._cluster, must_strike=False)
+        async with fault, trio.open_nursery() as nursery:
+            assert fault.tally is not None
+            self._tally = fault.tally
+            if is_held(point, ordered=run.plan.ordered):
+                self._tally.hold()
+            if point.kills_broker:
+                nursery.start_soon(self._restart_if_irreplaceable, fault)
+            yield
+            nursery.cancel_scope.cancel()
+
+    def release(self) -> None:
+        """Release the request that the fault holds."""
+        if self._tally:
+            self._tally.release()
+
+    def disarm(self) -> None:
+        if self._tally:
+            self._tally.disarm()
+
+    async def remove_members(self, only: Collection[str] | None = None) -> None:
+        """Remove all members from the program's groups, or `only` those with these ids."""
+        for group in self._run.kafka.history.group_ids:
+            await self._admin.remove_members(group, only)
+
+    async def abort(self, transactional_id: str) -> None:
+        await self._admin.fence_producer(transactional_id)
+
+    async def _restart_if_irreplaceable(self, fault: RequestFault) -> None:
+        """Leave the killed broker dead for the rest of the run, unless a topic has too few replicas without it."""
+        strike = await self._cluster.struck(fault, within="1h")
+        topics = (await self._cluster.refresh()).status["topics"]
+        if any(len(row["replicas"]) < 3 for topic in topics for row in topic["partitions"]):
+            with suppress(NotRecovered):
+                await self._cluster.recovered(strike, within="5s")
+            with trio.CancelScope(shield=True):
+                await self._cluster.restart(strike.target, within=CLUSTER_WITHIN)

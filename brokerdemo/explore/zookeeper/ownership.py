@@ -1,0 +1,150 @@
+"""Tracks the ephemeral znodes of one run: who owns each, who waits for it, and who has deleted it.
+
+No use of them is wrong in itself, so each is judged against what the clean runs did.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from brokerdemo.explore.plan import FIRST
+from brokerdemo.explore.zookeeper.tree import parent_pattern, pattern, shortened
+from brokerdemo.harness.zookeeper_history import Call, Operation
+
+
+@dataclass(frozen=True, slots=True)
+class UsualOwnership:
+    """How the clean runs use ephemeral znodes."""
+
+    claims: frozenset[tuple[str, str]] = frozenset()
+    """The path and the instance of each attempt to create an ephemeral znode that is not sequential."""
+    released: frozenset[str] = frozenset()
+    """The paths that an instance has deleted while it was working."""
+    evictions: frozenset[str] = frozenset()
+    """The patterns of the parents under which a session has deleted a znode of another live session."""
+    peaks: Mapping[str, int] = field(default_factory=dict)
+    """The most znodes that one session has owned at once under one parent, by the pattern of the parent."""
+
+    def claimants(self, path: str) -> set[str]:
+        return {instance for claimed, instance in self.claims if claimed == path}
+
+
+class _Owner(NamedTuple):
+    instance: str
+    session: int
+
+
+class Ownership:
+    def __init__(self) -> None:
+        self._owners: dict[str, _Owner] = {}
+        """The last creator of each path, even if it has since deleted the znode or lost its session."""
+        self._owned = defaultdict[_Owner, set[str]](set)
+        """The znodes that each session has created and nobody has deleted."""
+        self._refused = defaultdict[str, set[str]](set)
+        """The instances that have failed to create each path since it was last created."""
+        self._readers = defaultdict[str, set[str]](set)
+        """The instances that have read each path since it was last created."""
+        self._claims: set[tuple[str, str]] = set()
+        self._released: set[str] = set()
+        self._evictions: list[tuple[str, str, str]] = []
+        """The instance that deleted a znode of another live session, the path, and its owner."""
+        self._peaks = Counter[str]()
+
+    def replied(self, call: Call, live: Collection[int], connected: Collection[int]) -> None:
+        """Record a request with its reply, given the ids of the `live` sessions and of the `connected` ones."""
+        for operation in call.operations:
+            if operation.ephemeral:
+                self._claimed(call, operation)
+            elif call.error:
+                continue
+            elif operation.verb == "delete":
+                self._deleted(call, operation.path, live, connected)
+            elif operation.verb in ("exists", "get") and operation.path in self._owners:
+                self._readers[operation.path].add(call.program)
+
+    def _claimed(self, call: Call, create: Operation) -> None:
+        path, owner = create.path, _Owner(call.program, call.session)
+        if not create.sequence:
+            self._claims.add((path, call.program))
+        if call.error == "NodeExists":
+            self._refused[path].add(call.program)
+        elif not call.error:
+            self._owners[path] = owner
+            self._owned[owner].add(path)
+            self._refused[path].clear()
+            self._readers[path].clear()
+            siblings = _by_parent(self._owned[owner])[_parent(path)]
+            self._peaks[parent_pattern(path)] = max(self._peaks[parent_pattern(path)], len(siblings))
+
+    def _deleted(self, call: Call, path: str, live: Collection[int], connected: Collection[int]) -> None:
+        owner = self._owners.get(path)
+        if owner is None or path not in self._owned[owner]:
+            return
+        self._owned[owner].remove(path)
+        self._released.add(path)
+        is_own_leftover = owner.instance == call.program and owner.session not in connected
+        if owner.session != call.session and owner.session in live and not is_own_leftover:
+            self._evictions.append((call.program, path, owner.instance))
+
+    def learned(self, known: UsualOwnership) -> UsualOwnership:
+        """Return the known use of ephemeral znodes, extended by that of this clean run."""
+        evictions = {parent_pattern(path) for _, path, _ in self._evictions}
+        peaks = Counter(known.peaks) | self._peaks
+        return UsualOwnership(
+            known.claims | self._claims, known.released | self._released, known.evictions | evictions, dict(peaks)
+        )
+
+    def awaited(self, running: Collection[str], usual: UsualOwnership) -> list[str]:
+        """Return the znodes that instance 1 created last, and that one of the `running` instances should take over.
+
+        A znode that the clean runs release is a lock or a claim, which a waiter may no longer need. The next owner
+        of a sequential znode is decided by their order, so a restarted instance cannot stand in for it.
+        """
+        paths = []
+        for path, owner in self._owners.items():
+            claimants = usual.claimants(path)
+            if owner.instance != FIRST or not claimants or path in usual.released:
+                continue
+            contenders = self._refused[path] | (self._readers[path] & claimants)
+            if any(name in running and not self._has_alternative(name, path, usual) for name in contenders):
+                paths.append(path)
+        return paths
+
+    def _has_alternative(self, instance: str, path: str, usual: UsualOwnership) -> bool:
+        """Return whether an instance has taken another contested znode beside `path`, such as the next free id."""
+        for other, owner in self._owners.items():
+            is_sibling = owner.instance == instance and _parent(other) == _parent(path)
+            if is_sibling and (pattern(other) == pattern(path) or len(usual.claimants(other)) > 1):
+                return True
+        return False
+
+    def misuses(self, usual: UsualOwnership, ended_by_us: Collection[int]) -> Iterator[str]:
+        """Describe each deletion of another session's znode and each surplus of znodes that no clean run has.
+
+        The sessions in `ended_by_us` have had no time to remove a surplus.
+        """
+        for instance, path, owner_name in self._evictions:
+            if parent_pattern(path) not in usual.evictions:
+                yield f"{instance} deleted {shortened(path)}, which a live session of {owner_name} owned"
+        for owner, owned in self._owned.items():
+            if owner.session in ended_by_us:
+                continue
+            for parent, paths in _by_parent(owned).items():
+                peak = usual.peaks.get(parent_pattern(paths[0]), 0)
+                # A session may inherit the znodes that other sessions own in the clean runs, such as shards.
+                is_inherited = all(usual.claimants(path) for path in paths)
+                if 0 < peak < len(paths) and not is_inherited:
+                    kept = f"{owner.instance} kept {len(paths)} ephemeral znodes in {parent}/"
+                    yield f"{kept}; no session of a clean run owns more than {peak}"
+
+
+def _parent(path: str) -> str:
+    return path.rpartition("/")[0]
+
+
+def _by_parent(paths: Collection[str]) -> dict[str, list[str]]:
+    children = defaultdict(list)
+    for path in paths:
+        children[_parent(path)].append(path)
+    return children

@@ -1,0 +1,145 @@
+"""The control experiments on the clean runs, with a simulated service, and how runs share the machine."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+import trio.testing
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.errors import ClusterError
+from brokerdemo.explore import report
+from brokerdemo.explore.clean_runs import CHECK_CANNOT_FAIL, CleanRuns
+from brokerdemo.explore.controls import Controls
+from brokerdemo.explore.execution import Subject
+from brokerdemo.explore.exploration import Exploration
+from brokerdemo.explore.plan import Plan
+from brokerdemo.explore.run_states import Step
+from brokerdemo.explore.runner_pool import Turns, affordable_jobs
+from brokerdemo.harness.zookeeper_history import Call, Operation
+from tests.brokerdemo.explore.test_run import ORDERS, Service, healthy
+
+
+class SimulatedPool:
+    def __init__(self, subject, clean, work, control_fails):
+        self.subject, self.runners, self.lingered, self.controls = subject, [None], [], 0
+        self._clean, self._work, self._control_fails = clean, work, control_fails
+
+    async def execute(self, runner, run, references):
+        service = Service(self._clean, run=run)
+        service.gets_zookeeper_variable, run.seconds = self.subject.gets_zookeeper_variable, 1
+        service.join()
+        self._work(service)
+        service.compare()
+        self.lingered.append(round(run.kafka.linger_ns / NS_PER_S))
+
+    async def check_without_program(self, runner, run):
+        self.controls += 1
+        run.check_failure = "no rows" * self._control_fails
+
+
+async def calibrated(work, *, command="app", control_fails=True, **options):
+    plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, **options)
+    subject, clean = Subject(command=command, plan=plan, check="check" * plan.has_check), CleanRuns(plan)
+    exploration = Exploration(subject=subject, clean=clean, cluster=None, directory=None)
+    pool = SimulatedPool(subject, clean, work, control_fails)
+    await Controls(pool, clean, exploration.notes).establish_baseline()
+    return exploration, pool
+
+
+def delaying(seconds, *, heartbeat=False):
+    """Return a service that writes the invoices of the last two orders that long after it has committed them."""
+
+    def work(service):
+        service.bill(0, skip=[10, 11])
+        while service.run.next_instalment:
+            begin = service.fed
+            service.feed_next()
+            service.bill(begin, skip=[10, 11])
+        for tick in range(1000):
+            if service.run.next_step(service.now_ns) is Step.END:
+                return
+            service.now_ms += 100
+            if tick == seconds * 10:
+                service.write("invoices", "invoice 100011", "invoice 100012", key=None)
+            if heartbeat and tick % 20 == 19:
+                service.write("heartbeats", f"beat {tick}")
+
+    return work
+
+
+@pytest.mark.parametrize(
+    ("work", "lingered", "counts"),
+    [
+        (Service.work, [0, 0], "12 inputs, 12 with an output"),
+        (delaying(8), [0, 0, 15, 13, 13], "12 inputs, 12 with an output"),
+        (delaying(99), [0, 0, 15], "12 inputs, 10 with an output"),
+        (delaying(99, heartbeat=True), [0, 0, 15], "12 inputs, 10 with an output"),
+    ],
+)
+async def test_a_clean_run_waits_for_inputs_without_an_output_and_later_ones_use_the_delay(work, lingered, counts):
+    exploration, pool = await calibrated(work)
+    assert (pool.lingered, f"clean run  {counts}" in report.conclusion(exploration)) == (lingered, True)
+
+
+def sink(service):
+    service.work(skip=range(12))
+
+
+@pytest.mark.parametrize(
+    ("work", "control_fails", "controls", "doubt"),
+    [(sink, False, 1, CHECK_CANNOT_FAIL), (sink, True, 1, ""), (Service.work, False, 0, "")],
+)
+async def test_a_check_that_is_the_only_evidence_must_fail_without_the_program(work, control_fails, controls, doubt):
+    exploration, pool = await calibrated(work, control_fails=control_fails, has_check=True)
+    assert (pool.controls, exploration.clean.doubt) == (controls, doubt)
+
+
+@pytest.mark.parametrize(("work", "is_listed"), [(sink, True), (Service.work, False)])
+async def test_an_option_that_cannot_be_applied_is_listed_as_not_tried(work, is_listed):
+    exploration, _ = await calibrated(work, has_check=True, once=True)
+    assert any("--once" in item for item in report.as_json(exploration)["not_tried"]) is is_listed
+
+
+def needs_its_own_zookeeper(service):
+    if service.gets_zookeeper_variable:
+        service.run.zookeeper.history.sent(Call("instance 1", 1, [Operation("get", "/config")], "NoNode"))
+        service.exit(1)
+    else:
+        service.work()
+
+
+async def test_a_program_that_fails_with_our_empty_tree_runs_without_the_variable(monkeypatch):
+    monkeypatch.delenv("ZOOKEEPER_CONNECT", raising=False)
+    exploration, pool = await calibrated(needs_its_own_zookeeper)
+    assert (pool.subject.gets_zookeeper_variable, "$ZOOKEEPER_CONNECT" in exploration.notes[0]) == (False, True)
+    with pytest.raises(ClusterError, match="exit code 1"):
+        await calibrated(needs_its_own_zookeeper, command="app {zookeeper}")
+
+
+async def test_a_run_that_confirms_a_timeout_is_alone():
+    turns, log, runs = Turns(), [], {name: healthy().new_run(None, 0) for name in "abcd"}
+    ends = SimpleNamespace(**{name: trio.Event() for name in runs})
+
+    async def take(name):
+        async with turns.take(runs[name], alone=name == "c"):
+            log.append(name)
+            await getattr(ends, name).wait()
+
+    async with trio.open_nursery() as nursery:
+        for name in runs:
+            nursery.start_soon(take, name)
+            await trio.testing.wait_all_tasks_blocked()
+        for name in runs:
+            log.append(f"end {name}")
+            getattr(ends, name).set()
+            await trio.testing.wait_all_tasks_blocked()
+    assert log == ["a", "b", "end a", "end b", "c", "end c", "d", "end d"]
+    assert [run.was_alone for run in runs.values()] == [False, False, True, True]
+
+
+@pytest.mark.parametrize(
+    ("cores_per_run", "load", "jobs"), [(0.25, 0.5, 8), (0.9, 0.5, 2), (0.25, 4, 2), (0.05, 15, 1)]
+)
+def test_the_number_of_parallel_runs_follows_from_their_cpu_time_and_the_load(cores_per_run, load, jobs):
+    assert affordable_jobs(cores_per_run, 2, load) == jobs

@@ -1,0 +1,233 @@
+"""The execution of a run, with a scripted program behind the real ZooKeeper proxy, and a scripted Kafka cluster."""
+
+import sys
+import time
+from contextlib import nullcontext
+from itertools import count
+from pathlib import Path
+
+import pytest
+import trio
+
+from brokerdemo.durations import NS_PER_S
+from brokerdemo.explore.clean_runs import CleanRuns
+from brokerdemo.explore.evidence import evidence_of
+from brokerdemo.explore.execution import Execution, Subject
+from brokerdemo.explore.plan import FIRST, Baseline, Plan
+from brokerdemo.explore.run_states import State
+from brokerdemo.explore.zookeeper import interference
+from brokerdemo.explore.zookeeper.observations import ZooKeeperBaseline
+from brokerdemo.explore.zookeeper.server import Server
+from brokerdemo.harness.zookeeper_points import parse_point
+from tests.brokerdemo.explore.test_run import ORDERS, healthy
+from tests.brokerdemo.judge.clients import TRANSACTION, Clients
+
+PROGRAM = """
+import os, signal, sys
+from kazoo.client import KazooClient
+
+log = open("log", "a", buffering=1)
+signal.signal(signal.SIGCONT, lambda *_: print("continued", file=log))
+zk = KazooClient(os.environ["ZOOKEEPER_CONNECT"])
+zk.start()
+session = zk.client_id[0]
+zk.create("/owner", ephemeral=True)
+zk.retry(zk.exists, "/")
+has_znode = zk.retry(zk.exists, "/owner") is not None
+print("same" if zk.client_id[0] == session else "new", "session", "with" if has_znode else "without", "znode", file=log)
+zk.stop()
+"""
+
+
+class ScriptedKafka(Clients):
+    """Stands in for `KafkaDriver`. `program` is a generator that sends the program's next requests at each poll."""
+
+    def __init__(self, run, program=lambda kafka: ()):
+        super().__init__()
+        self.run, self.actions, self._program = run, [], iter(program(self))
+        run.kafka.history = self.history
+
+    now_ns = property(lambda self: time.monotonic_ns())
+
+    def access(self):
+        return "127.0.0.1:1", {}
+
+    def armed(self):
+        return nullcontext()
+
+    def read_requests(self):
+        if self.run.instances[FIRST].is_running:
+            next(self._program, None)
+
+    async def read_records(self):
+        self.run.kafka.logs = self.read_logs()
+
+    async def feed(self, indexes):
+        self.write("orders", *(100_001 + index for index in indexes), client_id="prober")
+
+    async def remove_members(self, only=None):
+        self.actions.append("remove members")
+
+    async def abort(self, transactional_id):
+        self.actions.append(f"abort {transactional_id}")
+
+    def release(self):
+        self.actions.append("release")
+
+    def disarm(self):
+        pass
+
+
+@pytest.fixture
+async def execute(tmp_path):
+    server, numbers = Server(), count()
+
+    async def execute(clean, point, command, kafka_program=lambda kafka: (), check=""):
+        run = clean.new_run(parse_point(point))
+        run.directory = tmp_path / f"run-{next(numbers)}"
+        (run.directory / "work").mkdir(parents=True)
+        subject, kafka = Subject(command=command, plan=clean.plan, check=check), ScriptedKafka(run, kafka_program)
+        async with trio.open_nursery() as nursery:
+            await Execution(run, clean.references, subject, kafka, server, trio.CapacityLimiter(1), nursery).execute()
+            nursery.cancel_scope.cancel()
+        return run, kafka
+
+    yield execute
+    await server.stop()
+
+
+# --- ZooKeeper
+
+
+@pytest.fixture
+def zookeeper_program(tmp_path, monkeypatch):
+    monkeypatch.delenv("ZOOKEEPER_CONNECT", raising=False)
+    monkeypatch.setattr(interference, "TAKEOVER_NS", 0)
+    (tmp_path / "program.py").write_text(PROGRAM)
+    clean = CleanRuns(Plan(within_ns=60 * NS_PER_S, has_check=True), baseline=Baseline(is_finite=True))
+    clean.zookeeper.baseline = ZooKeeperBaseline(is_known=True, exits=1)
+    return clean, f"{sys.executable} {tmp_path / 'program.py'}"
+
+
+def log_of(run):
+    return (run.directory / "work/log").read_text().splitlines()
+
+
+@pytest.mark.parametrize(
+    ("point", "log", "failures"),
+    [
+        ("exists:before:drop", ["same session with znode"], []),
+        ("exists:before:expire", ["new session without znode"], ["check"]),
+    ],
+)
+async def test_only_an_expiry_ends_the_session_and_the_check_decides(execute, zookeeper_program, point, log, failures):
+    clean, command = zookeeper_program
+    run, _ = await execute(clean, point, command, check="grep 'with znode' log || { echo it is gone; exit 1; }")
+    assert (run.state, log_of(run), evidence_of(run, is_compared=True).failures) == (State.EXITED, log, failures)
+    assert run.check_failure == "it is gone" * len(failures)
+
+
+async def test_a_paused_program_does_nothing_until_its_session_has_expired(execute, zookeeper_program):
+    clean, command = zookeeper_program
+    command = command.replace("program.py", "paused.py")
+    source = PROGRAM.replace('zk.retry(zk.exists, "/")', 'print("acts as the owner", file=log)')
+    await trio.Path(command.split()[1]).write_text(source)
+    run, _ = await execute(clean, "create:after:pause_client", command)
+    assert log_of(run) == ["continued", "acts as the owner", "new session without znode"]
+
+
+async def test_the_check_of_a_running_service_decides(execute, zookeeper_program):
+    clean, command = zookeeper_program
+    clean.plan = Plan(within_ns=NS_PER_S * 3 // 2, has_check=True)
+    clean.baseline, clean.zookeeper.baseline = Baseline(), ZooKeeperBaseline(is_known=True, startup_ns=20 * NS_PER_S)
+    run, _ = await execute(clean, "exists:before:drop", f"{command}; sleep 600", check="echo wrong; exit 1")
+    assert (run.state, run.check_failure) == (State.FINISHED, "wrong")
+
+
+# --- Kafka
+
+IDLE = "sh -c 'echo $$ >> pids; exec sleep 600'"
+
+
+def bill(kafka, begin=0, until=12):
+    """Process the input as it is fed."""
+    while begin < until:
+        if (end := kafka.run.kafka.records_fed) > begin:
+            kafka.read(begin, end, connection=f"process {len(kafka.run.instances[FIRST].starts_ns)}")
+            kafka.write("invoices", *(f"invoice {100_001 + offset}" for offset in range(begin, end)), key=None)
+            kafka.commit(begin := end)
+        yield
+
+
+def notes_of(run):
+    return [text for _, text in run.notes]
+
+
+def state_of(pid):
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the state of a process is read from /proc")
+async def test_a_program_is_stopped_and_out_of_its_group_while_the_second_instance_works(execute):
+    def program(kafka):
+        pids = kafka.run.directory / "work/pids"
+        while not pids.exists() or not pids.read_text():
+            yield
+        kafka.join()
+        kafka.strike("Produce:before:pause_client")
+        while not kafka.run.fault.second_started_ns:
+            yield
+        deadline_s = time.monotonic() + 10  # a signal takes effect when the process is next scheduled
+        while (state := state_of(pids.read_text().split()[0])) != "T" and time.monotonic() < deadline_s:
+            yield
+        kafka.actions.append(f"state {state}")
+        kafka.step("join", member="m2")
+        yield from bill(kafka)
+
+    run, kafka = await execute(healthy(), "Produce:before:pause_client", IDLE, program)
+    assert (run.state, kafka.actions[:3]) == (State.FINISHED, ["remove members", "state T", "release"])
+    assert "explore empties the group billing, as the session timeout would" in notes_of(run)
+
+
+@pytest.mark.parametrize("is_resumed", [True, False])
+async def test_an_open_transaction_is_aborted_only_if_the_restarted_program_leaves_it_alone(execute, is_resumed):
+    def program(kafka):
+        kafka.join()
+        kafka.write("other", "prepared", header=TRANSACTION, transactional_id="old")
+        kafka.strike("EndTxn:before:kill_client=1ms", transactional_id="old")
+        while len(kafka.run.instances[FIRST].starts_ns) < 2:
+            yield
+        kafka.actions.append("restarted")
+        if is_resumed:
+            kafka.ask("EndTxn", producer=[7, 0], commits=True, transactional_id="old")
+        else:
+            kafka.ask("OffsetFetch", locked_groups=["billing"])
+            while "abort old" not in kafka.actions:
+                yield
+        kafka.join(offset=0)
+        yield from bill(kafka)
+
+    run, kafka = await execute(healthy(), "EndTxn:before:kill_client=1ms", IDLE, program)
+    aborts = [] if is_resumed else ["abort old"]
+    assert (run.state, kafka.actions) == (State.FINISHED, ["remove members", "restarted", *aborts])
+    assert sum("aborts the open transaction of old" in note for note in notes_of(run)) == len(aborts)
+
+
+async def test_what_a_program_does_at_the_signal_that_ends_its_run_is_no_failure(execute):
+    def program(kafka):
+        kafka.join()
+        kafka.strike("Produce:after:drop")
+        yield from bill(kafka)
+
+    async def read_records_after_flush(kafka):
+        if "SIGTERM" in "".join(notes_of(kafka.run)):
+            kafka.write("invoices", f"invoice {ORDERS[0].value.decode()}", key=None)
+        kafka.run.kafka.logs = kafka.read_logs()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ScriptedKafka, "read_records", read_records_after_flush)
+        run, _ = await execute(healthy(once=True), "Produce:after:drop", IDLE, program)
+    assert (evidence_of(run, is_compared=True).failures, notes_of(run)) == (
+        [],
+        ["the run is over, and its process group gets SIGTERM"],
+    )
