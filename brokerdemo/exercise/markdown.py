@@ -78,8 +78,13 @@ def wrapped(markdown: str, width: int) -> Iterator[str]:
             yield from textwrap.indent(block.text, "    ").split("\n")
         else:
             marker = block.marker and f"{block.marker} "
-            text = marker + " ".join(block.text.split())
+            text = marker + _without_emphasis(" ".join(block.text.split()))
             yield from textwrap.wrap(text, width, subsequent_indent=" " * len(marker), break_on_hyphens=False)
+
+
+def _without_emphasis(text: str) -> str:
+    """Remove the stars around emphasised words. Code spans keep their backticks."""
+    return _INLINE.sub(lambda match: match[0] if match[1] else match[3], text)
 
 
 def to_html(text: list[Block]) -> str:

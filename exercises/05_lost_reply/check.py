@@ -17,6 +17,13 @@ FRONT, BACK = "front door", "back door"
 VISITORS_AT_ONCE = 20
 OVERTAKES_WITHIN_S = 1
 """A correct program may use a lock, in which case the back door cannot overtake the front door."""
+LOST_RETRIES = (
+    [("request", 0), ("reply", 0)],
+    [("request", 0), ("reply", 1)],
+    [("request", 0), ("request", 0), ("reply", 0)],
+    [("reply", 0), ("reply", 0)],
+)
+"""Several losses for one visitor, in the format of `Museum.to_lose`."""
 
 
 async def call(add_one: Any, zk: Any, ask: Any) -> None:
@@ -32,9 +39,8 @@ async def call(add_one: Any, zk: Any, ask: Any) -> None:
 class Museum:
     def __init__(self, programs: Any, zk: Any) -> None:
         self.came = Counter[str]()
-        self.lose = ""
-        """What to drop next on the front door's connection: `request`, `reply`, or "" for nothing."""
-        self.writes_before_loss = 0
+        self.to_lose: list[tuple[str, int]] = []
+        """What to drop next on the front door's connection, `request` or `reply`, each after so many other writes."""
         self.losses = 0
         self._waiting = Counter[str]()
         self._counted = Counter[str]()
@@ -54,12 +60,15 @@ class Museum:
         raise Failed("gave_up", error=error)
 
     async def before_request(self, call: Any) -> None:
-        if self.lose and call.program == FRONT and call.is_write:
-            self.writes_before_loss -= 1
-            if self.writes_before_loss == -1:
-                self._doomed = call
-                if self.lose == "request":
-                    self._lose(f"request is lost: {call.step.text}")
+        if not self.to_lose or call.program != FRONT or not call.is_write:
+            return
+        part, writes_before = self.to_lose.pop(0)
+        if writes_before:
+            self.to_lose.insert(0, (part, writes_before - 1))
+        elif part == "request":
+            self._lose(f"request is lost: {call.step.text}")
+        else:
+            self._doomed = call
 
     async def before_reply(self, call: Any) -> None:
         if call is self._doomed:
@@ -81,16 +90,21 @@ class Museum:
     async def admit_at_front(self, *, is_overtaken: bool) -> None:
         """Admit a visitor at the front door.
 
-        With `is_overtaken`, the back door counts one while the front is held back.
+        With `is_overtaken`, the back door counts one while the front is first held back.
         """
         programs = self._programs
         programs.history.begin_excerpt()
         self.let_in(FRONT)
-        await programs.until(lambda: FRONT in programs.proxy.held or self.is_idle(FRONT), "stuck")
-        if is_overtaken:
-            self.let_in(BACK)
-            await programs.wait(lambda: self.is_idle(BACK), OVERTAKES_WITHIN_S)
-        programs.proxy.release(FRONT)
+        while True:
+            await programs.until(lambda: FRONT in programs.proxy.held or self.is_idle(FRONT), "stuck")
+            if is_overtaken:
+                self.let_in(BACK)
+                await programs.wait(lambda: self.is_idle(BACK), OVERTAKES_WITHIN_S)
+            programs.proxy.release(FRONT)
+            if self.is_idle(FRONT):
+                self.to_lose = []
+                return
+            is_overtaken = False
 
     async def compare(self, verdict: str) -> None:
         while not self.is_idle(FRONT, BACK):
@@ -122,8 +136,12 @@ async def check(trial: Any) -> dict[str, Any]:
         await museum.compare("race")
         trial.report("the front door loses requests and replies")
         for lose, other, writes in faults:
-            museum.lose, museum.writes_before_loss = lose, writes
+            museum.to_lose = [(lose, writes)]
             await museum.admit_at_front(is_overtaken=bool(other))
-            museum.lose = ""
             await museum.compare(lose + other)
+        trial.report("the front door loses its retries, too")
+        for losses, is_overtaken in itertools.product(LOST_RETRIES, (False, True)):
+            museum.to_lose = list(losses)
+            await museum.admit_at_front(is_overtaken=is_overtaken)
+            await museum.compare("retry")
     return {"total": museum.came.total(), "lost": museum.losses}

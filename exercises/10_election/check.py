@@ -15,6 +15,10 @@ PROGRAMS = ("Program 1", "Program 2", "Program 3")
 REJECTED_MAX = 5
 LINES = 5
 STEPS_DOWN_WITHIN_S = 3
+WINNERS = ("newest", "newest", "oldest", "newest", "oldest")
+"""Which candidate is to win each election. An old one that follows a newer one exposes an epoch chosen too early."""
+WINS_WITHIN_S = 1
+"""A fair election does not let the newest candidate win, so the others are held back for no longer than this."""
 
 
 async def call(lead: Any, zk: Any, diary: Any) -> None:
@@ -95,10 +99,17 @@ async def check(trial: Any) -> dict[str, Any]:
 
         await programs.start_with_newest_ahead(PROGRAMS, lambda: diary.lines)
         why = "No program has been killed or paused."
-        for fault in faults:
+        by_age = list(PROGRAMS)  # in the order in which they last called `lead`
+        for fault, winner in zip(faults, WINNERS, strict=True):
             await until_more_lines(why)
+            candidates = [program for program in by_age if program != diary.leader]
+            loser = candidates[0] if winner == "newest" else candidates[-1]
+            programs.proxy.hold(loser)
             diary.victim, diary.is_back, diary.fault = "", False, fault
             await programs.until(lambda: diary.victim, "nobody", why=why)
+            await programs.wait(lambda: diary.leader != diary.victim, WINS_WITHIN_S)
+            programs.proxy.release(loser)
+            by_age.sort(key=lambda program: program == diary.victim)
             why = f"{diary.victim} was the leader, and was {fault}."
             await until_more_lines(why)
             if fault == "killed":

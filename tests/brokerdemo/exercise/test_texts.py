@@ -125,3 +125,7 @@ def test_a_mistake_in_an_exercise_names_its_file(content: str, reason: str, tmp_
     one = mine(tmp_path, content.encode())
     with pytest.raises(ClusterError, match=f"20_mine/exercise.md.*{reason}"):
         page([one]) + one.verdict("passed")
+
+
+def test_a_terminal_shows_no_stars_around_emphasised_words() -> None:
+    assert list(wrapped("An *ephemeral\nznode*, `*x*`, **2**: 2*3*4", 80)) == ["An ephemeral znode, `*x*`, 2: 2*3*4"]
