@@ -202,7 +202,19 @@ def run(
         ) from None
     if junit and len(results) > 1:  # each scenario has overwritten the file with its own result
         _write_junit(Path(junit), results)
+    if len(results) > 1 and not self_test:
+        _print_summary(results, as_json)
     raise typer.Exit(max(codes, default=0))
+
+
+def _print_summary(results: "list[Result]", as_json: bool) -> None:
+    """Repeat the verdicts of several scenarios, with the failures last."""
+    from brokerdemo.scenario import report
+
+    print_line = screen.say if as_json else screen.out
+    print_line("")
+    for result in sorted(results, key=lambda result: result.exit_code):
+        print_line(report.verdict_line(result, screen.look().paint))
 
 
 def _write_junit(path: Path, results: "list[Result]") -> None:
@@ -235,7 +247,7 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
     seed = one.seed if wanted.seed is None else wanted.seed
     where = _needs(one) if wanted.external is None else f"on {wanted.external.bootstrap}"
     print_line(f"{paint(one.name, 'strong')}   {where}, seed {seed}")
-    result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, repeat, paint)))
+    result = runner.run(one, wanted, lambda done: print_line(report.run_line(done, one, repeat, paint)))
     results.append(result)
     for line in report.lines(result, paint):
         print_line(line)
@@ -254,6 +266,8 @@ def _run_one(one: "Scenario", wanted: "RunOptions", as_json: bool, results: "lis
         failed = [run.number for run in result.runs if run.trouble]
         only = f" --only-run {failed[0]}" if failed and result.repeat > 1 else ""
         print_line(f"rerun    {opt.command('scenario', 'run', word, '--seed', result.seed)}{only}")
+    if not wanted.self_test:
+        print_line(report.verdict_line(result, paint))
     if as_json:
         screen.emit(result.as_json())
     return code

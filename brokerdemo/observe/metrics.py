@@ -63,6 +63,8 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "in_sync_ms": Metric("ms", "the request to restart it", "all its replicas are in sync", "it did not restart"),
     "config_delay_ms": Metric("ms", "the writing of a setting", "the broker has applied it", "nothing was set"),
 }
+OF_AWAITED_FAULTS: Final = ("detect_ms", "elect_ms", "reassign_ms", "serve_ms", "recovery_ms", "first_ack_ms")
+"""The metrics that have no value unless the scenario passes a fault to `recovered`."""
 
 
 def of_fault(report: JSON) -> dict[str, Value]:

@@ -11,9 +11,9 @@ import os
 import platform
 import statistics
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
@@ -22,14 +22,16 @@ from xml.etree import ElementTree
 import brokerdemo
 from brokerdemo.errors import ClusterError
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.metrics import Value
+from brokerdemo.observe.metrics import OF_AWAITED_FAULTS, Value
 from brokerdemo.observe.visible_text import visible_lines
+from brokerdemo.plurals import plural
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.thresholds import NoValue, Sample, Verdict, is_maximum, judge, summary
 from coordination import exception_groups
 from coordination.durable_file import replace_file
 
 SCHEMA = "brokerdemo.result/1"
+_NO_MESSAGE = "assertion failed"
 Kind = Literal["assertion", "threshold", "could_not_run"]
 Paint = Callable[[str, str], str]
 
@@ -42,6 +44,14 @@ class Trouble:
     phase: str
     message: str
 
+    @property
+    def summary(self) -> str:
+        """One line of the message: the failed assertion, or the exception that ends a traceback."""
+        first, *rest = self.message.splitlines() or [""]
+        if "Traceback (most recent call last)" in first:
+            return next((line.strip(" |") for line in reversed(rest) if line.strip(" |+-")), first)
+        return rest[-1].strip() if first == _NO_MESSAGE and rest else first
+
     @classmethod
     def of(cls, error: Exception) -> "Trouble":
         """Classify an exception from a scenario: an AssertionError is a failure, anything else is "could not run"."""
@@ -52,7 +62,7 @@ class Trouble:
             line = next(
                 (f"{at.filename}:{at.lineno}  {at.line}" for at in where if Path(at.filename).parent != own), ""
             )
-            return cls("assertion", "story", f"{str(leaves[0]) or 'assertion failed'}\n{line}".rstrip())
+            return cls("assertion", "story", f"{str(leaves[0]) or _NO_MESSAGE}\n{line}".rstrip())
         if all(isinstance(leaf, ClusterError) for leaf in leaves):
             return cls("could_not_run", "story", str(leaves[0]))
         return cls("could_not_run", "story", "".join(traceback.format_exception(error)).rstrip())
@@ -70,6 +80,8 @@ class Run:
     trouble: Trouble | None = None
     up_ms: float = 0.0
     story_ms: float = 0.0
+    missing_awaits: list[str] = field(default_factory=list)
+    """A sentence for each call of an async function that the scenario did not await."""
 
     def record(self, metric: str, value: float, fault: str) -> None:
         self.samples.setdefault(metric, []).append(Sample(value, self.number, fault))
@@ -158,6 +170,7 @@ class Result:
             )
             for t in thresholds
         ]
+        self.verdicts = [_with_missing_call(verdict, self.runs) for verdict in self.verdicts]
         troubles = [run.trouble for run in self.runs if run.trouble]
         broken = [trouble for trouble in troubles if trouble.kind == "could_not_run"]
         breached = [verdict for verdict in self.verdicts if not verdict.passed]
@@ -191,6 +204,16 @@ class Result:
         """Replace result.json atomically."""
         self.directory.mkdir(parents=True, exist_ok=True)
         replace_file(self.directory / "result.json", json.dumps(self.as_json(), indent=1) + "\n", sync=False)
+
+
+def _with_missing_call(verdict: Verdict, runs: Sequence[Run]) -> Verdict:
+    """Name the call that the scenario lacks, if a threshold has no value because no fault was passed to `recovered`."""
+    metric = verdict.threshold.metric
+    if verdict.value is not None or metric not in OF_AWAITED_FAULTS or any(metric in run.missing for run in runs):
+        return verdict
+    if any(run.trouble for run in runs):
+        return verdict  # the scenario has ended before it could make the call
+    return replace(verdict, note="the scenario never calls `await cluster.recovered(fault)`, which measures it")
 
 
 def environment_of(scenario: Scenario) -> dict[str, Any]:
@@ -290,32 +313,61 @@ def html(result: Result) -> str:
     )
 
 
-def run_line(run: Run, repeat: int, paint: Paint) -> str:
-    """Format the progress line for one run, such as `  run 1/5  detect 11.0  recovery 31.2 ms   ok`."""
-    shown: list[str] = [m for m in _STAGES if m in run.samples]
-    shown = shown or [m for m in run.samples if m.endswith("_ms")][:3]
-    values = "  ".join(f"{m.removesuffix('_ms')} {max(s.value for s in run.samples[m]):.1f}" for m in shown)
-    end = paint("ok", "good") if run.trouble is None else paint(_END[run.trouble.kind], "bad")
-    return f"  run {run.number}/{repeat}  {values}{' ms  ' if values else ''} {end}"
+def run_line(run: Run, scenario: Scenario, repeat: int, paint: Paint) -> str:
+    """Format the progress line for one run, such as `  run 1/5  recovery_ms 31.2  acked_lost 0`.
+
+    It shows the metrics that have a threshold. They are judged after the last run, so it gives no verdict.
+    """
+    shown = [metric for metric in _judged(scenario, run.samples) if metric in run.samples][:RUN_LINE_METRICS]
+    values = [f"{metric} {_short(max(sample.value for sample in run.samples[metric]))}" for metric in shown]
+    if run.trouble is not None:
+        values.append(paint(_END[run.trouble.kind], "bad"))
+    return f"  run {run.number}/{repeat}  {'  '.join(values) or 'finished'}"
 
 
-_STAGES = ("detect_ms", "elect_ms", "reassign_ms", "serve_ms", "recovery_ms", "first_ack_ms", "unavailable_ms")
+RUN_LINE_METRICS = 3
 _END = {"assertion": "FAILED", "threshold": "FAILED", "could_not_run": "COULD NOT RUN"}
 
 
+def _judged(scenario: Scenario, measured: Collection[str]) -> list[str]:
+    """Return the metrics that the terminal shows: those with a threshold, or all if there is no threshold."""
+    return list(dict.fromkeys(threshold.metric for threshold in scenario.thresholds)) or sorted(measured)
+
+
+def verdict_line(result: Result, paint: Paint) -> str:
+    """Format the last line of the output, which names the threshold or the assertion that has failed."""
+    name, trouble = result.scenario.name, result.trouble
+    if trouble is None:
+        checked = f"{plural(len(result.runs), 'run')}, {plural(len(result.verdicts), 'threshold')} met"
+        return f"{paint('PASSED', 'good')}  {name}: {checked}"
+    if trouble.kind == "threshold":
+        why = f"threshold {trouble.message}"
+    else:
+        numbers = [f"run {run.number}: " for run in result.runs if run.trouble is trouble]
+        why = "".join(numbers) + trouble.summary
+    if missing_awaits := _missing_awaits(result):
+        why += f"; {missing_awaits[0]}"
+    return f"{paint(_END[trouble.kind], 'bad')}  {name}: {why}"
+
+
+def _missing_awaits(result: Result) -> list[str]:
+    return list(dict.fromkeys(sentence for run in result.runs for sentence in run.missing_awaits))
+
+
 def lines(result: Result, paint: Paint) -> list[str]:
-    """Format the terminal report: thresholds, metrics and errors."""
+    """Format the terminal report: thresholds, their metrics, and errors. The HTML and JSON reports have all metrics."""
     found: list[str] = []
     if result.verdicts and not (result.trouble and result.trouble.kind == "could_not_run"):
         found.append("THRESHOLDS")
         found += [_verdict_line(verdict, paint) for verdict in result.verdicts]
-    samples = {m: s for m, s in sorted(result.samples().items()) if s}
+    measured = result.samples()
+    samples = {metric: measured[metric] for metric in _judged(result.scenario, measured) if measured.get(metric)}
     if samples:
         found.append(f"{'METRICS':<20}{'min':>9}{'med':>9}{'p95':>9}{'max':>9}{'n':>5}")
         for metric, values in samples.items():
             row = summary(values, result.scenario.kind_of(metric))
             numbers = "".join(f"{_short(row[key]):>9}" for key in ("min", "med", "p95", "max"))
-            note = f"   p(95) of {len(values)} = max" if is_maximum([s.value for s in values], 95) else ""
+            note = "   p95 = max" if is_maximum([s.value for s in values], 95) else ""
             found.append(f"  {metric:<18}{numbers}{row['n']!s:>5}{note}")
         found.append(_conditions(result.environment))
         if limited := [event for event in _events(result) if event["event"] == "load_limited" and event["skipped"]]:
@@ -326,6 +378,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
     for run in result.runs:
         if run.trouble:
             found += ["", paint(f"run {run.number}, {run.trouble.phase}:", "bad"), *_indent(run.trouble.message)]
+    found += [paint(f"warning: {sentence}", "warn") for sentence in _missing_awaits(result)]
     if result.trouble and not any(run.trouble for run in result.runs) and result.trouble.kind == "could_not_run":
         found += ["", paint(f"{result.trouble.phase}:", "bad"), *_indent(result.trouble.message)]
     return found
@@ -333,7 +386,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
 
 def _conditions(environment: Mapping[str, Any]) -> str:
     """Format the line that states the CPU count, load average and write rate during the measurement."""
-    load = f"load of the machine {environment['load_before']} before and {environment['load_after']} after"
+    load = f"machine load {environment['load_before']} before and {environment['load_after']} after"
     return f"  measured on {environment['cpus']} CPUs, {load}, {environment['writes_per_s'] or 'no'} writes/s"
 
 

@@ -37,6 +37,7 @@ from brokerdemo.harness.waiting import Event, NotInTime
 from brokerdemo.observe import metrics
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.scenario.declare import Scenario, why_impossible
+from brokerdemo.scenario.missing_awaits import noting_missing_awaits
 from brokerdemo.scenario.report import Result, Run, Trouble, environment_of, html, junit
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 
@@ -171,12 +172,8 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
     began = trio.current_time()
     timeout_ms = scenario.timeout_ms + patience_ms * len(cluster.brokers)  # allow for a rolling restart
     try:
-        with trio.fail_after(timeout_ms / 1000):
-            await scenario(cluster)
-    except trio.TooSlowError:
-        one.trouble = Trouble("assertion", "story", f"the scenario took longer than its timeout ({timeout_ms} ms)")
-    except Exception as error:
-        one.trouble = Trouble.of(error)
+        with noting_missing_awaits(one.missing_awaits):
+            one.trouble = await _call(scenario, cluster, timeout_ms)
     finally:
         one.story_ms = round((trio.current_time() - began) * 1000, 1)
         heal_within_s = HEAL_WITHIN_S + patience_ms / 1000
@@ -191,6 +188,18 @@ async def _run_story(result: Result, one: Run, cluster: Cluster, patience_ms: fl
                 with (result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
                     for event in await cluster.events(since=0):
                         file.write(json.dumps({"run": one.number, **event}) + "\n")
+
+
+async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trouble | None:
+    """Call the scenario's function, and return why it has failed, if it has."""
+    try:
+        with trio.fail_after(timeout_ms / 1000):
+            await scenario(cluster)
+    except trio.TooSlowError:
+        return Trouble("assertion", "story", f"the scenario took longer than its timeout ({timeout_ms} ms)")
+    except Exception as error:
+        return Trouble.of(error)
+    return None
 
 
 async def _measure(one: Run, cluster: Cluster, since: int, since_ns: int, before: metrics.Assignment) -> None:

@@ -142,9 +142,31 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
     assert result["thresholds"][0]["worst"]["fault"] == result["runs"][0]["faults"][0]["fault"]
     assert "FAIL  recovery_ms" in err
     assert "rerun    brokerdemo scenario run" in err
+    assert err.splitlines()[-1].startswith("FAILED  slow: threshold recovery_ms max<0.001: ")
+    assert (" ok" in err, "detect_ms" in err) == (False, False)
     failure = ElementTree.parse(home / "j.xml").getroot().find(".//failure")
     assert failure is not None
     assert "does not meet max<0.001" in str(failure.get("message"))
+
+
+@pytest.mark.parametrize(
+    ("body", "thresholds", "code", "verdict"),
+    [
+        ("pass", {}, 0, "PASSED  mine: 1 run"),
+        ("assert cluster.controller == 77", {}, 10, "assert cluster.controller == 77"),
+        ("assert False, 'too few'", {}, 10, "FAILED  mine: run 1: too few"),
+        ("1 / 0", {}, 11, "COULD NOT RUN  mine: run 1: ZeroDivisionError: division by zero"),
+        ("pass", {"recovery_ms": "max<500"}, 10, "never calls `await cluster.recovered(fault)`"),
+        ("fault = cluster.kill(1)\nawait cluster.recovered(fault)", {}, 11, "mine.py:6 calls `kill` without `await`"),
+        ("cluster.kill(1)", {"epoch_changes": "max==1"}, 10, "mine.py:6 calls `kill` without `await`"),
+    ],
+)
+def test_the_last_line_is_the_verdict(
+    body: str, thresholds: dict[str, str], code: int, verdict: str, home: Path, call: Call, shared: Shared
+) -> None:
+    ran, out, _ = call(*shared, str(write(home, "mine", body, f"{SMALL}, thresholds={thresholds}")))
+    assert ran == code
+    assert verdict in out.splitlines()[-1]
 
 
 def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: Shared) -> None:
